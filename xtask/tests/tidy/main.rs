@@ -34,7 +34,7 @@ const DIRECTORY_FILES_MAX: usize = 25;
 const METHODS_MAX: usize = 80;
 /// Objects over the limit, with their numbers of methods. Do not add to this list, and do not raise a number.
 const LARGE_TYPES: &[(&str, usize)] =
-    &[("core/postgres: Analyzer", 112), ("edge-proxy/postgres: Session", 141)];
+    &[("core/postgres: Analyzer", 112), ("edge-proxy/postgres: Session", 100)];
 /// Plain data that many free functions take as their input. Only their own methods count. Do not add to this list.
 const PLAIN_INPUTS: &[&str] =
     &["audit-lake/pg-dialect: CallArgs", "cli: ClientSettings", "control-plane/core: ControlState"];

@@ -182,7 +182,12 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
             return HoldCheck::Refuse(error);
         }
 
-        match deployment::poll_destroys_no_data(session, decision, cx) {
+        let Session { gate, enforcer, protocol, freshness, changes, .. } = session;
+        let replies = &mut protocol.replies;
+        match changes
+            .data_check
+            .poll_destroys_no_data(decision, gate, replies, freshness, enforcer, cx)
+        {
             None => HoldCheck::Wait,
             Some(true) => HoldCheck::DropsNoData,
             Some(false) => HoldCheck::Hold,
@@ -242,8 +247,17 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
         is_recheck: bool,
     ) -> Option<DryRunResult> {
         let Self { session, cx, bind, .. } = self;
-        let purpose = dry_run::DryRunPurpose { digest, is_recheck };
-        dry_run::advance_dry_run(session, decision, *bind, purpose, cx)
+        let Session { gate, enforcer, protocol, freshness, changes, .. } = session;
+        let subject = dry_run::DryRunSubject { decision, bind: *bind, digest, is_recheck };
+        dry_run::advance_dry_run(
+            changes,
+            subject,
+            gate,
+            protocol,
+            &mut freshness.stale,
+            enforcer,
+            cx,
+        )
     }
 
     fn recheck(

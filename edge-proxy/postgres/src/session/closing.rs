@@ -10,7 +10,7 @@ use writ_model::{StatementFacts, sqlstate};
 use super::limits::implicit_transaction::ImplicitTransaction;
 use super::protocol::pending::PendingReply;
 use super::protocol::replies::{CopyInState, TransactionStatus};
-use super::{Session, StepContext};
+use super::{PostgresUsage, Session, StepContext};
 use crate::gate::Gate;
 use crate::session::protocol::replies::ReplyTracker;
 use crate::wire::frame::{self, FrameScan};
@@ -36,49 +36,7 @@ impl SeriesProgress {
 /// Returns true if the server can commit a change without a further message from the edge.
 #[must_use]
 pub fn may_commit_in_flight_write<G: Gate>(session: &Session<G>) -> bool {
-    match session
-        .enforcer
-        .usage
-        .meter
-        .as_ref()
-        .map_or(&ImplicitTransaction::No, |meter| &meter.engine.implicit_tx)
-    {
-        ImplicitTransaction::No => {}
-        ImplicitTransaction::Commit(_) => {
-            return session
-                .protocol
-                .replies
-                .pending
-                .iter()
-                .filter_map(PendingReply::running_statement)
-                .all(|run| run.sqlstate.is_none());
-        }
-        ImplicitTransaction::Begin(_)
-        | ImplicitTransaction::Inside(_)
-        | ImplicitTransaction::Rollback(_) => return false,
-    }
-
-    let replies = &session.protocol.replies;
-    let SeriesProgress { mut has_written, has_ended_transaction } = replies.series;
-    let mut is_idle = replies.transaction == TransactionStatus::Idle || has_ended_transaction;
-    replies.copy_in != CopyInState::Running
-        && replies.pending.iter().any(|pending| {
-            let run = pending
-                .running_statement()
-                .filter(|run| run.refusal.is_none() && run.sqlstate.is_none());
-            let facts = run.map(|run| &run.decision.facts);
-            let has = |effect| facts.is_some_and(|it| it.session.contains(&effect));
-            has_written |= facts.is_some_and(|it| may_change_data(it));
-
-            // An open transaction may have earlier changes.
-            let is_rollback =
-                has(SessionEffect::Undo) && facts.is_some_and(|it| it.statements == 1);
-            let commits = has(SessionEffect::TransactionEnd)
-                && !is_rollback
-                && (has_written || replies.transaction != TransactionStatus::Idle);
-            is_idle |= is_rollback;
-            commits || (is_idle && has_written && ends_query_or_series(pending))
-        })
+    session.protocol.replies.may_commit_in_flight_write(&session.enforcer.usage)
 }
 
 /// Returns true if a change can commit in a later query or series than the running one. A cancel request does not stop it.
@@ -162,22 +120,67 @@ fn note_series_failed(replies: &mut ReplyTracker) {
     }
 }
 
-/// Returns the error to end the session with in place of `message`, if a change may still commit. The statements'
-/// records get its code too.
-pub(super) fn unknown_outcome_error<G: Gate>(
-    session: &mut Session<G>,
-    message: &DiagnosticMessage,
-) -> Option<DiagnosticMessage> {
-    if !may_commit_in_flight_write(session) {
-        return None;
-    }
-    for pending in &mut session.protocol.replies.pending {
-        if let PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) =
-            pending
+impl ReplyTracker {
+    /// See [`may_commit_in_flight_write`].
+    fn may_commit_in_flight_write(&self, usage: &PostgresUsage) -> bool {
+        match usage
+            .meter
+            .as_ref()
+            .map_or(&ImplicitTransaction::No, |meter| &meter.engine.implicit_tx)
         {
-            run.note_error(sqlstate::OUTCOME_UNKNOWN.0.as_bytes());
+            ImplicitTransaction::No => {}
+            ImplicitTransaction::Commit(_) => {
+                return self
+                    .pending
+                    .iter()
+                    .filter_map(PendingReply::running_statement)
+                    .all(|run| run.sqlstate.is_none());
+            }
+            ImplicitTransaction::Begin(_)
+            | ImplicitTransaction::Inside(_)
+            | ImplicitTransaction::Rollback(_) => return false,
         }
+
+        let SeriesProgress { mut has_written, has_ended_transaction } = self.series;
+        let mut is_idle = self.transaction == TransactionStatus::Idle || has_ended_transaction;
+        self.copy_in != CopyInState::Running
+            && self.pending.iter().any(|pending| {
+                let run = pending
+                    .running_statement()
+                    .filter(|run| run.refusal.is_none() && run.sqlstate.is_none());
+                let facts = run.map(|run| &run.decision.facts);
+                let has = |effect| facts.is_some_and(|it| it.session.contains(&effect));
+                has_written |= facts.is_some_and(|it| may_change_data(it));
+
+                // An open transaction may have earlier changes.
+                let is_rollback =
+                    has(SessionEffect::Undo) && facts.is_some_and(|it| it.statements == 1);
+                let commits = has(SessionEffect::TransactionEnd)
+                    && !is_rollback
+                    && (has_written || self.transaction != TransactionStatus::Idle);
+                is_idle |= is_rollback;
+                commits || (is_idle && has_written && ends_query_or_series(pending))
+            })
     }
-    let hint = "the last change may have committed; check before you run it again".into();
-    Some(DiagnosticMessage { code: sqlstate::OUTCOME_UNKNOWN, hint, ..message.clone() })
+
+    /// Returns the error to end the session with in place of `message`, if a change may still commit. The statements'
+    /// records get its code too.
+    pub(super) fn unknown_outcome_error(
+        &mut self,
+        message: &DiagnosticMessage,
+        usage: &PostgresUsage,
+    ) -> Option<DiagnosticMessage> {
+        if !self.may_commit_in_flight_write(usage) {
+            return None;
+        }
+        for pending in &mut self.pending {
+            if let PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) =
+                pending
+            {
+                run.note_error(sqlstate::OUTCOME_UNKNOWN.0.as_bytes());
+            }
+        }
+        let hint = "the last change may have committed; check before you run it again".into();
+        Some(DiagnosticMessage { code: sqlstate::OUTCOME_UNKNOWN, hint, ..message.clone() })
+    }
 }

@@ -7,6 +7,7 @@ mod approval;
 mod bind_admission;
 pub mod closing;
 mod compact_timestamp;
+mod ending;
 mod freshness;
 mod handlers;
 mod limits;
@@ -34,6 +35,7 @@ use writ_model::{SessionId, Timestamp, Verdict};
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::{Effect, Outbox};
 use crate::session::approval::dry_run;
+use crate::session::ending::SessionEnd;
 use crate::session::limits::metering::MeteredReply;
 use crate::session::login_change::LoginState;
 use crate::session::masking::MaskingState;
@@ -278,14 +280,14 @@ impl<G: Gate> Session<G> {
             );
             cx.out.send_diagnostic(&message, self.protocol.charset, b'E');
         }
-        self.end(EndReason::UpstreamGone, cx);
+        self.end(SessionEnd::Silent(EndReason::UpstreamGone), cx);
     }
 
     /// The client's connection ended without a Terminate message.
     pub fn on_client_closed(&mut self, cx: &mut StepContext<'_>) {
         // The client is gone, so this error is never sent.
         self.lease.abort_wait(sqlstate::CONNECTION_FAILURE);
-        self.end(EndReason::ClientGone, cx);
+        self.end(SessionEnd::Silent(EndReason::ClientGone), cx);
     }
 
     /// Ends the session with an error that says why.
@@ -296,11 +298,7 @@ impl<G: Gate> Session<G> {
         reason: EndReason,
         cx: &mut StepContext<'_>,
     ) {
-        self.end_with_diagnostic(
-            &DiagnosticMessage::fatal(code, message, "connect again"),
-            reason,
-            cx,
-        );
+        self.end(SessionEnd::error(code, message, reason), cx);
     }
 
     /// Ends the session with this error.
@@ -310,38 +308,39 @@ impl<G: Gate> Session<G> {
         reason: EndReason,
         cx: &mut StepContext<'_>,
     ) {
-        if self.end_reason.is_none() {
-            let unknown = closing::unknown_outcome_error(self, message);
-            cx.out.send_diagnostic(
-                unknown.as_ref().unwrap_or(message),
-                self.protocol.charset,
-                b'E',
-            );
-            self.lease.abort_wait(message.code);
-        }
-        self.end(reason, cx);
+        self.end(SessionEnd::Error(Box::new(message.clone()), reason), cx);
     }
 
-    pub(crate) fn end(&mut self, reason: EndReason, cx: &mut StepContext<'_>) {
+    /// Ends the session, unless it has ended already.
+    #[cold]
+    pub(crate) fn end(&mut self, end: SessionEnd, cx: &mut StepContext<'_>) {
         if self.end_reason.is_some() {
             return;
         }
+
+        let charset = self.protocol.charset;
+        let reason = match end {
+            SessionEnd::Silent(reason) => reason,
+            SessionEnd::ProtocolViolation(message) => {
+                cx.out.send_diagnostic(&message, charset, b'E');
+                EndReason::Protocol
+            }
+            SessionEnd::Error(message, reason) => {
+                let code = message.code;
+                let unknown =
+                    self.protocol.replies.unknown_outcome_error(&message, &self.enforcer.usage);
+                cx.out.send_diagnostic(&unknown.unwrap_or(*message), charset, b'E');
+                self.lease.abort_wait(code);
+                reason
+            }
+        };
+
         self.end_reason = Some(reason);
         self.lease.clear_wait_if_admitting(&self.enforcer);
         self.abandon_admission("the session ended", cx);
         self.masking.guesses.charge_at_session_end(&self.gate, &self.protocol.replies, cx);
-        self.record_in_flight_as_cancelled(cx);
+        self.protocol.record_in_flight_as_cancelled(reason, &self.gate, &mut self.enforcer, cx);
         cx.out.effects.push(Effect::End(reason));
-    }
-
-    pub(crate) fn end_on_protocol_violation(&mut self, what: &str, cx: &mut StepContext<'_>) {
-        let message = DiagnosticMessage::fatal(
-            sqlstate::PROTOCOL_VIOLATION,
-            format!("protocol violation: {what}"),
-            "this is a fault of the client's driver; connect again",
-        );
-        cx.out.send_diagnostic(&message, self.protocol.charset, b'E');
-        self.end(EndReason::Protocol, cx);
     }
 }
 

@@ -18,13 +18,14 @@ use super::running::RunningStatement;
 use super::{Session, StepContext};
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
+use crate::session::ending::{SessionEnd, end_on_protocol_violation};
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::gate_inputs::GateInputs;
 use crate::session::handlers::execute::ExecuteMessage;
 use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::client_encoding::refuse_non_ascii_name;
-use crate::session::protocol::replies::CopyInState;
+use crate::session::protocol::replies::{CopyInState, ReplyTracker};
 use crate::wire::{frame, write};
 
 /// The result of checking that a statement's limits can be enforced.
@@ -58,7 +59,12 @@ pub(crate) trait StatementMessage<G: Gate>: Sized {
 
     /// Returns true if no pending reply can affect this message. A simple query waits for all
     /// replies. An extended-query message waits only for those that affect its name.
-    fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool;
+    fn is_unblocked(
+        &self,
+        protocol: &mut ProtocolState,
+        lease: &ConnectionLease,
+        cx: &mut StepContext<'_>,
+    ) -> bool;
 
     /// Returns true if the name resolution state is current.
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool;
@@ -128,7 +134,12 @@ impl<G: Gate> Session<G> {
             _ => frame::read_function_call(body).map(|call| self.run_pipeline(call, whole, cx)),
         };
 
-        taken.unwrap_or_else(|| self.end_on_malformed_message(tag, cx))
+        taken.unwrap_or_else(|| {
+            if let Some(end) = end_on_malformed_message(tag, &mut self.protocol.replies, cx) {
+                self.end(end, cx);
+            }
+            MessageOutcome::Wait
+        })
     }
 
     /// Runs the next query of a split query string, if it can. Returns true if the client's further messages must
@@ -184,7 +195,7 @@ impl<G: Gate> Session<G> {
         }
 
         // No pending reply can affect the message,
-        if !request.is_unblocked(self, cx) {
+        if !request.is_unblocked(&mut self.protocol, &self.lease, cx) {
             return MessageOutcome::Wait;
         }
 
@@ -270,29 +281,31 @@ impl<G: Gate> Session<G> {
         send_failing_substitute(protocol, frame_tag(whole), run, freshness, lease, cx);
         MessageOutcome::Taken
     }
+}
 
-    #[cold]
-    pub(crate) fn end_on_malformed_message(
-        &mut self,
-        tag: u8,
-        cx: &mut StepContext<'_>,
-    ) -> MessageOutcome {
-        let is_series = !matches!(tag, b'Q' | b'F');
-        // What was sent before a Query is answered first.
-        if is_series || self.protocol.replies.check_all_answered_or_flush(cx) {
-            let name = match tag {
-                b'Q' => "Query",
-                b'P' => "Parse",
-                b'B' => "Bind",
-                b'E' => "Execute",
-                b'D' => "Describe",
-                b'C' => "Close",
-                _ => "FunctionCall",
-            };
-            self.end_on_protocol_violation(&format!("a malformed {name} message"), cx);
-        }
-        MessageOutcome::Wait
+/// Returns the end of a session whose client has sent a malformed message, or `None` while replies must arrive first.
+#[cold]
+#[must_use]
+pub(crate) fn end_on_malformed_message(
+    tag: u8,
+    replies: &mut ReplyTracker,
+    cx: &mut StepContext<'_>,
+) -> Option<SessionEnd> {
+    // What was sent before a Query is answered first.
+    if matches!(tag, b'Q' | b'F') && !replies.check_all_answered_or_flush(cx) {
+        return None;
     }
+
+    let name = match tag {
+        b'Q' => "Query",
+        b'P' => "Parse",
+        b'B' => "Bind",
+        b'E' => "Execute",
+        b'D' => "Describe",
+        b'C' => "Close",
+        _ => "FunctionCall",
+    };
+    Some(end_on_protocol_violation(&format!("a malformed {name} message")))
 }
 
 /// Sends a failing message in place of the refused one, so that the server raises the error

@@ -4,38 +4,35 @@ use writ_enforcement::EndReason;
 use writ_model::facts::SessionEffect;
 use writ_model::{StatementFacts, sqlstate};
 
-use super::{Session, StepContext};
+use super::StepContext;
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
 use crate::session::PostgresEnforcer;
+use crate::session::protocol::ProtocolState;
 use crate::session::protocol::prepared_names::PreparedNames;
 
 /// A recorded statement with its decision.
 pub(crate) type RunningStatement = writ_enforcement::RunningStatement<PostgresDecision>;
 
-impl<G: Gate> Session<G> {
+impl ProtocolState {
     /// Records every statement still in flight as cancelled when the session ends.
-    pub(crate) fn record_in_flight_as_cancelled(&mut self, cx: &mut StepContext<'_>) {
+    pub(crate) fn record_in_flight_as_cancelled(
+        &mut self,
+        reason: EndReason,
+        gate: &impl Gate,
+        enforcer: &mut PostgresEnforcer,
+        cx: &mut StepContext<'_>,
+    ) {
         // The error that ended the session is also the running statement's error.
-        let put_out = matches!(
-            self.end_reason,
-            Some(EndReason::Killed | EndReason::Revoked | EndReason::Drained)
-        );
-        self.protocol.finish_unexecuted_binds(&self.gate, &mut self.enforcer, cx);
+        let put_out = matches!(reason, EndReason::Killed | EndReason::Revoked | EndReason::Drained);
+        self.finish_unexecuted_binds(gate, enforcer, cx);
 
-        while let Some(pending) = self.protocol.replies.pending.pop_front() {
+        while let Some(pending) = self.replies.pending.pop_front() {
             if let Some(mut run) = pending.into_running() {
                 if put_out {
                     run.note_error(sqlstate::ADMIN_SHUTDOWN.0.as_bytes());
                 }
-                record_statement_outcome(
-                    &self.gate,
-                    &run,
-                    true,
-                    &mut self.protocol.prepared,
-                    &mut self.enforcer,
-                    cx,
-                );
+                record_statement_outcome(gate, &run, true, &mut self.prepared, enforcer, cx);
             }
         }
     }

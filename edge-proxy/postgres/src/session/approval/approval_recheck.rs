@@ -14,7 +14,7 @@ use writ_model::{StatementFacts, StatementKind, sqlstate};
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::freshness::probe::{DecisionReadiness, PROBE_STATEMENT_NAME, Probe};
-use crate::session::freshness::{CatalogReloadState, FreshnessTracker};
+use crate::session::freshness::{CatalogReload, CatalogReloadState, FreshnessTracker};
 use crate::session::pipeline::LimitCheck;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
@@ -88,20 +88,14 @@ impl<G: Gate> Session<G> {
                     )
                 {
                     *seal = RecheckState::Locking;
-                } else {
-                    *seal = RecheckState::Reading;
-                    self.reload_catalog(cx);
+                    return None;
                 }
-                None
             }
             RecheckState::Locking => {
-                if self.freshness.probe.is_none() {
-                    *seal = RecheckState::Reading;
-                    self.reload_catalog(cx);
-                } else {
+                if self.freshness.probe.is_some() {
                     *seal = RecheckState::Locking;
+                    return None;
                 }
-                None
             }
             RecheckState::Reading => {
                 let reads = self.freshness.stale.awaiting_reload || self.freshness.probe.is_some();
@@ -114,14 +108,21 @@ impl<G: Gate> Session<G> {
                 }
 
                 *seal = RecheckState::Done;
-                Some(Ok(()))
+                return Some(Ok(()));
             }
             RecheckState::Done => {
                 *seal = RecheckState::Done;
-                Some(Ok(()))
+                return Some(Ok(()));
             }
-            RecheckState::Failed(reason) => Some(Err(reason)),
+            RecheckState::Failed(reason) => return Some(Err(reason)),
         }
+
+        // All locks have been taken, so the catalog can be read.
+        *seal = RecheckState::Reading;
+        if self.freshness.reload_catalog(cx) == CatalogReload::NeedsProbe {
+            let _ = self.refresh_names_and_catalog(None, cx);
+        }
+        None
     }
 
     /// Runs the final check for SQL that stores what it reads and also ends its transaction, so
@@ -158,18 +159,6 @@ impl<G: Gate> Session<G> {
                 let next = "run it again, statement by statement";
                 LimitCheck::Refused(self.gate.refuse(sqlstate::REFUSED, &reason, next))
             }
-        }
-    }
-
-    /// Reloads the catalog, or the session-local catalog if the session has uncommitted DDL.
-    fn reload_catalog(&mut self, cx: &mut StepContext<'_>) {
-        let Session { freshness, .. } = self;
-        if freshness.stale.catalog_in_transaction {
-            freshness.stale.catalog = true;
-            let _ = self.refresh_names_and_catalog(None, cx);
-        } else {
-            freshness.stale.awaiting_reload = true;
-            cx.out.effects.push(crate::outbox::Effect::RefreshDatabase);
         }
     }
 }

@@ -3,8 +3,9 @@
 use writ_model::DurationMs;
 
 use crate::gate::{Gate, PostgresDecision};
-use crate::session::freshness::probe;
-use crate::session::{Session, StepContext};
+use crate::session::freshness::{FreshnessTracker, probe};
+use crate::session::protocol::replies::ReplyTracker;
+use crate::session::{PostgresEnforcer, StepContext};
 use crate::wire::frame;
 
 /// The time for which a guarded statement waits while its transaction holds locks. It stops waiting earlier if
@@ -24,35 +25,38 @@ impl DataCheck {
         self.is_empty =
             Some(row.and_then(frame::read_data_row).is_some_and(|row| row == [Some(&b"f"[..])]));
     }
-}
 
-/// Returns true if a held statement destroys no data after all. Returns `None` while
-/// the check is pending.
-pub(in crate::session) fn poll_destroys_no_data<G: Gate>(
-    session: &mut Session<G>,
-    decision: &PostgresDecision,
-    cx: &mut StepContext<'_>,
-) -> Option<bool> {
-    let Session { gate, enforcer, protocol, freshness, changes, .. } = session;
-    let Some(query) = gate.destroyed_data(decision).map(|it| it.data_exists_sql()) else {
-        return Some(false);
-    };
+    /// Returns true if a held statement destroys no data after all. Returns `None` while
+    /// the check is pending.
+    pub(in crate::session) fn poll_destroys_no_data(
+        &mut self,
+        decision: &PostgresDecision,
+        gate: &impl Gate,
+        replies: &mut ReplyTracker,
+        freshness: &mut FreshnessTracker,
+        enforcer: &PostgresEnforcer,
+        cx: &mut StepContext<'_>,
+    ) -> Option<bool> {
+        let Some(query) = gate.destroyed_data(decision).map(|it| it.data_exists_sql()) else {
+            return Some(false);
+        };
 
-    if freshness.probe.is_some() || !protocol.replies.check_all_answered_or_flush(cx) {
-        return None;
+        if freshness.probe.is_some() || !replies.check_all_answered_or_flush(cx) {
+            return None;
+        }
+        if replies.is_transaction_failed() {
+            return Some(false);
+        }
+
+        let check = std::mem::take(self);
+        if let Some(is_empty) = check.is_empty
+            && check.query == query
+        {
+            return Some(is_empty);
+        }
+
+        probe::start_data_loss_probe(freshness, &query, replies, enforcer, cx);
+        self.query = query;
+        None
     }
-    if protocol.replies.is_transaction_failed() {
-        return Some(false);
-    }
-
-    let check = std::mem::take(&mut changes.data_check);
-    if let Some(is_empty) = check.is_empty
-        && check.query == query
-    {
-        return Some(is_empty);
-    }
-
-    probe::start_data_loss_probe(freshness, &query, &mut protocol.replies, enforcer, cx);
-    changes.data_check.query = query;
-    None
 }

@@ -12,14 +12,17 @@ use crate::gate::approval_support::DryRunRequest;
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
 use crate::session::approval::change_tracker::ChangeTracker;
+use crate::session::freshness::StaleFlags;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::replies::TransactionStatus;
 use crate::session::{PostgresEnforcer, Session, StepContext};
 use crate::wire::frame::{self, BindParameters};
 
-/// The part of a dry run's request that determines whether it may share another one's result.
+/// The statement of a dry run, and the values that determine whether it may share another one's result.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct DryRunPurpose {
+pub(crate) struct DryRunSubject<'a> {
+    pub(crate) decision: &'a PostgresDecision,
+    pub(crate) bind: Option<BindParameters<'a>>,
     /// See [`DryRunRequest::digest`].
     pub(crate) digest: JointDigest,
     /// See [`DryRunRequest::is_recheck`].
@@ -59,26 +62,27 @@ impl<G: Gate> Session<G> {
 }
 
 /// Advances the dry run, and returns its result once it is over. Called again after each event.
-pub(crate) fn advance_dry_run<G: Gate>(
-    session: &mut Session<G>,
-    decision: &PostgresDecision,
-    bind: Option<BindParameters<'_>>,
-    purpose: DryRunPurpose,
+pub(crate) fn advance_dry_run(
+    changes: &mut ChangeTracker,
+    subject: DryRunSubject<'_>,
+    gate: &impl Gate,
+    protocol: &ProtocolState,
+    stale: &mut StaleFlags,
+    enforcer: &mut PostgresEnforcer,
     cx: &mut StepContext<'_>,
 ) -> Option<DryRunResult> {
-    let Session { gate, enforcer, protocol, freshness, changes, .. } = session;
     let next = match changes.dry_run.take().map(|step| *step) {
         Some(DryRunStep::Done(result)) => return Some(result),
         None if has_open_transaction(changes, protocol) => {
             return Some(DryRunResult::not_measured("the client has an open transaction"));
         }
         None => {
-            freshness.stale.awaiting_reload = true;
+            stale.awaiting_reload = true;
             cx.out.effects.push(Effect::RefreshDatabase);
             DryRunStep::Refreshing
         }
-        Some(DryRunStep::Refreshing) if !freshness.stale.awaiting_reload => {
-            match record_dry_run_intent(changes, decision, bind, purpose, gate, enforcer, cx) {
+        Some(DryRunStep::Refreshing) if !stale.awaiting_reload => {
+            match record_dry_run_intent(changes, subject, gate, enforcer, cx) {
                 Ok(step) => step,
                 Err(reason) => return Some(DryRunResult::not_measured(reason)),
             }
@@ -104,13 +108,12 @@ fn has_open_transaction(changes: &ChangeTracker, protocol: &ProtocolState) -> bo
 
 fn record_dry_run_intent(
     changes: &ChangeTracker,
-    decision: &PostgresDecision,
-    bind: Option<BindParameters<'_>>,
-    purpose: DryRunPurpose,
+    subject: DryRunSubject<'_>,
     gate: &impl Gate,
     enforcer: &mut PostgresEnforcer,
     cx: &mut StepContext<'_>,
 ) -> Result<DryRunStep, String> {
+    let DryRunSubject { decision, bind, digest, is_recheck } = subject;
     let obstacles = gate.check_dry_run(decision)?;
 
     let number = enforcer.recorder.next_statement_number();
@@ -137,8 +140,8 @@ fn record_dry_run_intent(
         names: std::sync::Arc::clone(gate.names()),
         settings: changes.settings.plain_set_statements(),
         number,
-        digest: purpose.digest,
-        is_recheck: purpose.is_recheck,
+        digest,
+        is_recheck,
         obstacles,
     };
     Ok(DryRunStep::Recording { seq, request: Box::new(request) })

@@ -4,9 +4,10 @@
 
 use writ_model::{OpaqueReason, Verdict};
 
-use crate::gate::{Gate, PostgresDecision};
-use crate::outbox::Effect;
-use crate::session::{Session, StepContext};
+use super::{CatalogReload, FreshnessTracker};
+use crate::gate::PostgresDecision;
+use crate::session::StepContext;
+use crate::session::protocol::replies::ReplyTracker;
 
 /// The maximum number of statements to retry per message. An EXECUTE may stand for several.
 const RETRIED_STATEMENTS_MAX: usize = 8;
@@ -37,40 +38,31 @@ fn may_change_with_newer_catalog(decision: &PostgresDecision) -> bool {
     refused && !opaque.is_empty() && opaque.iter().all(by_names)
 }
 
-impl<G: Gate> Session<G> {
-    /// Starts a catalog reload if that could change the refusal of `text`. Returns true if the
-    /// statement must wait for it.
+impl FreshnessTracker {
+    /// Starts a catalog reload if that could change the refusal of `text`. The statement must then wait for it.
+    #[inline]
     pub(crate) fn reload_catalog_to_retry_refusal(
         &mut self,
         text: &[u8],
         decision: &PostgresDecision,
+        replies: &ReplyTracker,
         cx: &mut StepContext<'_>,
-    ) -> bool {
-        let Session { protocol, freshness, .. } = self;
+    ) -> Option<CatalogReload> {
         if !may_change_with_newer_catalog(decision)
-            || protocol.replies.stays_in_failed_block()
-            || protocol.replies.skipping_to_sync
+            || replies.stays_in_failed_block()
+            || replies.skipping_to_sync
         {
-            return false;
+            return None;
         }
 
         // Retry each statement once, however long the reload took. The list is cleared when the
         // message is consumed.
-        let looked = &mut freshness.rechecks.get_or_insert_default().rechecked_texts;
+        let looked = &mut self.rechecks.get_or_insert_default().rechecked_texts;
         if looked.iter().any(|before| **before == *text) || looked.len() >= RETRIED_STATEMENTS_MAX {
-            return false;
+            return None;
         }
         looked.push(text.into());
 
-        if freshness.stale.catalog_in_transaction {
-            // This session uses a session-local catalog, which must be read again to see other
-            // sessions' DDL.
-            freshness.stale.catalog = true;
-            let _ = self.refresh_names_and_catalog(None, cx);
-        } else {
-            freshness.stale.awaiting_reload = true;
-            cx.out.effects.push(Effect::RefreshDatabase);
-        }
-        true
+        Some(self.reload_catalog(cx))
     }
 }

@@ -7,21 +7,22 @@
 
 use std::sync::Arc;
 
-use writ_enforcement::{CutoffReason, EndReason, StatementDecision};
+use writ_enforcement::{CutoffReason, DiagnosticMessage, StatementDecision};
 use writ_model::facts::ValueRetention;
-use writ_model::{DurationMs, StatementFacts, StatementKind, Timestamp, Verdict, sqlstate};
+use writ_model::{DurationMs, StatementFacts, StatementKind, Timestamp, Verdict};
 
 use crate::gate::{CatalogFreshness, Gate, PostgresDecision};
 use crate::outbox::Effect;
 use crate::session::compact_timestamp::CompactTimestamp;
+use crate::session::ending::SessionEnd;
 use crate::session::freshness::FreshnessTracker;
-use crate::session::freshness::race_error::{RESULT_WITHHELD_MESSAGE, ddl_race_error};
+use crate::session::freshness::race_error::{ddl_race_error, end_on_ddl_race};
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::prepared_names::PreparedNames;
 use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
 use crate::session::protocol::transaction_block::is_multi_statement_ending_tx;
-use crate::session::{PostgresEnforcer, Session, StepContext};
+use crate::session::{PostgresEnforcer, PostgresUsage, Session, StepContext};
 use crate::wire::frame::{self, FrameScan};
 use writ_model::BasisDigest;
 
@@ -43,6 +44,28 @@ enum ReplyHandling {
     Looking,
     /// The client was sent an error. Replies are dropped until ReadyForQuery.
     Dropping,
+}
+
+/// Whether the result that the server is sending must be withheld.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use]
+pub(crate) enum Withholding {
+    No,
+    /// The result waits for a catalog check.
+    Yes,
+    /// The caller must call `Session::discard_result_if_outdated` before it forwards the result.
+    IfOutdated,
+}
+
+/// The way in which the client learns that its statement lost a race.
+#[must_use]
+enum RaceReport {
+    /// Nothing is left to do.
+    Done,
+    /// The metered statement must be cancelled, and fail with this error.
+    Cancel(Box<DiagnosticMessage>),
+    /// The session must end.
+    End(SessionEnd),
 }
 
 /// The state of this session's DDL that could invalidate other sessions' decisions.
@@ -122,6 +145,19 @@ impl DdlRaceDetector {
         self.stage == ReplyHandling::Dropping
     }
 
+    /// Returns true if a message is forwarded even while a result is dropped: a notification or
+    /// ReadyForQuery. The statement's notices and parameter values are dropped with its result.
+    pub(crate) fn is_forwarded_while_discarding(&mut self, tag: u8) -> Result<bool, SessionEnd> {
+        match tag {
+            b'Z' => self.stage = ReplyHandling::Pass,
+            // The server is waiting for COPY data, but the client was told that the statement
+            // failed.
+            b'G' => return Err(end_on_ddl_race()),
+            _ => {}
+        }
+        Ok(matches!(tag, b'Z' | b'A'))
+    }
+
     /// Records that a forwarded statement runs code that can resolve names at any time.
     #[inline]
     pub(crate) fn note_run_time_name_resolution(&mut self, facts: &StatementFacts) {
@@ -171,114 +207,15 @@ impl<G: Gate> Session<G> {
         self.freshness.ddl_race.stage == ReplyHandling::Looking
     }
 
-    /// Records that a statement has completed. If another one follows, the server resolves its
-    /// names only now, so its result may have to be withheld.
-    #[inline]
-    pub(crate) fn note_statement_end(&mut self, cx: &mut StepContext<'_>) {
-        let Session { protocol, freshness, .. } = self;
-        let more = match protocol.replies.pending.front() {
-            Some(PendingReply::Query(run)) => run.decision.facts.statements > 1,
-            // Usually only the following Sync is pending.
-            _ => {
-                let pending = &protocol.replies.pending;
-                pending.len() > 1
-                    && pending.iter().any(|pending| pending.running_statement().is_some())
-            }
-        };
-        if more {
-            freshness.ddl_race.at_result_start = true;
-            let _ = self.must_withhold_result(&[], cx);
-        }
-    }
-
-    /// Returns true if the server's `input` must be withheld.
-    #[inline]
-    pub(crate) fn must_withhold_result(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
-        let Session { gate, freshness, .. } = self;
-        let DdlRaceDetector {
-            stage,
-            at_result_start,
-            resolves_late,
-            verified_at,
-            config_refreshed,
-            ..
-        } = freshness.ddl_race;
-        let decided = !(at_result_start || resolves_late)
-            || (verified_at.elapsed(cx.now) <= FAST_REPLY_THRESHOLD
-                && !config_refreshed
-                && freshness.ddl_race.catalog_freshness(gate) == CatalogFreshness::Known);
-        if stage == ReplyHandling::Pass && decided {
-            freshness.ddl_race.note_reply_forwarded();
-            return false;
-        }
-        self.withhold_for_catalog_check(input, cx)
-    }
-
-    #[cold]
-    fn withhold_for_catalog_check(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
-        let Session { gate, protocol, freshness, .. } = self;
-        match freshness.ddl_race.stage {
-            ReplyHandling::Dropping => return false,
-            ReplyHandling::Looking => return self.poll_catalog_check(input, cx),
-            ReplyHandling::Pass => {}
-        }
-
-        let running = |pending: &PendingReply| match pending {
-            PendingReply::Query(run) | PendingReply::Execute(run) => run.refusal.is_none(),
-            _ => false,
-        };
-        let runs = protocol.replies.pending.iter().any(running);
-
-        let waited = freshness.ddl_race.verified_at.elapsed(cx.now);
-        let worth = waited > FAST_REPLY_THRESHOLD
-            && waited.0 >= gate.catalog_check_time().0.saturating_mul(REPLY_TO_CHECK_TIME_RATIO);
-        // Exclude the time spent on checks, or every statement in a long series would wait for one.
-        let looks_names_up = freshness.ddl_race.at_result_start || freshness.ddl_race.resolves_late;
-        let is_slow = looks_names_up
-            && waited.min(freshness.ddl_race.resumed_at.elapsed(cx.now)) >= SLOW_REPLY_THRESHOLD;
-
-        let definitions = freshness.ddl_race.catalog_freshness(gate);
-        // Check only at the start of a result, so that long-running DDL does not cause constant
-        // checks.
-        let unsettled = freshness.ddl_race.at_result_start
-            && matches!(definitions, CatalogFreshness::Changing | CatalogFreshness::Changed);
-        let replaced =
-            freshness.ddl_race.config_refreshed || definitions == CatalogFreshness::Replaced;
-
-        if !runs || !gate.has_masked_data() {
-            freshness.ddl_race.note_reply_forwarded();
-            return false;
-        }
-
-        if worth || is_slow || unsettled {
-            freshness.start_catalog_check(cx);
-            return true;
-        }
-        if replaced {
-            // The catalog is current, but the statement may have been decided against an older one.
-            return self.discard_result_if_outdated(input, cx);
-        }
-
-        freshness.ddl_race.note_reply_forwarded();
-        false
-    }
-
-    /// Returns true while the result must still be withheld. Once the check has finished, discards
-    /// a result that lost the race.
-    fn poll_catalog_check(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
-        let Session { freshness, .. } = self;
-        if freshness.stale.awaiting_reload {
-            return true;
-        }
-        freshness.ddl_race.stage = ReplyHandling::Pass;
-        freshness.ddl_race.resumed_at = CompactTimestamp::from_timestamp(cx.now);
-        self.discard_result_if_outdated(input, cx)
-    }
-
     /// Discards the result if the running statements' decisions no longer hold. Returns true if the
     /// session has ended.
-    fn discard_result_if_outdated(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
-        let Session { gate, enforcer, protocol, freshness, .. } = self;
+    #[cold]
+    pub(crate) fn discard_result_if_outdated(
+        &mut self,
+        input: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> bool {
+        let Session { gate, enforcer, protocol, freshness, masking, changes, .. } = self;
         freshness.ddl_race.note_reply_forwarded();
         freshness.ddl_race.catalog_checked = true;
 
@@ -303,125 +240,209 @@ impl<G: Gate> Session<G> {
             freshness.ddl_race.has_lost_race = true;
             return false;
         }
-        if !self.refresh_config(cx) {
+        if let Err(end) = freshness.refresh_config(gate, enforcer, &protocol.replies, cx.now) {
+            self.end(end, cx);
             return true;
         }
 
-        let Session { gate, protocol, freshness, .. } = self;
         let unread = std::mem::take(&mut freshness.ddl_race.check_failed);
-        let stands = match stood {
-            _ if unread => false,
-            // C4: its objects were locked and checked before it ran, so the changes are its own. Functions are not locked.
-            _ if matches!(&running[..], [one] if is_approved_ddl_under_locks(one) && !gate.calls_user_functions(one)) => {
-                true
-            }
-            // The statement's own DDL changed its dependencies, and its only output is
-            // CommandComplete.
-            _ if matches!(&running[..], [one] if is_pure_ddl(&one.facts))
-                && completes_without_rows(input) =>
-            {
-                true
-            }
-            Some(before) => before == dependency_digest(gate, &running),
-            None => running
-                .iter()
-                .all(|decision| is_decision_unchanged(gate, decision, &protocol.prepared, cx)),
-        };
+        let stands =
+            !unread && is_result_valid(gate, input, &running, stood, &protocol.prepared, cx);
         freshness.ddl_race.config_refreshed = false;
 
-        if !stands && commits_without_returning_rows(&self.protocol, &running, &self.enforcer) {
+        if !stands && commits_without_returning_rows(protocol, &running, enforcer) {
             // E10: an error could not undo the change, whose effect the client can read anyway.
-            self.freshness.ddl_race.has_lost_race = true;
+            freshness.ddl_race.has_lost_race = true;
         } else if !stands {
-            self.send_race_error(running.len() == 1, cx);
+            let alone = running.len() == 1;
+            match protocol.send_race_error(alone, &mut freshness.ddl_race, &enforcer.usage, cx) {
+                RaceReport::Done => {}
+                RaceReport::Cancel(error) => protocol.replies.cancel_over_limit(
+                    &CutoffReason::Engine(error),
+                    &mut masking.guesses,
+                    changes,
+                    &mut enforcer.usage,
+                    cx,
+                ),
+                RaceReport::End(end) => self.end(end, cx),
+            }
         }
 
         self.end_reason.is_some()
     }
+}
 
-    /// Sends the client an error in place of the result. `alone` means that no other statement is
-    /// pending.
-    fn send_race_error(&mut self, alone: bool, cx: &mut StepContext<'_>) {
-        let Session { enforcer, protocol, freshness, masking, changes, .. } = self;
+impl ProtocolState {
+    /// Sends the client an error in place of the result, if that is enough. `alone` means that no
+    /// other statement is pending.
+    fn send_race_error(
+        &mut self,
+        alone: bool,
+        ddl_race: &mut DdlRaceDetector,
+        usage: &PostgresUsage,
+        cx: &mut StepContext<'_>,
+    ) -> RaceReport {
         let lasts = |pending: &PendingReply| {
             pending
                 .running_statement()
                 .is_some_and(|run| may_leave_state_after_rollback(&run.decision))
         };
-        let lasts = protocol.replies.pending.iter().any(lasts);
+        let lasts = self.replies.pending.iter().any(lasts);
 
-        if enforcer.usage.meter.is_some()
+        if usage.meter.is_some()
             && !lasts
-            && let Some(run) =
-                protocol.replies.pending.iter().find_map(PendingReply::running_statement)
+            && let Some(run) = self.replies.pending.iter().find_map(PendingReply::running_statement)
         {
             let error =
                 ddl_race_error(&run.decision, !is_multi_statement_ending_tx(&run.decision.facts));
-            return protocol.replies.cancel_over_limit(
-                &CutoffReason::Engine(Box::new(error)),
-                &mut masking.guesses,
-                changes,
-                &mut enforcer.usage,
-                cx,
-            );
+            return RaceReport::Cancel(Box::new(error));
         }
 
         let begins =
             |it: &StatementFacts| it.kinds.contains(&StatementKind::Transaction) && it.may_write();
-        let begins = protocol
+        let begins = self
             .replies
             .pending
             .iter()
             .filter_map(PendingReply::running_statement)
             .any(|run| begins(&run.decision.facts));
-        let alone = alone && !begins && !protocol.replies.series.has_written;
-        if !alone || lasts || protocol.replies.transaction == TransactionStatus::Open {
+        let alone = alone && !begins && !self.replies.series.has_written;
+        if !alone || lasts || self.replies.transaction == TransactionStatus::Open {
             // End the session: the client could not tell which statements ran, or the session keeps
             // their effects, such as row locks.
-            return self.end_with_error(
-                sqlstate::SERIALIZATION_FAILURE,
-                RESULT_WITHHELD_MESSAGE,
-                EndReason::Unavailable,
-                cx,
-            );
+            return RaceReport::End(end_on_ddl_race());
         }
 
-        let front = protocol.replies.pending.iter_mut().find_map(|pending| match pending {
+        let front = self.replies.pending.iter_mut().find_map(|pending| match pending {
             PendingReply::Query(run) | PendingReply::Execute(run) => Some(run),
             _ => None,
         });
-        let Some(run) = front else { return };
+        let Some(run) = front else { return RaceReport::Done };
 
         let message = ddl_race_error(&run.decision, false);
-        cx.out.send_diagnostic(&message, protocol.charset, b'E');
+        cx.out.send_diagnostic(&message, self.charset, b'E');
         run.refusal = Some(Box::new(message));
-        freshness.ddl_race.stage = ReplyHandling::Dropping;
-    }
-
-    /// Returns true if a message is forwarded even while a result is dropped: a notification or
-    /// ReadyForQuery. The statement's notices and parameter values are dropped with its result.
-    pub(crate) fn is_forwarded_while_discarding(
-        &mut self,
-        tag: u8,
-        cx: &mut StepContext<'_>,
-    ) -> bool {
-        match tag {
-            b'Z' => self.freshness.ddl_race.stage = ReplyHandling::Pass,
-            // The server is waiting for COPY data, but the client was told that the statement
-            // failed.
-            b'G' => self.end_with_error(
-                sqlstate::SERIALIZATION_FAILURE,
-                RESULT_WITHHELD_MESSAGE,
-                EndReason::Unavailable,
-                cx,
-            ),
-            _ => {}
-        }
-        matches!(tag, b'Z' | b'A')
+        ddl_race.stage = ReplyHandling::Dropping;
+        RaceReport::Done
     }
 }
 
 impl FreshnessTracker {
+    /// Records that a statement has completed. If another one follows, the server resolves its
+    /// names only now, so its result may have to be withheld.
+    #[inline]
+    pub(crate) fn note_statement_end(
+        &mut self,
+        gate: &impl Gate,
+        replies: &ReplyTracker,
+        cx: &mut StepContext<'_>,
+    ) -> Withholding {
+        let more = match replies.pending.front() {
+            Some(PendingReply::Query(run)) => run.decision.facts.statements > 1,
+            // Usually only the following Sync is pending.
+            _ => {
+                let pending = &replies.pending;
+                pending.len() > 1
+                    && pending.iter().any(|pending| pending.running_statement().is_some())
+            }
+        };
+        if !more {
+            return Withholding::No;
+        }
+
+        self.ddl_race.at_result_start = true;
+        self.must_withhold_result(gate, replies, cx)
+    }
+
+    /// Decides whether the server's next bytes must be withheld.
+    #[inline]
+    pub(crate) fn must_withhold_result(
+        &mut self,
+        gate: &impl Gate,
+        replies: &ReplyTracker,
+        cx: &mut StepContext<'_>,
+    ) -> Withholding {
+        let DdlRaceDetector {
+            stage,
+            at_result_start,
+            resolves_late,
+            verified_at,
+            config_refreshed,
+            ..
+        } = self.ddl_race;
+        let decided = !(at_result_start || resolves_late)
+            || (verified_at.elapsed(cx.now) <= FAST_REPLY_THRESHOLD
+                && !config_refreshed
+                && self.ddl_race.catalog_freshness(gate) == CatalogFreshness::Known);
+        if stage == ReplyHandling::Pass && decided {
+            self.ddl_race.note_reply_forwarded();
+            return Withholding::No;
+        }
+        self.withhold_for_catalog_check(gate, replies, cx)
+    }
+
+    #[cold]
+    fn withhold_for_catalog_check(
+        &mut self,
+        gate: &impl Gate,
+        replies: &ReplyTracker,
+        cx: &mut StepContext<'_>,
+    ) -> Withholding {
+        match self.ddl_race.stage {
+            ReplyHandling::Dropping => return Withholding::No,
+            ReplyHandling::Looking => return self.poll_catalog_check(cx.now),
+            ReplyHandling::Pass => {}
+        }
+
+        let running = |pending: &PendingReply| match pending {
+            PendingReply::Query(run) | PendingReply::Execute(run) => run.refusal.is_none(),
+            _ => false,
+        };
+        let runs = replies.pending.iter().any(running);
+
+        let waited = self.ddl_race.verified_at.elapsed(cx.now);
+        let worth = waited > FAST_REPLY_THRESHOLD
+            && waited.0 >= gate.catalog_check_time().0.saturating_mul(REPLY_TO_CHECK_TIME_RATIO);
+        // Exclude the time spent on checks, or every statement in a long series would wait for one.
+        let looks_names_up = self.ddl_race.at_result_start || self.ddl_race.resolves_late;
+        let is_slow = looks_names_up
+            && waited.min(self.ddl_race.resumed_at.elapsed(cx.now)) >= SLOW_REPLY_THRESHOLD;
+
+        let definitions = self.ddl_race.catalog_freshness(gate);
+        // Check only at the start of a result, so that long-running DDL does not cause constant
+        // checks.
+        let unsettled = self.ddl_race.at_result_start
+            && matches!(definitions, CatalogFreshness::Changing | CatalogFreshness::Changed);
+        let replaced = self.ddl_race.config_refreshed || definitions == CatalogFreshness::Replaced;
+
+        if !runs || !gate.has_masked_data() {
+            self.ddl_race.note_reply_forwarded();
+            return Withholding::No;
+        }
+
+        if worth || is_slow || unsettled {
+            self.start_catalog_check(cx);
+            return Withholding::Yes;
+        }
+        if replaced {
+            // The catalog is current, but the statement may have been decided against an older one.
+            return Withholding::IfOutdated;
+        }
+
+        self.ddl_race.note_reply_forwarded();
+        Withholding::No
+    }
+
+    /// Withholds the result until the catalog check has finished.
+    fn poll_catalog_check(&mut self, now: Timestamp) -> Withholding {
+        if self.stale.awaiting_reload {
+            return Withholding::Yes;
+        }
+        self.ddl_race.stage = ReplyHandling::Pass;
+        self.ddl_race.resumed_at = CompactTimestamp::from_timestamp(now);
+        Withholding::IfOutdated
+    }
+
     /// Records that a statement message is being forwarded.
     #[inline]
     pub(crate) fn note_statement_sent(&mut self, now: Timestamp, replies: &ReplyTracker) {
@@ -468,6 +489,34 @@ impl FreshnessTracker {
             cx.out.effects.push(Effect::RefreshDatabase);
         }
         false
+    }
+}
+
+/// Returns true if the result that starts with `input` is valid under the latest catalog. `stood` is the earlier digest of
+/// the statements' dependencies, if the session has uncommitted DDL.
+fn is_result_valid(
+    gate: &mut impl Gate,
+    input: &[u8],
+    running: &[Arc<PostgresDecision>],
+    stood: Option<BasisDigest>,
+    prepared: &PreparedNames,
+    cx: &StepContext<'_>,
+) -> bool {
+    if let [one] = running {
+        // C4: its objects were locked and checked before it ran, so the changes are its own. Functions are not locked.
+        if is_approved_ddl_under_locks(one) && !gate.calls_user_functions(one) {
+            return true;
+        }
+        // The statement's own DDL changed its dependencies, and its only output is
+        // CommandComplete.
+        if is_pure_ddl(&one.facts) && completes_without_rows(input) {
+            return true;
+        }
+    }
+
+    match stood {
+        Some(before) => before == dependency_digest(gate, running),
+        None => running.iter().all(|decision| is_decision_unchanged(gate, decision, prepared, cx)),
     }
 }
 

@@ -13,6 +13,8 @@ use writ_enforcement::{DecisionVersion, RecheckState};
 use writ_model::{DurationMs, Timestamp};
 
 use super::compact_timestamp::CompactTimestamp;
+use crate::outbox::Effect;
+use crate::session::StepContext;
 use crate::session::freshness::ddl_race::DdlRaceDetector;
 use crate::session::freshness::row_descriptions::CheckedDescriptions;
 use crate::session::freshness::row_estimate::PlannerEstimate;
@@ -75,6 +77,16 @@ pub(crate) enum CatalogReloadState {
     Failed,
 }
 
+/// The way in which a catalog is read again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use]
+pub(crate) enum CatalogReload {
+    /// The shell reloads the shared catalog.
+    Requested,
+    /// The caller must call `Session::refresh_names_and_catalog`, which reads the session-local catalog.
+    NeedsProbe,
+}
+
 /// The statements of the current message that have been rechecked against a fresh catalog.
 #[derive(Debug, Default)]
 pub(crate) struct MessageRechecks {
@@ -115,6 +127,19 @@ impl FreshnessTracker {
         if self.stale.is_any_set() && replies.awaits_sync && !replies.stays_in_reported_block() {
             self.stale.note_possible_rollback();
         }
+    }
+
+    /// Reloads the catalog. A session with uncommitted DDL has a session-local catalog, which must be read again to see
+    /// other sessions' DDL.
+    pub(crate) fn reload_catalog(&mut self, cx: &mut StepContext<'_>) -> CatalogReload {
+        if self.stale.catalog_in_transaction {
+            self.stale.catalog = true;
+            return CatalogReload::NeedsProbe;
+        }
+
+        self.stale.awaiting_reload = true;
+        cx.out.effects.push(Effect::RefreshDatabase);
+        CatalogReload::Requested
     }
 
     /// Resets the per-message state after a client message is consumed.

@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 
 use writ_enforcement::EndReason;
-use writ_model::{StatementFacts, StatementKind, Verdict, sqlstate};
+use writ_model::{StatementFacts, StatementKind, Timestamp, Verdict, sqlstate};
 
 use super::{CatalogReloadState, FreshnessTracker};
 use crate::catalog::{
@@ -14,6 +14,7 @@ use crate::catalog::{
 };
 use crate::gate::{Gate, LocalCatalogResult};
 use crate::outbox::Effect;
+use crate::session::ending::SessionEnd;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
@@ -252,15 +253,6 @@ pub(crate) enum DecisionReadiness {
 }
 
 impl<G: Gate> Session<G> {
-    pub(crate) fn on_probe_failed(&mut self, reason: &str, cx: &mut StepContext<'_>) {
-        let what = match self.freshness.probe.as_ref().map(|probe| probe.kind) {
-            Some(ProbeKind::Data) => "the tables that the deployment drops",
-            _ => "the session's name resolution state",
-        };
-        let text = format!("cannot decide statements because {what} could not be read: {reason}");
-        self.end_with_error(sqlstate::UNAVAILABLE, &text, EndReason::Unavailable, cx);
-    }
-
     /// Brings the name resolution state and the catalog up to date before a statement is decided,
     /// probing the server if necessary.
     pub(crate) fn refresh_names_and_catalog(
@@ -268,7 +260,7 @@ impl<G: Gate> Session<G> {
         text: Option<&[u8]>,
         cx: &mut StepContext<'_>,
     ) -> DecisionReadiness {
-        let Session { freshness, .. } = self;
+        let Session { gate, enforcer, protocol, freshness, masking, .. } = self;
         if freshness.probe.is_some() || freshness.stale.awaiting_reload {
             return DecisionReadiness::Wait;
         }
@@ -277,29 +269,19 @@ impl<G: Gate> Session<G> {
             return DecisionReadiness::Yes;
         }
 
-        if self.freshness.stale.catalog_in_transaction {
-            // The session-local catalog is a snapshot, and the transaction may stay open for hours.
-            if !self.refresh_config(cx) {
+        let own = match freshness.note_changes_of_other_sessions(
+            gate,
+            enforcer,
+            &protocol.replies,
+            cx.now,
+        ) {
+            Ok(own) => own,
+            Err(end) => {
+                self.end(end, cx);
                 return DecisionReadiness::Wait;
             }
-            let Session { gate, freshness, .. } = self;
-            let changed = gate.is_local_catalog_stale();
-            freshness.stale.catalog |= freshness.should_probe_again(changed, cx.now);
-        }
+        };
 
-        let own = self.freshness.stale.names || self.freshness.stale.catalog;
-        if has_temporary_relations(&self.gate) {
-            // E5: the code behind temporary relations depends on definitions that other sessions
-            // can change, so both must be read for the same state.
-            if !self.refresh_config(cx) {
-                return DecisionReadiness::Wait;
-            }
-            let Session { gate, freshness, .. } = self;
-            let changed = gate.version() != freshness.names_version;
-            freshness.stale.names |= freshness.should_probe_again(changed, cx.now);
-        }
-
-        let Session { gate, enforcer, protocol, freshness, masking, .. } = self;
         if !(freshness.stale.names || freshness.stale.catalog)
             || protocol.replies.stays_in_failed_block()
         {
@@ -338,56 +320,6 @@ impl<G: Gate> Session<G> {
         }
         DecisionReadiness::Wait
     }
-
-    /// Applies the result of a probe that read names or the catalog, or that undid a failed one.
-    pub(crate) fn finish_freshness_probe(
-        &mut self,
-        probe: Option<Probe>,
-        cx: &mut StepContext<'_>,
-    ) {
-        let Session { gate, enforcer, protocol, freshness, .. } = self;
-        if let Some(probe) = probe.as_ref().filter(|probe| probe.needs_retry) {
-            if probe.has_savepoint() {
-                freshness.start_probe(ProbeKind::Undo, &mut protocol.replies, enforcer, cx);
-            }
-            return;
-        }
-
-        let undone = |probe: &Probe| {
-            probe.kind == ProbeKind::Undo && probe.answer_count == probe.statements.len()
-        };
-        if probe.as_ref().is_some_and(undone) {
-            return;
-        }
-
-        freshness.probes_cancelled = 0;
-        let complete = |probe: &Probe| {
-            let rows = probe.statements.iter().filter(|text| yields_row(text)).count();
-            probe.answer_count == probe.statements.len() && probe.rows.len() == rows
-        };
-        let answer = probe.filter(complete).and_then(|Probe { kind, mut rows, .. }| {
-            (kind.result_row_index() < rows.len())
-                .then(|| (kind, rows.swap_remove(kind.result_row_index())))
-        });
-        let Some((kind, row)) = answer else {
-            self.on_probe_failed("the database gave no answer", cx);
-            return;
-        };
-
-        let taken = frame::read_data_row(&row)
-            .ok_or_else(|| "the answer is malformed".to_owned())
-            .and_then(|columns| freshness.apply_probe_result(kind, &columns, gate, protocol, cx));
-        if let Err(reason) = taken {
-            self.on_probe_failed(&reason, cx);
-        } else if kind == ProbeKind::Catalog
-            && freshness.should_probe_again(gate.has_unclassified_tables(), cx.now)
-        {
-            // Reload the shared catalog first, so that tables just created by other sessions are
-            // classified.
-            freshness.stale.awaiting_reload = true;
-            cx.out.effects.push(Effect::RefreshDatabase);
-        }
-    }
 }
 
 impl FreshnessTracker {
@@ -399,6 +331,33 @@ impl FreshnessTracker {
         !(stale.names || stale.catalog || stale.catalog_in_transaction || stale.awaiting_reload)
             && probe.is_none()
             && !has_temporary_relations(gate)
+    }
+
+    /// Marks the state that other sessions may have changed as stale. Returns true if anything is stale for another reason
+    /// than the code behind temporary relations.
+    fn note_changes_of_other_sessions(
+        &mut self,
+        gate: &mut impl Gate,
+        enforcer: &mut PostgresEnforcer,
+        replies: &ReplyTracker,
+        now: Timestamp,
+    ) -> Result<bool, SessionEnd> {
+        if self.stale.catalog_in_transaction {
+            // The session-local catalog is a snapshot, and the transaction may stay open for hours.
+            self.refresh_config(gate, enforcer, replies, now)?;
+            let changed = gate.is_local_catalog_stale();
+            self.stale.catalog |= self.should_probe_again(changed, now);
+        }
+
+        let own = self.stale.names || self.stale.catalog;
+        if has_temporary_relations(gate) {
+            // E5: the code behind temporary relations depends on definitions that other sessions
+            // can change, so both must be read for the same state.
+            self.refresh_config(gate, enforcer, replies, now)?;
+            let changed = gate.version() != self.names_version;
+            self.stale.names |= self.should_probe_again(changed, now);
+        }
+        Ok(own)
     }
 
     fn start_probe(
@@ -447,6 +406,70 @@ impl FreshnessTracker {
             replies.pending.pop_front();
         }
         true
+    }
+
+    /// Returns the end of a session whose probe has failed for this `reason`.
+    pub(crate) fn on_probe_failed(&self, reason: &str) -> SessionEnd {
+        let what = match self.probe.as_ref().map(|probe| probe.kind) {
+            Some(ProbeKind::Data) => "the tables that the deployment drops",
+            _ => "the session's name resolution state",
+        };
+        let text = format!("cannot decide statements because {what} could not be read: {reason}");
+        SessionEnd::error(sqlstate::UNAVAILABLE, &text, EndReason::Unavailable)
+    }
+
+    /// Applies the result of a probe that read names or the catalog, or that undid a failed one.
+    pub(crate) fn finish_freshness_probe(
+        &mut self,
+        probe: Option<Probe>,
+        gate: &mut impl Gate,
+        protocol: &mut ProtocolState,
+        enforcer: &PostgresEnforcer,
+        cx: &mut StepContext<'_>,
+    ) -> Result<(), SessionEnd> {
+        if let Some(probe) = probe.as_ref().filter(|probe| probe.needs_retry) {
+            if probe.has_savepoint() {
+                self.start_probe(ProbeKind::Undo, &mut protocol.replies, enforcer, cx);
+            }
+            return Ok(());
+        }
+
+        let undone = |probe: &Probe| {
+            probe.kind == ProbeKind::Undo && probe.answer_count == probe.statements.len()
+        };
+        if probe.as_ref().is_some_and(undone) {
+            return Ok(());
+        }
+
+        self.probes_cancelled = 0;
+        let complete = |probe: &Probe| {
+            let rows = probe.statements.iter().filter(|text| yields_row(text)).count();
+            probe.answer_count == probe.statements.len() && probe.rows.len() == rows
+        };
+        let answer = probe.filter(complete).and_then(|Probe { kind, mut rows, .. }| {
+            (kind.result_row_index() < rows.len())
+                .then(|| (kind, rows.swap_remove(kind.result_row_index())))
+        });
+        let Some((kind, row)) = answer else {
+            return Err(self.on_probe_failed("the database gave no answer"));
+        };
+
+        let taken = frame::read_data_row(&row)
+            .ok_or_else(|| "the answer is malformed".to_owned())
+            .and_then(|columns| self.apply_probe_result(kind, &columns, gate, protocol, cx));
+        if let Err(reason) = taken {
+            return Err(self.on_probe_failed(&reason));
+        }
+
+        if kind == ProbeKind::Catalog
+            && self.should_probe_again(gate.has_unclassified_tables(), cx.now)
+        {
+            // Reload the shared catalog first, so that tables just created by other sessions are
+            // classified.
+            self.stale.awaiting_reload = true;
+            cx.out.effects.push(Effect::RefreshDatabase);
+        }
+        Ok(())
     }
 
     fn apply_probe_result(

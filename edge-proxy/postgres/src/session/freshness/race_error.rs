@@ -1,11 +1,12 @@
 //! The error that a client gets when its statement raced with DDL.
 
-use writ_enforcement::DiagnosticMessage;
+use writ_enforcement::{DiagnosticMessage, EndReason};
 use writ_model::sqlstate;
 
 use crate::gate::PostgresDecision;
+use crate::session::ending::SessionEnd;
 
-pub(super) const RESULT_WITHHELD_MESSAGE: &str =
+const RESULT_WITHHELD_MESSAGE: &str =
     "result withheld: objects that the statement uses were redefined while it ran";
 const RETRY_HINT: &str = "run it again";
 const CHECK_BEFORE_RETRY_HINT: &str =
@@ -26,4 +27,13 @@ pub(super) fn ddl_race_error(decision: &PostgresDecision, undone: bool) -> Diagn
         if changes { CHECK_BEFORE_RETRY_HINT } else { RETRY_HINT },
     );
     message.with_decision(decision, None)
+}
+
+/// Returns the end of a session that cannot continue after a discarded result.
+pub(super) fn end_on_ddl_race() -> SessionEnd {
+    SessionEnd::error(
+        sqlstate::SERIALIZATION_FAILURE,
+        RESULT_WITHHELD_MESSAGE,
+        EndReason::Unavailable,
+    )
 }

@@ -10,8 +10,8 @@ use writ_model::{DurationMs, Timestamp, sqlstate};
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
-use crate::session::freshness::CatalogReloadState;
 use crate::session::freshness::probe::resolves_no_names;
+use crate::session::freshness::{CatalogReload, CatalogReloadState};
 use crate::session::{Session, StepContext};
 
 /// How long an estimate is reused for SQL that is decided repeatedly, such as a held statement.
@@ -49,7 +49,7 @@ impl<G: Gate> Session<G> {
         text: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
-        let Session { gate, freshness, .. } = self;
+        let Session { gate, protocol, freshness, .. } = self;
         if freshness.estimate.as_ref().is_some_and(|e| matches!(e.state, EstimateState::Awaited)) {
             return None;
         }
@@ -65,11 +65,15 @@ impl<G: Gate> Session<G> {
                 ));
             }
         }
-        if self.reload_catalog_to_retry_refusal(text, &decision, cx) {
+        if let Some(reload) =
+            freshness.reload_catalog_to_retry_refusal(text, &decision, &protocol.replies, cx)
+        {
+            if reload == CatalogReload::NeedsProbe {
+                let _ = self.refresh_names_and_catalog(None, cx);
+            }
             return None;
         }
 
-        let Session { gate, freshness, .. } = self;
         if !gate.needs_estimate(&decision) {
             return Some(decision);
         }

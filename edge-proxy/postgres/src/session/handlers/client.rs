@@ -11,11 +11,12 @@ use writ_model::{StatementFacts, StatementKind};
 use writ_postgres::decision::SEPARATE_STATEMENTS_RULE;
 
 use crate::gate::{Gate, PostgresDecision};
+use crate::session::ending::{SessionEnd, end_on_protocol_violation};
 use crate::session::freshness::FreshnessTracker;
-use crate::session::freshness::gate_inputs::GateInputs;
 use crate::session::freshness::probe::has_temporary_relations;
 use crate::session::handlers::deferred_execution::refuse_redefinition_under_cursor;
 use crate::session::limits::indirect_data::finish_or_fail_copy_in;
+use crate::session::limits::throttle::{RateLimitCheck, apply_rate_limit};
 use crate::session::login_change;
 use crate::session::pipeline::send_failing_substitute;
 use crate::session::protocol::ProtocolState;
@@ -74,7 +75,8 @@ impl<G: Gate> Session<G> {
             match frame::scan_header(rest) {
                 FrameScan::Incomplete => break,
                 FrameScan::Malformed(length) => {
-                    self.end_on_protocol_violation(&format!("a message of {length} bytes"), cx);
+                    let what = format!("a message of {length} bytes");
+                    self.end(end_on_protocol_violation(&what), cx);
                 }
                 FrameScan::Frame(header) => match self.on_frame(header, rest, cx) {
                     Some(taken) => used += taken,
@@ -83,18 +85,6 @@ impl<G: Gate> Session<G> {
             }
         }
         used
-    }
-
-    /// Loads the latest configuration. Ends the session and returns false if the principal has lost
-    /// access.
-    pub(crate) fn refresh_config(&mut self, cx: &mut StepContext<'_>) -> bool {
-        let Self { gate, enforcer, protocol, freshness, .. } = self;
-        let mut inputs =
-            GateInputs { gate, ddl_race: &mut freshness.ddl_race, replies: &protocol.replies };
-        let Err(error) = enforcer.refresh_gate(&mut inputs, cx.now) else { return true };
-
-        self.end_with_error(sqlstate::AUTHENTICATION, &error.to_string(), EndReason::Revoked, cx);
-        false
     }
 
     /// Tracks the session state that a forwarded statement may change.
@@ -183,16 +173,19 @@ impl<G: Gate> Session<G> {
             && (total_len <= protocol.frames.message_limit || rest.len() >= total_len);
         match tag {
             b'd' => return self.protocol.forward_copy_data(total_len, cx),
-            b'Q' | b'P' | b'B' | b'F' if !fits => return self.refuse_oversized(header, cx),
+            b'Q' | b'P' | b'B' | b'F' if !fits => {
+                let refused = refuse_oversized(header, &mut self.gate);
+                return self.refuse_frame(header, &refused, cx);
+            }
             b'Q' | b'P' | b'B' | b'F' => {}
             b'D' | b'E' | b'C' | b'f' | b'S' | b'H' | b'c' | b'X' if fits => {}
             b'D' | b'E' | b'C' | b'f' | b'S' | b'H' | b'c' | b'X' => {
-                self.end_on_protocol_violation("an oversized control message", cx);
+                self.end(end_on_protocol_violation("an oversized control message"), cx);
                 return None;
             }
             // Reject an unknown type at its header, without waiting for its body.
             other => {
-                self.end_on_protocol_violation(&format!("message type 0x{other:02x}"), cx);
+                self.end(end_on_protocol_violation(&format!("message type 0x{other:02x}")), cx);
                 return None;
             }
         }
@@ -200,7 +193,7 @@ impl<G: Gate> Session<G> {
         if self.protocol.replies.copy_in == CopyInState::Running
             && !matches!(tag, b'c' | b'f' | b'S' | b'H')
         {
-            self.end_on_invalid_message_in_copy(tag, cx);
+            self.end(end_on_invalid_message_in_copy(tag), cx);
             return None;
         }
 
@@ -212,10 +205,12 @@ impl<G: Gate> Session<G> {
 
         let whole = rest.get(..total_len)?;
         // A delayed statement must not take a pooled connection, so this comes before the pipeline's own check.
-        if self.enforcer.throttle.is_limited()
-            && let Some(waits) = self.apply_rate_limit(header, cx)
-        {
-            return waits;
+        if self.enforcer.throttle.is_limited() {
+            match apply_rate_limit(&mut self.enforcer.throttle, tag, &mut self.gate, cx) {
+                RateLimitCheck::Proceed => {}
+                RateLimitCheck::Wait => return None,
+                RateLimitCheck::Refused(refused) => return self.refuse_frame(header, &refused, cx),
+            }
         }
 
         let Session { enforcer, protocol, lease, .. } = self;
@@ -242,8 +237,7 @@ impl<G: Gate> Session<G> {
         let Session { gate, enforcer, protocol, freshness, .. } = self;
         match tag {
             b'Q' | b'P' | b'B' | b'E' | b'F' => self.on_statement_message(tag, whole, cx),
-            b'D' => self.on_describe(whole, cx),
-            b'C' => self.on_close(whole, cx),
+            b'D' | b'C' => self.on_describe_or_close(tag, whole, cx),
             b'S' => {
                 freshness.note_end_of_series(&protocol.replies);
                 protocol.on_client_sync(gate, enforcer, cx)
@@ -252,7 +246,7 @@ impl<G: Gate> Session<G> {
             b'c' | b'f' => protocol.replies.on_client_copy_end(whole, gate, cx),
             // Statements sent before Terminate still run, and their outcomes are recorded.
             b'X' if protocol.replies.check_all_answered_or_flush(cx) => {
-                self.end(EndReason::Terminated, cx);
+                self.end(SessionEnd::Silent(EndReason::Terminated), cx);
                 MessageOutcome::Taken
             }
             // Terminate, with replies still pending. All other types were handled above.
@@ -260,37 +254,8 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Ends the session on a message that is not allowed during COPY FROM STDIN. The server is
-    /// waiting for data, so the message would never be answered.
-    fn end_on_invalid_message_in_copy(&mut self, tag: u8, cx: &mut StepContext<'_>) {
-        match tag {
-            b'X' => self.end(EndReason::Terminated, cx),
-            _ => self.end_on_protocol_violation("an unexpected message during COPY", cx),
-        }
-    }
-
-    /// Refuses an oversized message, in order and without reading it (E1), and discards its body.
-    fn refuse_oversized(&mut self, header: FrameHeader, cx: &mut StepContext<'_>) -> Option<usize> {
-        let limit = client_message_bytes_max(header.tag);
-        let total = header.total_len;
-        let decision = if total > limit {
-            self.gate.refuse(
-                sqlstate::TOO_LARGE,
-                &format!("a message of {total} bytes is over the limit of {limit}"),
-                "split the statement, or load the data with COPY",
-            )
-        } else {
-            self.gate.refuse(
-                OUT_OF_MEMORY_SQLSTATE,
-                &format!("out of memory for a message of {total} bytes: this edge's session buffers are at their limit"),
-                "try again in a moment, split the statement, or load the data with COPY",
-            )
-        };
-        self.refuse_frame(header, &decision, cx)
-    }
-
-    /// Refuses a message in order, without parsing it.
-    pub(crate) fn refuse_frame(
+    /// Refuses a message in order, without parsing it, and discards its body.
+    fn refuse_frame(
         &mut self,
         header: FrameHeader,
         decision: &Arc<PostgresDecision>,
@@ -395,8 +360,9 @@ impl<G: Gate> Session<G> {
         decision: Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
-        if self.masking.screening.retained_data().is_some() {
-            if self.end_if_temp_data_revoked(cx) {
+        if let Some(retained) = self.masking.screening.retained_data() {
+            if let Err(end) = retained.end_if_temp_data_revoked(&self.gate) {
+                self.end(end, cx);
                 return None;
             }
             let Session { gate, protocol, masking, .. } = self;
@@ -439,6 +405,37 @@ impl<G: Gate> Session<G> {
             }
         }
         Some(self.gate.decide_execute(&decision, &prepared, cx.now))
+    }
+}
+
+/// Returns the end of a session whose client has sent a message that is not allowed during COPY FROM STDIN. The server is
+/// waiting for data, so the message would never be answered.
+fn end_on_invalid_message_in_copy(tag: u8) -> SessionEnd {
+    match tag {
+        b'X' => SessionEnd::Silent(EndReason::Terminated),
+        _ => end_on_protocol_violation("an unexpected message during COPY"),
+    }
+}
+
+/// Refuses an oversized message without reading it (E1).
+#[cold]
+fn refuse_oversized(header: FrameHeader, gate: &mut impl Gate) -> Arc<PostgresDecision> {
+    let limit = client_message_bytes_max(header.tag);
+    let total = header.total_len;
+    if total > limit {
+        gate.refuse(
+            sqlstate::TOO_LARGE,
+            &format!("a message of {total} bytes is over the limit of {limit}"),
+            "split the statement, or load the data with COPY",
+        )
+    } else {
+        gate.refuse(
+            OUT_OF_MEMORY_SQLSTATE,
+            &format!(
+                "out of memory for a message of {total} bytes: this edge's session buffers are at their limit"
+            ),
+            "try again in a moment, split the statement, or load the data with COPY",
+        )
     }
 }
 

@@ -21,6 +21,7 @@ use crate::session::login_change::routing::{self, RouteStage};
 use crate::session::masking::rollback_oracle::must_wait_for_leak_budget;
 use crate::session::pipeline::{LimitCheck, StatementMessage};
 use crate::session::pooling::lease::ConnectionLease;
+use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::ReplyTracker;
 use crate::session::running::RunningStatement;
@@ -53,8 +54,13 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         RequestKind::Execute
     }
 
-    fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        !session.protocol.is_portal_pending(self.portal, cx)
+    fn is_unblocked(
+        &self,
+        protocol: &mut ProtocolState,
+        _: &ConnectionLease,
+        cx: &mut StepContext<'_>,
+    ) -> bool {
+        !protocol.is_portal_pending(self.portal, cx)
     }
 
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {

@@ -88,10 +88,15 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
         RequestKind::Prepare
     }
 
-    fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        let unsettled = !self.name.is_empty()
-            && session.protocol.replies.is_pooled_statement_pending(self.name, &session.lease);
-        !unsettled && !session.protocol.replies.awaits_deallocate(self.name, cx)
+    fn is_unblocked(
+        &self,
+        protocol: &mut ProtocolState,
+        lease: &ConnectionLease,
+        cx: &mut StepContext<'_>,
+    ) -> bool {
+        let unsettled =
+            !self.name.is_empty() && protocol.replies.is_pooled_statement_pending(self.name, lease);
+        !unsettled && !protocol.replies.awaits_deallocate(self.name, cx)
     }
 
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
@@ -193,14 +198,25 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         RequestKind::Continuation
     }
 
-    fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        !session.protocol.replies.is_statement_pending(self.statement)
-            && !session.protocol.replies.awaits_deallocate(self.statement, cx)
+    fn is_unblocked(
+        &self,
+        protocol: &mut ProtocolState,
+        _: &ConnectionLease,
+        cx: &mut StepContext<'_>,
+    ) -> bool {
+        !protocol.replies.is_statement_pending(self.statement)
+            && !protocol.replies.awaits_deallocate(self.statement, cx)
     }
 
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        session.freshness.is_name_resolution_current(&session.gate)
-            || session.refresh_names_before_bind(self.statement, cx) == DecisionReadiness::Yes
+        if session.freshness.is_name_resolution_current(&session.gate) {
+            return true;
+        }
+
+        let prepared = session.protocol.prepared.statements.get(self.statement);
+        let decision = prepared.map(|prepared| Arc::clone(&prepared.decision));
+        let text = decision.as_ref().map(|decision| &*decision.text);
+        session.refresh_names_and_catalog(text, cx) == DecisionReadiness::Yes
     }
 
     fn decide(
@@ -367,21 +383,6 @@ impl<G: Gate> Session<G> {
         }))
     }
 
-    /// Calls `Session::refresh_names_and_catalog` for the statement prepared under `name`.
-    fn refresh_names_before_bind(
-        &mut self,
-        name: &[u8],
-        cx: &mut StepContext<'_>,
-    ) -> DecisionReadiness {
-        let decision = self
-            .protocol
-            .prepared
-            .statements
-            .get(name)
-            .map(|prepared| Arc::clone(&prepared.decision));
-        self.refresh_names_and_catalog(decision.as_ref().map(|decision| &*decision.text), cx)
-    }
-
     /// Ensures that a pooled connection has this session's statement under `name`. Returns `Err` if
     /// the statement is now denied, and `None` if the decision is pending.
     pub(super) fn ensure_prepared(
@@ -399,9 +400,14 @@ impl<G: Gate> Session<G> {
         }
 
         // E1: decide the statement again before sending it, however long ago it was prepared.
-        if self.refresh_names_before_bind(name, cx) == DecisionReadiness::Wait
-            || !self.refresh_config(cx)
+        if self.refresh_names_and_catalog(Some(&*prepared.decision.text), cx)
+            == DecisionReadiness::Wait
         {
+            return None;
+        }
+        let Session { gate, enforcer, protocol, freshness, .. } = self;
+        if let Err(end) = freshness.refresh_config(gate, enforcer, &protocol.replies, cx.now) {
+            self.end(end, cx);
             return None;
         }
 

@@ -13,6 +13,8 @@ use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::login_change::routing::{self, RouteStage};
 use crate::session::pipeline::{LimitCheck, StatementMessage};
+use crate::session::pooling::lease::ConnectionLease;
+use crate::session::protocol::ProtocolState;
 use crate::session::protocol::replies::ReplyTracker;
 use crate::session::running::RunningStatement;
 use crate::session::{PostgresUsage, Session, StepContext};
@@ -29,8 +31,13 @@ impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
         RequestKind::Query
     }
 
-    fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        session.protocol.replies.check_all_answered_or_flush(cx)
+    fn is_unblocked(
+        &self,
+        protocol: &mut ProtocolState,
+        _: &ConnectionLease,
+        cx: &mut StepContext<'_>,
+    ) -> bool {
+        protocol.replies.check_all_answered_or_flush(cx)
     }
 
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {

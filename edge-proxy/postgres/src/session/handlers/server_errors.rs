@@ -5,7 +5,9 @@ use writ_model::sqlstate;
 
 use crate::gate::Gate;
 use crate::session::freshness::FreshnessTracker;
+use crate::session::freshness::ddl_race::DdlRaceDetector;
 use crate::session::limits::indirect_data::truncate_error_fields;
+use crate::session::login_change::LoginState;
 use crate::session::masking::mask_notices::masked_row_rejected_error;
 use crate::session::masking::server_messages::redact_diagnostic_fields;
 use crate::session::pooling::lease::ConnectionLease;
@@ -13,9 +15,18 @@ use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::{PendingReply, UndoRecord};
 use crate::session::protocol::replies::CopyInState;
 use crate::session::running::{RunningStatement, record_statement_outcome};
-use crate::session::{Session, StepContext};
+use crate::session::{PostgresUsage, Session, StepContext};
 use crate::wire::frame;
 use crate::wire::write::{self, ErrorPositions};
+
+/// An ErrorResponse on its way to the client.
+#[derive(Clone, Copy)]
+pub(super) struct ServerError<'m> {
+    pub(super) whole: &'m [u8],
+    /// The edge's error that replaces it, if the edge has provoked it.
+    pub(super) refusal: Option<&'m DiagnosticMessage>,
+    pub(super) positions: ErrorPositions,
+}
 
 impl<G: Gate> Session<G> {
     pub(crate) fn on_error_response(
@@ -24,58 +35,63 @@ impl<G: Gate> Session<G> {
         body: &[u8],
         cx: &mut StepContext<'_>,
     ) {
+        let Session { gate, enforcer, protocol, freshness, masking, changes, lease, login, .. } =
+            self;
         let code = frame::error_field(body, b'C').unwrap_or_default();
-        self.protocol.replies.copy_in = CopyInState::No;
-        self.freshness.stale.note_possible_rollback();
-        self.masking.guesses.on_command_failed(&self.protocol.replies);
+        protocol.replies.copy_in = CopyInState::No;
+        freshness.stale.note_possible_rollback();
+        masking.guesses.on_command_failed(&protocol.replies);
 
         if code == sqlstate::CANCELLED.0.as_bytes()
             && let Some(PendingReply::Query(run) | PendingReply::Execute(run)) =
-                self.protocol.replies.pending.front_mut()
+                protocol.replies.pending.front_mut()
         {
             run.note_cancelled_by_server();
         }
-        self.changes.note_rollback();
+        changes.note_rollback();
 
-        match self.protocol.replies.pending.front_mut() {
+        let ddl_race = &freshness.ddl_race;
+        match protocol.replies.pending.front_mut() {
             None | Some(PendingReply::Sync | PendingReply::OwnSync) => {
-                self.forward_error(whole, body, None, ErrorPositions::Kept, cx);
+                let error = ServerError { whole, refusal: None, positions: ErrorPositions::Kept };
+                protocol.forward_error(error, gate, ddl_race, login, &mut enforcer.usage, cx);
             }
             Some(PendingReply::Query(run)) => {
                 run.note_error(code);
                 let refusal = run.refusal.clone();
                 let mut positions = run.decision.error_position_mapping(body);
-                if let Some(split) = &self.protocol.split_query {
+                if let Some(split) = &protocol.split_query {
                     positions = split.position_in_query_string(body, positions);
                 }
-                self.forward_error(whole, body, refusal.as_deref(), positions, cx);
+                let error = ServerError { whole, refusal: refusal.as_deref(), positions };
+                protocol.forward_error(error, gate, ddl_race, login, &mut enforcer.usage, cx);
             }
             Some(front) => {
                 // The server rejected the front message, and skips the others until Sync.
                 let refusal = front.refusal().cloned();
-                let positions = self.protocol.error_position_mapping(body);
-                self.forward_error(whole, body, refusal.as_ref(), positions, cx);
+                let positions = protocol.error_position_mapping(body);
+                let error = ServerError { whole, refusal: refusal.as_ref(), positions };
+                protocol.forward_error(error, gate, ddl_race, login, &mut enforcer.usage, cx);
 
-                self.protocol
+                protocol
                     .replies
                     .pending
                     .front_mut()
                     .into_iter()
                     .for_each(PendingReply::note_server_rejection);
-                for mut run in self.protocol.skip_to_sync(&mut self.freshness, &mut self.lease, cx)
-                {
+                for mut run in protocol.skip_to_sync(freshness, lease, cx) {
                     run.note_error(code);
                     record_statement_outcome(
-                        &self.gate,
+                        gate,
                         &run,
                         false,
-                        &mut self.protocol.prepared,
-                        &mut self.enforcer,
+                        &mut protocol.prepared,
+                        enforcer,
                         cx,
                     );
                 }
 
-                if self.protocol.replies.skipping_to_sync {
+                if protocol.replies.skipping_to_sync {
                     // E1: the waiting message will be skipped, and the next one needs its own
                     // admission.
                     self.abandon_admission("an earlier message in its series failed", cx);
@@ -83,39 +99,43 @@ impl<G: Gate> Session<G> {
             }
         }
     }
+}
 
-    pub(crate) fn forward_error(
-        &mut self,
-        whole: &[u8],
-        body: &[u8],
-        refusal: Option<&DiagnosticMessage>,
-        positions: ErrorPositions,
+impl ProtocolState {
+    /// Sends the client an error of the server, redacted or replaced if necessary.
+    pub(super) fn forward_error(
+        &self,
+        error: ServerError<'_>,
+        gate: &impl Gate,
+        ddl_race: &DdlRaceDetector,
+        login: &LoginState,
+        usage: &mut PostgresUsage,
         cx: &mut StepContext<'_>,
     ) {
+        let ServerError { whole, refusal, positions } = error;
+        let body = frame::body(whole);
         let before = cx.out.to_client.len();
         let own = if refusal.is_none() { masked_row_rejected_error(body) } else { None };
         let refusal = refusal.or(own.as_ref());
 
         let cleared = if refusal.is_none() {
-            redact_diagnostic_fields(&self.gate, body, &self.protocol, &self.freshness.ddl_race)
+            redact_diagnostic_fields(gate, body, self, ddl_race)
         } else {
             None
         };
 
-        let cleared = truncate_error_fields(
-            self.enforcer.usage.meter.as_deref(),
-            cleared.as_deref().unwrap_or(body),
-        )
-        .or(cleared);
-        let login = self.login.limited.as_deref();
+        let cleared =
+            truncate_error_fields(usage.meter.as_deref(), cleared.as_deref().unwrap_or(body))
+                .or(cleared);
+        let login = login.limited.as_deref();
         let cleared = login
             .and_then(|it| it.add_privilege_hint_to_error(cleared.as_deref().unwrap_or(body)))
             .or(cleared);
 
         let body = cleared.as_deref().unwrap_or(body);
-        let hides = self.protocol.must_redact_row_else_note_read(body, &self.gate, cx);
+        let hides = self.must_redact_row_else_note_read(body, gate, cx);
         match refusal {
-            Some(message) => cx.out.send_diagnostic(message, self.protocol.charset, b'E'),
+            Some(message) => cx.out.send_diagnostic(message, self.charset, b'E'),
             None if positions != ErrorPositions::Kept || hides || cleared.is_some() => {
                 let left_out = write::ErrorRedaction { positions, redacts_row: hides };
                 write::redacted_error(body, left_out, &mut cx.out.to_client);
@@ -123,11 +143,9 @@ impl<G: Gate> Session<G> {
             None => cx.out.to_client.extend_from_slice(whole),
         }
 
-        self.enforcer.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
+        usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
     }
-}
 
-impl ProtocolState {
     /// Returns how to translate the positions in an error about the front message.
     fn error_position_mapping(&self, error: &[u8]) -> ErrorPositions {
         match self.replies.pending.front() {

@@ -59,8 +59,13 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         }
     }
 
-    fn is_unblocked(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
-        session.protocol.replies.check_all_answered_or_flush(cx)
+    fn is_unblocked(
+        &self,
+        protocol: &mut ProtocolState,
+        _: &ConnectionLease,
+        cx: &mut StepContext<'_>,
+    ) -> bool {
+        protocol.replies.check_all_answered_or_flush(cx)
     }
 
     fn ensure_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {

@@ -3,24 +3,32 @@
 
 use std::sync::Arc;
 
-use writ_enforcement::EndReason;
 use writ_model::Timestamp;
 
 use crate::gate::Gate;
-use crate::session::freshness::FreshnessTracker;
+use crate::session::ending::{SessionEnd, end_on_unexpected_reply};
+use crate::session::freshness::ddl_race::Withholding;
 use crate::session::freshness::probe::Probe;
+use crate::session::freshness::{FreshnessTracker, StaleFlags};
+use crate::session::handlers::probe_replies::ProbeProgress;
+use crate::session::handlers::server_errors::ServerError;
 use crate::session::limits::metering::{FrameAction, fail_copy_in_if_over_limit};
 use crate::session::limits::row_counts;
 use crate::session::masking::rollback_oracle::charge_suspended_portal_guesses;
+use crate::session::masking::screening::has_complete_frame;
 use crate::session::masking::server_messages::{forward_notice, redact_setting, send_frame_parts};
+use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::partial_frames::subtract_up_to;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::ReplyTracker;
-use crate::session::protocol::replies::{CopyInState, TransactionStatus, send_to_client};
+use crate::session::protocol::replies::{
+    CopyInState, TransactionStatus, command_tag, send_to_client,
+};
 use crate::session::running::record_statement_outcome;
 use crate::session::{PostgresUsage, REPLY_BYTES_MAX, Session, StepContext};
 use crate::wire::frame::{self, FrameHeader, FrameScan, HEADER_BYTES};
+use crate::wire::write::ErrorPositions;
 
 /// An encoded ParseComplete message.
 const PARSE_COMPLETE: &[u8] = b"1\0\0\0\x04";
@@ -40,11 +48,16 @@ impl<G: Gate> Session<G> {
             return if used < rest.len() { used } else { used + self.on_upstream_bytes(next, cx) };
         }
 
-        if !input.is_empty()
-            && self.protocol.frames.upstream_forward == 0
-            && self.must_withhold_result(input, cx)
-        {
-            return 0;
+        if !input.is_empty() && self.protocol.frames.upstream_forward == 0 {
+            match self.freshness.must_withhold_result(&self.gate, &self.protocol.replies, cx) {
+                Withholding::No => {}
+                Withholding::Yes => return 0,
+                Withholding::IfOutdated => {
+                    if self.discard_result_if_outdated(input, cx) {
+                        return 0;
+                    }
+                }
+            }
         }
 
         // Account for other sessions' use of shared budgets.
@@ -74,7 +87,7 @@ impl<G: Gate> Session<G> {
         let mut used = 0;
         let mut from = 0;
         let fault = loop {
-            let Session { enforcer, protocol, freshness, masking, end_reason, .. } = self;
+            let Session { gate, enforcer, protocol, freshness, masking, end_reason, .. } = self;
             let rest = input.get(used..).unwrap_or_default();
             if end_reason.is_some()
                 || rest.is_empty()
@@ -96,15 +109,16 @@ impl<G: Gate> Session<G> {
 
             let header = match protocol.replies.parse_next_frame_header(rest, freshness) {
                 Ok(Some(header)) => header,
-                other => break other.err(),
+                other => break other.err().map(end_on_unexpected_reply),
             };
 
             let screen = masking.screening.rules_for_reply(header.tag, &protocol.replies);
             if screen.is_some() {
                 forward_byte_range_to_client(&mut enforcer.usage, input, from, used, cx);
                 from = used;
-                if !self.is_frame_ready_for_screening(header, rest, cx) {
-                    break None;
+                match freshness.is_frame_ready_for_screening(header, rest, gate, cx) {
+                    Ok(true) => {}
+                    other => break other.err(),
                 }
             }
 
@@ -135,7 +149,7 @@ impl<G: Gate> Session<G> {
                 self.dispatch_reply(header.tag, whole, cx);
                 from = used + header.total_len;
             } else if let Err(fault) = replies.match_pass_through_to_request(header, usage) {
-                break Some(fault);
+                break Some(end_on_unexpected_reply(fault));
             }
             used += header.total_len;
         };
@@ -143,17 +157,6 @@ impl<G: Gate> Session<G> {
         forward_byte_range_to_client(&mut self.enforcer.usage, input, from, used, cx);
         self.report_fault_and_charge_usage(fault, cx);
         used
-    }
-
-    /// Returns true if the whole frame has arrived, and it does not have to wait for a catalog check.
-    fn is_frame_ready_for_screening(
-        &mut self,
-        header: FrameHeader,
-        rest: &[u8],
-        cx: &mut StepContext<'_>,
-    ) -> bool {
-        self.has_complete_frame(header, rest, cx)
-            && !self.freshness.check_for_masked_columns(header, rest, &self.gate, cx)
     }
 
     /// Consumes a result that is being discarded after a DDL race (see [`crate::session::freshness::ddl_race`]).
@@ -166,7 +169,7 @@ impl<G: Gate> Session<G> {
                 Ok(Some(header)) => header,
                 Ok(None) => break,
                 Err(what) => {
-                    self.end_on_unexpected_reply(what, cx);
+                    self.end(end_on_unexpected_reply(what), cx);
                     break;
                 }
             };
@@ -180,9 +183,13 @@ impl<G: Gate> Session<G> {
 
             let Some(whole) = rest.get(..header.total_len) else { break };
             used += header.total_len;
-            if self.is_forwarded_while_discarding(header.tag, cx) {
-                self.dispatch_reply(header.tag, whole, cx);
-                continue;
+            match freshness.ddl_race.is_forwarded_while_discarding(header.tag) {
+                Ok(true) => {
+                    self.dispatch_reply(header.tag, whole, cx);
+                    continue;
+                }
+                Ok(false) => {}
+                Err(end) => self.end(end, cx),
             }
 
             let start = cx.out.to_client.len();
@@ -192,7 +199,7 @@ impl<G: Gate> Session<G> {
                     .protocol
                     .replies
                     .match_pass_through_to_request(header, &mut self.enforcer.usage)
-                    .unwrap_or_else(|what| self.end_on_unexpected_reply(what, cx)),
+                    .unwrap_or_else(|what| self.end(end_on_unexpected_reply(what), cx)),
                 false => self.dispatch_reply(header.tag, whole, cx),
             }
             if self.end_reason.is_none() {
@@ -204,10 +211,14 @@ impl<G: Gate> Session<G> {
         used
     }
 
-    /// Finishes a batch of input by reporting any protocol violation, recording disclosures and charging usage.
-    fn report_fault_and_charge_usage(&mut self, fault: Option<&str>, cx: &mut StepContext<'_>) {
-        if let Some(what) = fault {
-            self.end_on_unexpected_reply(what, cx);
+    /// Finishes a batch of input by ending the session after a fault, recording disclosures and charging usage.
+    fn report_fault_and_charge_usage(
+        &mut self,
+        fault: Option<SessionEnd>,
+        cx: &mut StepContext<'_>,
+    ) {
+        if let Some(end) = fault {
+            self.end(end, cx);
         }
         let Session { gate, enforcer, .. } = self;
         enforcer.record_disclosures(cx.journal, cx.now);
@@ -218,27 +229,33 @@ impl<G: Gate> Session<G> {
 
     /// Handles a message that must be parsed.
     fn dispatch_reply(&mut self, tag: u8, whole: &[u8], cx: &mut StepContext<'_>) {
-        let Session { gate, enforcer, protocol, freshness, masking, .. } = self;
+        let Session { gate, enforcer, protocol, freshness, masking, lease, .. } = self;
         let body = whole.get(HEADER_BYTES..).unwrap_or_default();
 
         match (tag, protocol.replies.pending.front()) {
             (b'N' | b'E', Some(PendingReply::Own { .. }))
                 if freshness.probe.as_ref().is_some_and(Probe::counts_rows) =>
             {
-                row_counts::on_row_count_notice_or_error(self, tag, whole, cx)
+                let usage = &mut enforcer.usage;
+                if row_counts::on_row_count_notice_or_error(
+                    gate, tag, whole, protocol, freshness, usage, cx,
+                ) {
+                    self.on_error_response(whole, body, cx);
+                }
             }
             (b'N', _) if protocol.split_query.as_ref().is_some_and(|it| it.hides_notice(body)) => {}
-            (b'N', _) => forward_notice(
-                gate,
-                whole,
-                body,
-                protocol,
-                &freshness.ddl_race,
-                &mut enforcer.usage,
-                cx,
-            ),
-            (b'A', _) => self.forward_notification(whole, body, cx),
-            (b'S', _) => self.on_parameter_status(whole, body, cx),
+            (b'N', _) => {
+                let usage = &mut enforcer.usage;
+                forward_notice(gate, whole, body, protocol, &freshness.ddl_race, usage, cx);
+            }
+            (b'A', _) => masking
+                .screening
+                .forward_notification(whole, gate, protocol, freshness, enforcer, cx)
+                .unwrap_or_else(|end| self.end(end, cx)),
+            (b'S', _) => {
+                let stale = &mut freshness.stale;
+                protocol.on_parameter_status(whole, gate, stale, lease, &mut enforcer.usage, cx);
+            }
             (b'Z', Some(PendingReply::OwnSync)) => {
                 protocol.replies.pending.pop_front();
                 self.on_transaction_status(body, cx);
@@ -262,34 +279,52 @@ impl<G: Gate> Session<G> {
             }
             (_, Some(PendingReply::Wrap(_))) => self.on_implicit_tx_reply(tag, whole, body, cx),
             (_, Some(PendingReply::Own { .. } | PendingReply::OwnSync)) => {
-                self.on_probe_reply(tag, body, cx)
+                match freshness.on_probe_reply(tag, body, &mut protocol.replies, enforcer, cx) {
+                    ProbeProgress::Running => {}
+                    ProbeProgress::Complete => self.finish_probe(cx),
+                    ProbeProgress::Failed(end) => self.end(end, cx),
+                }
             }
             (b't', _) => protocol.on_parameter_description(whole, body, &mut enforcer.usage, cx),
             (b'C' | b'I' | b's', _) => self.on_command_complete(tag, whole, body, cx),
-            (b'G', _) => self.on_copy_in_response(whole, cx),
+            (b'G', _) => protocol
+                .replies
+                .on_copy_in_response(whole, &mut enforcer.usage, cx)
+                .unwrap_or_else(|end| self.end(end, cx)),
             (b'E', _) => self.on_error_response(whole, body, cx),
             (b'Z', _) => self.on_ready_for_query(whole, body, cx),
-            (other, _) => self.end_on_unexpected_reply(&format!("message type 0x{other:02x}"), cx),
+            (other, _) => {
+                self.end(end_on_unexpected_reply(&format!("message type 0x{other:02x}")), cx)
+            }
         }
     }
 
-    fn on_parameter_status(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
-        let Session { gate, enforcer, protocol, freshness, lease, .. } = self;
-        let mut rest = body;
-        let name = frame::take_cstr(&mut rest).unwrap_or_default();
-        let value = frame::take_cstr(&mut rest).unwrap_or_default();
-        match name {
-            b"client_encoding" => protocol.set_client_encoding(&String::from_utf8_lossy(value)),
-            b"standard_conforming_strings" | b"session_authorization" | b"search_path" => {
-                freshness.stale.invalidate_name_resolution();
+    /// Handles a reply to the edge's own BEGIN, COMMIT or ROLLBACK.
+    fn on_implicit_tx_reply(
+        &mut self,
+        tag: u8,
+        whole: &[u8],
+        body: &[u8],
+        cx: &mut StepContext<'_>,
+    ) {
+        let Session { gate, enforcer, protocol, freshness, masking, login, .. } = self;
+        let usage = &mut enforcer.usage;
+        match tag {
+            b'E' => {
+                let action =
+                    protocol.replies.on_implicit_tx_error(body, &mut masking.guesses, usage);
+                if action == FrameAction::Pass {
+                    // E3: a deferred constraint or trigger can quote a row.
+                    let error =
+                        ServerError { whole, refusal: None, positions: ErrorPositions::LeftOut };
+                    protocol.forward_error(error, gate, &freshness.ddl_race, login, usage, cx);
+                }
             }
-            _ => {}
-        }
-        lease.pin_for_setting();
-        match redact_setting(gate, name, value, protocol) {
-            None => send_to_client(&mut enforcer.usage, whole, cx),
-            Some(value) => {
-                send_frame_parts(&mut enforcer.usage, b'S', &[name, b"\0", &value, b"\0"], cx)
+            b'Z' => self.on_implicit_tx_ready_for_query(whole, body, cx),
+            b'C' => {}
+            other => {
+                let what = format!("message type 0x{other:02x} for a transaction");
+                self.end(end_on_unexpected_reply(&what), cx);
             }
         }
     }
@@ -302,23 +337,16 @@ impl<G: Gate> Session<G> {
         body: &[u8],
         cx: &mut StepContext<'_>,
     ) {
-        let Session { gate, enforcer, protocol, freshness, masking, login, .. } = self;
-        if enforcer.usage.meter.is_some()
-            && row_counts::defer_command_complete(
-                protocol,
-                whole,
-                freshness,
-                &mut enforcer.usage,
-                cx,
-            )
+        let Session { gate, enforcer, protocol, freshness, masking, changes, login, .. } = self;
+        let usage = &mut enforcer.usage;
+        if usage.meter.is_some()
+            && row_counts::defer_command_complete(protocol, whole, freshness, usage, cx)
         {
             return;
         }
 
         protocol.replies.copy_in = CopyInState::No;
-        let mut rest = body;
-        let command =
-            if tag == b'C' { frame::take_cstr(&mut rest).unwrap_or_default() } else { b"" };
+        let command = command_tag(tag, body);
         if command == b"PREPARE" && !login.has_connection_set_aside() {
             protocol.prepared.note_prepare_succeeded(&protocol.replies.pending);
         }
@@ -329,22 +357,23 @@ impl<G: Gate> Session<G> {
             _ => {}
         }
 
-        if self.enforcer.usage.meter.is_some()
-            && self.meter_command_complete(whole, command, cx) == FrameAction::Drop
+        let guesses = &mut masking.guesses;
+        if usage.meter.is_some()
+            && protocol.replies.meter_command_complete(whole, gate, guesses, changes, usage, cx)
+                == FrameAction::Drop
         {
-            if let Some(PendingReply::Query(run)) = self.protocol.replies.pending.front_mut() {
+            if let Some(PendingReply::Query(run)) = protocol.replies.pending.front_mut() {
                 run.note_command_tag(command, frame::command_tag_row_count(command));
             }
             return;
         }
 
-        self.protocol.send_command_complete(whole, &mut self.enforcer.usage, cx);
-        match self.protocol.replies.pending.front_mut() {
+        protocol.send_command_complete(whole, usage, cx);
+        match protocol.replies.pending.front_mut() {
             Some(PendingReply::Query(run)) if tag != b's' => {
                 run.note_command_tag(command, frame::command_tag_row_count(command))
             }
             Some(PendingReply::Execute(_)) => {
-                let Session { gate, enforcer, protocol, masking, .. } = self;
                 if let Some(mut run) =
                     protocol.replies.pending.pop_front().and_then(PendingReply::into_running)
                 {
@@ -353,37 +382,20 @@ impl<G: Gate> Session<G> {
                         // A portal is suspended after exactly as many rows as it was asked for.
                         run.rows = run.rows.saturating_add(u64::from(run.row_limit));
                     }
-                    masking
-                        .screening
-                        .forget_closed_cursors(&run.decision.facts, &mut enforcer.usage);
+                    masking.screening.forget_closed_cursors(&run.decision.facts, usage);
                     protocol.drop_portals_if_tx_ended(&run);
                     protocol.replies.series.note_statement_completed(&run.decision.facts);
                     let prepared = &mut protocol.prepared;
                     record_statement_outcome(gate, &run, false, prepared, enforcer, cx);
                 }
             }
-            _ => self.end_on_unexpected_reply("an unexpected command completion", cx),
+            _ => self.end(end_on_unexpected_reply("an unexpected command completion"), cx),
         }
 
-        self.note_statement_end(cx);
-    }
-
-    fn on_copy_in_response(&mut self, whole: &[u8], cx: &mut StepContext<'_>) {
-        let Session { enforcer, protocol, .. } = self;
-        if fail_copy_in_if_over_limit(&enforcer.usage, cx) == FrameAction::Drop {
-            return;
+        match self.freshness.note_statement_end(&self.gate, &self.protocol.replies, cx) {
+            Withholding::No | Withholding::Yes => {}
+            Withholding::IfOutdated => _ = self.discard_result_if_outdated(&[], cx),
         }
-        if !matches!(
-            protocol.replies.pending.front(),
-            Some(PendingReply::Execute(_) | PendingReply::Query(_))
-        ) {
-            self.end_on_unexpected_reply("an unexpected CopyInResponse", cx);
-            return;
-        }
-        // A Sync that the server will ignore did not end the series.
-        protocol.replies.drop_syncs_ignored_by_copy();
-        protocol.replies.copy_in = CopyInState::Running;
-        send_to_client(&mut enforcer.usage, whole, cx);
     }
 
     pub(crate) fn on_transaction_status(&mut self, body: &[u8], cx: &mut StepContext<'_>) {
@@ -469,7 +481,7 @@ impl<G: Gate> Session<G> {
                 protocol.send_ready_for_query(whole, true, &mut enforcer.usage, cx);
             }
             _ => {
-                self.end_on_unexpected_reply("an unexpected ReadyForQuery", cx);
+                self.end(end_on_unexpected_reply("an unexpected ReadyForQuery"), cx);
                 return;
             }
         }
@@ -478,20 +490,29 @@ impl<G: Gate> Session<G> {
         masking.guesses.on_transaction_status(body, gate, cx);
         self.on_transaction_status(body, cx);
     }
-
-    /// Ends the session because the server's replies do not match the forwarded messages.
-    pub(crate) fn end_on_unexpected_reply(&mut self, what: &str, cx: &mut StepContext<'_>) {
-        let text = format!("the database sent {what}");
-        self.end_with_error(
-            writ_model::sqlstate::PROTOCOL_VIOLATION,
-            &text,
-            EndReason::Protocol,
-            cx,
-        );
-    }
 }
 
 impl ReplyTracker {
+    fn on_copy_in_response(
+        &mut self,
+        whole: &[u8],
+        usage: &mut PostgresUsage,
+        cx: &mut StepContext<'_>,
+    ) -> Result<(), SessionEnd> {
+        if fail_copy_in_if_over_limit(usage, cx) == FrameAction::Drop {
+            return Ok(());
+        }
+        if !matches!(self.pending.front(), Some(PendingReply::Execute(_) | PendingReply::Query(_)))
+        {
+            return Err(end_on_unexpected_reply("an unexpected CopyInResponse"));
+        }
+        // A Sync that the server will ignore did not end the series.
+        self.drop_syncs_ignored_by_copy();
+        self.copy_in = CopyInState::Running;
+        send_to_client(usage, whole, cx);
+        Ok(())
+    }
+
     /// Parses the next message's header, or returns `None` if it is incomplete. The error describes
     /// a protocol violation.
     #[inline]
@@ -561,6 +582,19 @@ impl ReplyTracker {
 }
 
 impl FreshnessTracker {
+    /// Returns true if the whole frame has arrived, and it does not have to wait for a catalog check.
+    #[inline]
+    fn is_frame_ready_for_screening(
+        &mut self,
+        header: FrameHeader,
+        rest: &[u8],
+        gate: &impl Gate,
+        cx: &mut StepContext<'_>,
+    ) -> Result<bool, SessionEnd> {
+        Ok(has_complete_frame(header, rest)?
+            && !self.check_for_masked_columns(header, rest, gate, cx))
+    }
+
     /// Returns true for messages that are streamed without being parsed.
     fn is_streamed_message(&self, tag: u8) -> bool {
         matches!(tag, b'D' | b'd') && self.probe.is_none()
@@ -568,6 +602,32 @@ impl FreshnessTracker {
 }
 
 impl ProtocolState {
+    fn on_parameter_status(
+        &mut self,
+        whole: &[u8],
+        gate: &impl Gate,
+        stale: &mut StaleFlags,
+        lease: &mut ConnectionLease,
+        usage: &mut PostgresUsage,
+        cx: &mut StepContext<'_>,
+    ) {
+        let mut rest = frame::body(whole);
+        let name = frame::take_cstr(&mut rest).unwrap_or_default();
+        let value = frame::take_cstr(&mut rest).unwrap_or_default();
+        match name {
+            b"client_encoding" => self.set_client_encoding(&String::from_utf8_lossy(value)),
+            b"standard_conforming_strings" | b"session_authorization" | b"search_path" => {
+                stale.invalidate_name_resolution();
+            }
+            _ => {}
+        }
+        lease.pin_for_setting();
+        match redact_setting(gate, name, value, self) {
+            None => send_to_client(usage, whole, cx),
+            Some(value) => send_frame_parts(usage, b'S', &[name, b"\0", &value, b"\0"], cx),
+        }
+    }
+
     /// Records the parameter types that the server inferred for a prepared statement, and forwards
     /// the message.
     fn on_parameter_description(

@@ -7,6 +7,7 @@ use writ_enforcement::Permit;
 
 use super::metering::FrameAction;
 use crate::gate::Gate;
+use crate::session::ending::end_on_unexpected_reply;
 use crate::session::limits::row_counts;
 use crate::session::masking::rollback_oracle::UncommittedGuesses;
 use crate::session::pooling::lease::ConnectionLease;
@@ -50,44 +51,8 @@ impl ImplicitTransaction {
 }
 
 impl<G: Gate> Session<G> {
-    /// Handles a reply to the edge's own BEGIN, COMMIT or ROLLBACK.
-    pub(crate) fn on_implicit_tx_reply(
-        &mut self,
-        tag: u8,
-        whole: &[u8],
-        body: &[u8],
-        cx: &mut StepContext<'_>,
-    ) {
-        match tag {
-            b'E' => self.on_implicit_tx_error(whole, body, cx),
-            b'Z' => self.on_implicit_tx_ready_for_query(whole, body, cx),
-            b'C' => {}
-            other => self.end_on_unexpected_reply(
-                &format!("message type 0x{other:02x} for a transaction"),
-                cx,
-            ),
-        }
-    }
-
-    fn on_implicit_tx_error(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
-        let Session { enforcer, protocol, masking, .. } = self;
-        if let Some(meter) = &enforcer.usage.meter
-            && matches!(meter.engine.implicit_tx, ImplicitTransaction::Rollback(_))
-        {
-            // The ROLLBACK is retried. The client already has the statement's own error.
-            return;
-        }
-
-        masking.guesses.on_rollback();
-        if let Some(PendingReply::Wrap(run)) = protocol.replies.pending.front_mut() {
-            run.note_error(frame::error_field(body, b'C').unwrap_or_default());
-        }
-
-        // E3: a deferred constraint or trigger can quote a row.
-        self.forward_error(whole, body, None, write::ErrorPositions::LeftOut, cx);
-    }
-
-    fn on_implicit_tx_ready_for_query(
+    /// Handles the ReadyForQuery after the edge's own BEGIN, COMMIT or ROLLBACK.
+    pub(crate) fn on_implicit_tx_ready_for_query(
         &mut self,
         whole: &[u8],
         body: &[u8],
@@ -140,10 +105,8 @@ impl<G: Gate> Session<G> {
                 let Session { gate, enforcer, protocol, .. } = self;
                 let prepared = &mut protocol.prepared;
                 record_statement_outcome(gate, &run, true, prepared, enforcer, cx);
-                self.end_on_unexpected_reply(
-                    "an unexpected transaction status after BEGIN, COMMIT or ROLLBACK",
-                    cx,
-                );
+                let what = "an unexpected transaction status after BEGIN, COMMIT or ROLLBACK";
+                self.end(end_on_unexpected_reply(what), cx);
                 return;
             }
         }
@@ -175,6 +138,27 @@ impl ProtocolState {
 }
 
 impl ReplyTracker {
+    /// Handles an error in the edge's own BEGIN, COMMIT or ROLLBACK. `Pass` means that the client must get it.
+    pub(crate) fn on_implicit_tx_error(
+        &mut self,
+        body: &[u8],
+        guesses: &mut UncommittedGuesses,
+        usage: &PostgresUsage,
+    ) -> FrameAction {
+        if let Some(meter) = &usage.meter
+            && matches!(meter.engine.implicit_tx, ImplicitTransaction::Rollback(_))
+        {
+            // The ROLLBACK is retried. The client already has the statement's own error.
+            return FrameAction::Drop;
+        }
+
+        guesses.on_rollback();
+        if let Some(PendingReply::Wrap(run)) = self.pending.front_mut() {
+            run.note_error(frame::error_field(body, b'C').unwrap_or_default());
+        }
+        FrameAction::Pass
+    }
+
     /// Sends COMMIT or ROLLBACK once the wrapped statement has been answered.
     pub(crate) fn end_implicit_tx(
         &mut self,

@@ -23,7 +23,7 @@ use crate::session::approval::change_tracker::ChangeTracker;
 use crate::session::freshness::FreshnessTracker;
 use crate::session::masking::rollback_oracle::UncommittedGuesses;
 use crate::session::protocol::pending::{PendingReply, UndoRecord};
-use crate::session::protocol::replies::{CopyInState, ReplyTracker, rows_affected};
+use crate::session::protocol::replies::{CopyInState, ReplyTracker, command_tag, rows_affected};
 use crate::session::protocol::transaction_block::is_multi_statement_ending_tx;
 use crate::session::{PostgresUsage, Session, StepContext};
 use crate::wire::frame::{self, FrameHeader};
@@ -78,65 +78,65 @@ impl<G: Gate> Session<G> {
         rest: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<FrameAction> {
-        let is_indexed = self.enforcer.disclosures.is_some();
-        if is_indexed && self.awaits_indexed_row(header, rest) {
+        let Session { enforcer, protocol, freshness, masking, changes, .. } = self;
+        let replies = &mut protocol.replies;
+        let is_indexed = enforcer.disclosures.is_some();
+        if is_indexed && replies.awaits_indexed_row(header, rest, enforcer) {
             return None;
         }
-        if self.enforcer.usage.meter.is_some()
-            && self.meter_frame(header, rest, cx) == FrameAction::Drop
-        {
-            return Some(FrameAction::Drop);
+
+        let usage = &mut enforcer.usage;
+        if usage.meter.is_some() {
+            match replies.meter_frame(header, rest, freshness, usage) {
+                Ok(FrameAction::Pass) => {}
+                Ok(FrameAction::Drop) => return Some(FrameAction::Drop),
+                Err(excess) => {
+                    replies.cancel_over_limit(&excess, &mut masking.guesses, changes, usage, cx);
+                    return Some(FrameAction::Drop);
+                }
+            }
         }
+
         if is_indexed {
-            self.collect_disclosures(header, rest, cx);
+            masking.collect_disclosures(header, rest, protocol, enforcer, cx);
         }
         Some(FrameAction::Pass)
     }
+}
 
-    /// Meters the server frame at the start of `rest`.
-    pub(crate) fn meter_frame(
-        &mut self,
+impl ReplyTracker {
+    /// Meters the server frame at the start of `rest`. Fails with the limit that it exceeds.
+    #[inline]
+    fn meter_frame(
+        &self,
         header: FrameHeader,
         rest: &[u8],
-        cx: &mut StepContext<'_>,
-    ) -> FrameAction {
-        let Session { enforcer, protocol, freshness, masking, changes, .. } = self;
-        let Some(meter) = &mut enforcer.usage.meter else { return FrameAction::Pass };
+        freshness: &FreshnessTracker,
+        usage: &mut PostgresUsage,
+    ) -> Result<FrameAction, CutoffReason> {
+        let Some(meter) = &mut usage.meter else { return Ok(FrameAction::Pass) };
 
         // A notice can carry data, so it counts as a row.
         let is_data = matches!(header.tag, b'D' | b'd' | b'N') && freshness.probe.is_none();
         if meter.stage != MeterStage::Counting {
             // A Describe before the statement still needs its reply.
-            let has_begun =
-                protocol.replies.pending.front().is_some_and(|it| it.running_statement().is_some());
+            let has_begun = self.pending.front().is_some_and(|it| it.running_statement().is_some());
             let silent =
                 is_data || (has_begun && matches!(header.tag, b'T' | b't' | b'n' | b'H' | b'c'));
-            return if silent { FrameAction::Drop } else { FrameAction::Pass };
+            return Ok(if silent { FrameAction::Drop } else { FrameAction::Pass });
         }
 
         // Rows are streamed. A notice is seen repeatedly until it is complete, and must be counted
         // only once.
         let is_there = header.tag != b'N' || rest.len() >= header.total_len;
         if !is_data || !is_there {
-            return FrameAction::Pass;
+            return Ok(FrameAction::Pass);
         }
 
         if header.tag == b'N' {
-            enforcer.usage.rows_seen += u64::from(enforcer.usage.is_counting);
+            usage.rows_seen += u64::from(usage.is_counting);
         }
-        match meter.on_row(header.total_len as u64) {
-            None => FrameAction::Pass,
-            Some(excess) => {
-                protocol.replies.cancel_over_limit(
-                    &excess,
-                    &mut masking.guesses,
-                    changes,
-                    &mut enforcer.usage,
-                    cx,
-                );
-                FrameAction::Drop
-            }
-        }
+        meter.on_row(header.total_len as u64).map_or(Ok(FrameAction::Pass), Err)
     }
 
     /// Meters CommandComplete or an equivalent message. `Drop` means that it is discarded or
@@ -144,18 +144,20 @@ impl<G: Gate> Session<G> {
     pub(crate) fn meter_command_complete(
         &mut self,
         whole: &[u8],
-        tag: &[u8],
+        gate: &mut impl Gate,
+        guesses: &mut UncommittedGuesses,
+        changes: &mut ChangeTracker,
+        usage: &mut PostgresUsage,
         cx: &mut StepContext<'_>,
     ) -> FrameAction {
-        let Session { gate, enforcer, protocol, masking, changes, .. } = self;
-        let Some(meter) = &mut enforcer.usage.meter else { return FrameAction::Pass };
+        let Some(meter) = &mut usage.meter else { return FrameAction::Pass };
         meter.engine.completed_count = meter.engine.completed_count.saturating_add(1);
 
         if meter.stage == MeterStage::Counting
-            && let Some(run) =
-                protocol.replies.pending.front().and_then(PendingReply::running_statement)
+            && let Some(run) = self.pending.front().and_then(PendingReply::running_statement)
         {
             let facts = &run.decision.facts;
+            let tag = command_tag(whole.first().copied().unwrap_or_default(), frame::body(whole));
             let stored = if may_create_table_as(facts) && tag.starts_with(b"SELECT ") {
                 frame::command_tag_row_count(tag)
             } else {
@@ -173,20 +175,15 @@ impl<G: Gate> Session<G> {
                         *holds_retry = is_held;
                     }
                 }
-                protocol.replies.fail_over_limit(
-                    &excess,
-                    &mut masking.guesses,
-                    changes,
-                    &mut enforcer.usage,
-                );
+                self.fail_over_limit(&excess, guesses, changes, usage);
             }
         }
 
-        let statements = match protocol.replies.pending.front() {
+        let statements = match self.pending.front() {
             Some(PendingReply::Query(run)) => run.decision.facts.statements,
             _ => 0,
         };
-        let Some(meter) = &mut enforcer.usage.meter else { return FrameAction::Pass };
+        let Some(meter) = &mut usage.meter else { return FrameAction::Pass };
         if meter.stage == MeterStage::Counting {
             let last = meter.engine.completed_count >= statements;
             // Report completion only after the transaction has committed, as the server does.
@@ -197,14 +194,12 @@ impl<G: Gate> Session<G> {
             };
         }
 
-        if matches!(protocol.replies.pending.front(), Some(PendingReply::Execute(_))) {
-            protocol.replies.fail_tx_after_over_limit_execute(&mut enforcer.usage, cx);
+        if matches!(self.pending.front(), Some(PendingReply::Execute(_))) {
+            self.fail_tx_after_over_limit_execute(usage, cx);
         }
         FrameAction::Drop
     }
-}
 
-impl ReplyTracker {
     /// Returns true if the statement must be metered. `portal` is the portal that it executes, if
     /// any.
     #[inline]

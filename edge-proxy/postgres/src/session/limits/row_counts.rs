@@ -6,6 +6,7 @@
 //! fails as it would for any other limit, and its transaction is rolled back.
 
 use writ_enforcement::MeterStage;
+use writ_model::Timestamp;
 use writ_model::approval::impact::RowCounts;
 
 use crate::gate::approval_support::{ROW_COUNTS_QUERY, RUN_DEFERRED_CONSTRAINTS_SQL};
@@ -16,8 +17,8 @@ use crate::session::masking::server_messages::forward_notice;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::prepared_names::PreparedNames;
-use crate::session::protocol::replies::rows_affected;
-use crate::session::{PostgresUsage, Session, StepContext};
+use crate::session::protocol::replies::{ReplyTracker, rows_affected};
+use crate::session::{PostgresEnforcer, PostgresUsage, StepContext};
 use crate::wire::{frame, write};
 
 /// The name of the statement and the portal that read the counts.
@@ -140,23 +141,22 @@ pub(crate) fn defer_ready_for_query(
     defers
 }
 
-/// Handles the row of a reading.
-pub(crate) fn on_row_counts<G: Gate>(
-    session: &mut Session<G>,
+/// Handles the row of a reading. After the second reading, returns the withheld completion message for the caller to handle.
+#[must_use]
+pub(crate) fn on_row_counts(
+    gate: &impl Gate,
     row: Option<&[u8]>,
-    cx: &mut StepContext<'_>,
-) {
-    let Session { gate, enforcer, protocol, .. } = session;
+    replies: &ReplyTracker,
+    enforcer: &mut PostgresEnforcer,
+    now: Timestamp,
+) -> Option<Vec<u8>> {
     let counts = row.and_then(frame::read_data_row).and_then(|row| gate.parse_row_counts(&row));
-    let Some(meter) = &mut enforcer.usage.meter else { return };
-    let Some(PendingMeasurement { counts_before, completion }) = meter.engine.measurement.take()
-    else {
-        return;
-    };
+    let meter = enforcer.usage.meter.as_mut()?;
+    let PendingMeasurement { counts_before, completion } = meter.engine.measurement.take()?;
     let Some(completion) = completion else {
         meter.engine.measurement =
             Some(PendingMeasurement { counts_before: counts, completion: None });
-        return;
+        return None;
     };
 
     let changed = counts.zip(counts_before).map(|(after, before)| after.excess_over(&before));
@@ -165,52 +165,41 @@ pub(crate) fn on_row_counts<G: Gate>(
         let reported = rows_affected(body.strip_suffix(b"\0").unwrap_or(body));
         enforcer.admission.approved.complete_row_limit_check(check, changed.as_ref(), reported);
     }
-    if let Some(run) = protocol.replies.pending.front().and_then(PendingReply::running_statement) {
-        let review = gate.review_write(&run.decision, changed.as_ref(), cx.now);
+    if let Some(run) = replies.pending.front().and_then(PendingReply::running_statement) {
+        let review = gate.review_write(&run.decision, changed.as_ref(), now);
         meter.on_measured(&run.decision, changed, review);
     }
 
-    session.on_command_complete(
-        completion.first().copied().unwrap_or_default(),
-        &completion,
-        body,
-        cx,
-    );
+    Some(completion)
 }
 
-/// Handles a notice or an error during a reading. The error of a deferred constraint or a cancel
-/// request becomes the statement's own.
-pub(crate) fn on_row_count_notice_or_error<G: Gate>(
-    session: &mut Session<G>,
+/// Handles a notice or an error during a reading. Returns true for an error, such as that of a deferred constraint or a
+/// cancel request, which the caller must handle as the statement's own.
+#[must_use]
+pub(crate) fn on_row_count_notice_or_error(
+    gate: &impl Gate,
     tag: u8,
     whole: &[u8],
+    protocol: &mut ProtocolState,
+    freshness: &mut FreshnessTracker,
+    usage: &mut PostgresUsage,
     cx: &mut StepContext<'_>,
-) {
-    let Session { gate, enforcer, protocol, freshness, .. } = session;
+) -> bool {
     let body = frame::body(whole);
     if tag == b'N' {
         if frame::error_field(body, b'C') != Some(NO_TRANSACTION_SQLSTATE) {
-            forward_notice(
-                gate,
-                whole,
-                body,
-                protocol,
-                &freshness.ddl_race,
-                &mut enforcer.usage,
-                cx,
-            );
+            forward_notice(gate, whole, body, protocol, &freshness.ddl_race, usage, cx);
         }
-        return;
+        return false;
     }
 
     freshness.probe = None;
     protocol.replies.pending.retain(|pending| !matches!(pending, PendingReply::Own { .. }));
-    let is_first =
-        pending_measurement(&mut enforcer.usage).is_some_and(|it| it.completion.take().is_none());
+    let is_first = pending_measurement(usage).is_some_and(|it| it.completion.take().is_none());
     if is_first && matches!(protocol.replies.pending.front(), Some(PendingReply::Query(_))) {
         // The server skips the Query, and everything else until Sync.
         write::empty_frame(b'S', cx.out.control_buffer());
     }
 
-    session.on_error_response(whole, body, cx);
+    true
 }

@@ -4,12 +4,11 @@
 use std::sync::Arc;
 
 use writ_enforcement::throttle::rate_limit::TokenBucket;
-use writ_enforcement::{RequestKind, ThrottleOutcome};
+use writ_enforcement::{RequestKind, StatementThrottle, ThrottleOutcome};
 
-use crate::gate::Gate;
+use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
 use crate::session::{Session, StepContext};
-use crate::wire::frame::FrameHeader;
 
 impl<G: Gate> Session<G> {
     /// Counts the session's statements in `rate`, which it shares with its principal's other sessions.
@@ -21,32 +20,40 @@ impl<G: Gate> Session<G> {
     pub fn on_wake(&mut self) {
         self.enforcer.throttle.on_wake();
     }
+}
 
-    /// Applies the rate limit to a message. Returns `None` if it may proceed, `Some(None)` if it
-    /// must wait, and otherwise the number of bytes consumed by refusing it.
-    pub(crate) fn apply_rate_limit(
-        &mut self,
-        header: FrameHeader,
-        cx: &mut StepContext<'_>,
-    ) -> Option<Option<usize>> {
-        let kind = match header.tag {
-            b'Q' | b'F' => RequestKind::Query,
-            b'P' => RequestKind::Prepare,
-            b'E' => RequestKind::Execute,
-            _ => return None,
-        };
+/// The result of applying the rate limit to a message.
+#[must_use]
+pub(crate) enum RateLimitCheck {
+    Proceed,
+    /// The message stays in the buffer until its turn.
+    Wait,
+    Refused(Arc<PostgresDecision>),
+}
 
-        match self.enforcer.throttle.check(kind, cx.now) {
-            ThrottleOutcome::Proceed => return None,
-            ThrottleOutcome::Wait => {}
-            ThrottleOutcome::Wake { at, refused } => {
-                cx.out.effects.push(Effect::Wake { at, refused })
-            }
-            ThrottleOutcome::Refuse(code, denial) => {
-                let decision = self.gate.refuse(code, &denial.reason, &denial.next_step);
-                return Some(self.refuse_frame(header, &decision, cx));
-            }
+/// Applies the rate limit to a message of type `tag`.
+pub(crate) fn apply_rate_limit(
+    throttle: &mut StatementThrottle,
+    tag: u8,
+    gate: &mut impl Gate,
+    cx: &mut StepContext<'_>,
+) -> RateLimitCheck {
+    let kind = match tag {
+        b'Q' | b'F' => RequestKind::Query,
+        b'P' => RequestKind::Prepare,
+        b'E' => RequestKind::Execute,
+        _ => return RateLimitCheck::Proceed,
+    };
+
+    match throttle.check(kind, cx.now) {
+        ThrottleOutcome::Proceed => RateLimitCheck::Proceed,
+        ThrottleOutcome::Wait => RateLimitCheck::Wait,
+        ThrottleOutcome::Wake { at, refused } => {
+            cx.out.effects.push(Effect::Wake { at, refused });
+            RateLimitCheck::Wait
         }
-        Some(None)
+        ThrottleOutcome::Refuse(code, denial) => {
+            RateLimitCheck::Refused(gate.refuse(code, &denial.reason, &denial.next_step))
+        }
     }
 }

@@ -13,7 +13,7 @@ use writ_postgres::hardening::{is_cancel_or_terminate_query, is_maintenance, nee
 use super::{LimitedSession, transfer};
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::approval::change_tracker::OUTSIDE_TRANSACTION_HINT;
-use crate::session::approval::settings::SettingChange;
+use crate::session::approval::settings::{MeaningfulSettings, SettingChange};
 use crate::session::approval::temporary_tables::{
     may_reference_temp_relation, mentions_temp_schema,
 };
@@ -75,66 +75,90 @@ pub(crate) fn route_statement_to_login<G: Gate>(
     stage: RouteStage,
     cx: &mut StepContext<'_>,
 ) -> Option<LimitCheck> {
-    let is_on_main = writer_session(&session.login)?.main_login.is_some();
+    let Session { gate, enforcer, protocol, freshness, lease, changes, login: state, .. } = session;
+    let login = writer_session(state)?;
+    let replies = &mut protocol.replies;
     // A held statement moves when its grant is used.
-    let outcome = match (session.enforcer.admission.is_pending(), is_on_main) {
+    let route = match (enforcer.admission.is_pending(), login.main_login.is_some()) {
         (true, _) if matches!(decision.policy.verdict, Verdict::Hold(_)) => return None,
-        (_, true) => route_from_main_login(session, decision, stage, cx),
+        (_, true) => route_from_main_login(login, decision, stage, replies, cx),
         (false, false) if stage == RouteStage::Start => {
-            route_from_writer_role(session, decision, cx)
+            route_from_writer_role(login, decision, gate, &changes.settings, replies, cx)
         }
         (_, false) => return None,
     };
 
-    match outcome {
-        Ok(waits) => waits.then_some(LimitCheck::Wait),
-        Err((what, next_step)) => {
-            session.login.limited.iter_mut().for_each(|login| login.transfer_count = 0);
-            Some(LimitCheck::Refused(session.gate.refuse(sqlstate::REFUSED, &what, next_step)))
-        }
+    let refusal = match route {
+        Route::Stay => return None,
+        Route::Wait => return Some(LimitCheck::Wait),
+        Route::Move => match start_login_change(state, protocol, freshness, lease, cx) {
+            Ok(()) => return Some(LimitCheck::Wait),
+            Err(refusal) => refusal,
+        },
+        Route::Refuse(refusal) => refusal,
+    };
+
+    state.limited.iter_mut().for_each(|login| login.transfer_count = 0);
+    Some(LimitCheck::Refused(gate.refuse(sqlstate::REFUSED, &refusal.reason, refusal.next_step)))
+}
+
+/// The next step of a writer session's statement.
+enum Route {
+    /// The statement continues on the current connection.
+    Stay,
+    /// The pending replies must arrive first.
+    Wait,
+    /// The session must move to its other login. No reply is pending.
+    Move,
+    Refuse(RouteRefusal),
+}
+
+/// The reason why a statement can run on neither login.
+struct RouteRefusal {
+    reason: String,
+    next_step: &'static str,
+}
+
+impl RouteRefusal {
+    fn new(reason: impl Into<String>, next_step: &'static str) -> Self {
+        Self { reason: reason.into(), next_step }
     }
 }
 
-/// True if the message must wait, or the reason and the next step of its refusal.
-type Routed = Result<bool, (String, &'static str)>;
-
-fn route_from_writer_role<G: Gate>(
-    session: &mut Session<G>,
+fn route_from_writer_role(
+    login: &LimitedSession,
     decision: &PostgresDecision,
+    gate: &impl Gate,
+    settings: &MeaningfulSettings,
+    replies: &mut ReplyTracker,
     cx: &mut StepContext<'_>,
-) -> Routed {
+) -> Route {
     let facts = &decision.facts;
     match &decision.policy.verdict {
-        Verdict::Deny(_) => Ok(false),
-        Verdict::Hold(_) if !exceeds_writer_rights(decision) => Ok(false),
-        // Admission needs the state of the transaction, for `refuse_if_approval_cannot_help`.
-        Verdict::Hold(_) => Ok(!session.protocol.replies.check_all_answered_or_flush(cx)),
-        Verdict::Allow if !is_permitted_on_main_login(decision) => Ok(false),
+        Verdict::Deny(_) => Route::Stay,
+        Verdict::Hold(_) if !exceeds_writer_rights(decision) => Route::Stay,
+        Verdict::Hold(_) => {
+            // Admission needs the state of the transaction, for `refuse_if_approval_cannot_help`.
+            if replies.check_all_answered_or_flush(cx) { Route::Stay } else { Route::Wait }
+        }
+        Verdict::Allow if !is_permitted_on_main_login(decision) => Route::Stay,
         Verdict::Allow => {
-            if !session.protocol.replies.check_all_answered_or_flush(cx) {
-                return Ok(true);
+            if !replies.check_all_answered_or_flush(cx) {
+                return Route::Wait;
             }
 
             if is_maintenance(facts)
                 && !facts.writes.is_empty()
-                && session.changes.settings.most_significant_change() == SettingChange::Any
+                && settings.most_significant_change() == SettingChange::Any
             {
                 let reason = "this session has changed settings that could affect the rows which the statement stores for everybody";
-                return Err((reason.to_owned(), "run it in a new session"));
+                return Route::Refuse(RouteRefusal::new(reason, "run it in a new session"));
             }
 
-            let is_free = writer_session(&session.login)
-                .is_some_and(|login| can_change_login(&session.protocol.replies, login));
-            if is_free && !may_reference_temp_relation(&session.gate, decision) {
-                start_login_change(
-                    &mut session.login,
-                    &mut session.protocol,
-                    &mut session.freshness,
-                    &mut session.lease,
-                    cx,
-                )
+            if can_change_login(replies, login) && !may_reference_temp_relation(gate, decision) {
+                Route::Move
             } else {
-                Ok(false)
+                Route::Stay
             }
         }
     }
@@ -169,46 +193,38 @@ pub(crate) fn refuse_if_approval_cannot_help(
     Some(DiagnosticMessage::error(sqlstate::REFUSED, reason, hint).with_decision(decision, None))
 }
 
-fn route_from_main_login<G: Gate>(
-    session: &mut Session<G>,
+fn route_from_main_login(
+    login: &LimitedSession,
     decision: &PostgresDecision,
     stage: RouteStage,
+    replies: &mut ReplyTracker,
     cx: &mut StepContext<'_>,
-) -> Routed {
+) -> Route {
     let facts = &decision.facts;
     let verdict = &decision.policy.verdict;
     let is_held = matches!(verdict, Verdict::Hold(_));
     let is_allowed = *verdict == Verdict::Allow;
     // An approved query string can leave its own transaction open.
-    let is_open = session.protocol.replies.transaction != TransactionStatus::Idle;
+    let is_open = replies.transaction != TransactionStatus::Idle;
     let ends_transaction = is_open
         && facts.kinds.iter().eq([&StatementKind::Transaction])
         && facts.session.contains(&SessionEffect::TransactionEnd);
     if (is_allowed && (ends_transaction || (!is_open && is_permitted_on_main_login(decision))))
         || (is_held && (stage == RouteStage::Execute || needs_main_login(facts)))
     {
-        return Ok(false);
+        return Route::Stay;
     }
 
-    if !session.protocol.replies.check_all_answered_or_flush(cx) {
-        return Ok(true);
+    if !replies.check_all_answered_or_flush(cx) {
+        return Route::Wait;
     }
-    if stage != RouteStage::Execute
-        && writer_session(&session.login)
-            .is_some_and(|login| can_change_login(&session.protocol.replies, login))
-    {
-        return start_login_change(
-            &mut session.login,
-            &mut session.protocol,
-            &mut session.freshness,
-            &mut session.lease,
-            cx,
-        );
+    if stage != RouteStage::Execute && can_change_login(replies, login) {
+        return Route::Move;
     }
     match is_allowed && stage != RouteStage::Parse {
-        true => Err((NOT_APPROVED_MESSAGE.to_owned(), OUTSIDE_TRANSACTION_HINT)),
+        true => Route::Refuse(RouteRefusal::new(NOT_APPROVED_MESSAGE, OUTSIDE_TRANSACTION_HINT)),
         // A held statement runs only after its own approval.
-        false => Ok(false),
+        false => Route::Stay,
     }
 }
 
@@ -219,17 +235,20 @@ fn start_login_change(
     freshness: &mut FreshnessTracker,
     lease: &mut ConnectionLease,
     cx: &mut StepContext<'_>,
-) -> Routed {
-    let Some(login) = login_state.limited.as_deref_mut() else { return Ok(false) };
+) -> Result<(), RouteRefusal> {
+    let Some(login) = login_state.limited.as_deref_mut() else { return Ok(()) };
     if let Some(reason) = login.failure.take() {
-        return Err((reason, "run it in a new session"));
+        return Err(RouteRefusal::new(reason, "run it in a new session"));
     }
     login.transfer_count += 1;
     if login.transfer_count > LOGIN_CHANGES_MAX {
-        return Err((MEANING_DIFFERS_MESSAGE.to_owned(), "qualify its names with their schemas"));
+        return Err(RouteRefusal::new(
+            MEANING_DIFFERS_MESSAGE,
+            "qualify its names with their schemas",
+        ));
     }
     transfer::start_login_transfer(login_state, protocol, freshness, lease, cx);
-    Ok(true)
+    Ok(())
 }
 
 /// Returns true if a held statement may move or is on the main login, and so needs its approval before its Bind.
@@ -274,7 +293,7 @@ pub(crate) fn route_and_recheck_approved<G: Gate>(
                 cx,
             )
             .err()?;
-            return Some(Err(refused.0));
+            return Some(Err(refused.reason));
         }
         if is_needed {
             return Some(Err(IN_TRANSACTION_MESSAGE.to_owned()));

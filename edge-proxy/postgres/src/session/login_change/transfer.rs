@@ -11,6 +11,7 @@ use writ_postgres::hardening::hex_encoded_sql_text;
 use super::{LimitedSession, MainLoginVisit, SETTINGS_MAX};
 use crate::gate::{Gate, SessionNames};
 use crate::outbox::Effect;
+use crate::session::ending::SessionEnd;
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::{
     PROBE_STATEMENT_NAME, Probe, REPLIES_PER_PROBE_STATEMENT, encode_probe_messages,
@@ -132,14 +133,15 @@ fn request_other_login_connection(
 }
 
 /// Continues the move with the rows of the statements that were sent last.
-pub(crate) fn advance_transfer_with_rows<G: Gate>(
-    session: &mut Session<G>,
+pub(crate) fn advance_transfer_with_rows(
+    state: &mut LoginState,
     rows: &[Vec<u8>],
+    freshness: &mut FreshnessTracker,
+    lease: &mut ConnectionLease,
     cx: &mut StepContext<'_>,
-) {
-    let Session { login: state, freshness, lease, .. } = session;
-    let Some(login) = state.limited.as_deref_mut() else { return };
-    let Some(transfer) = &mut login.transfer else { return };
+) -> Result<(), SessionEnd> {
+    let Some(login) = state.limited.as_deref_mut() else { return Ok(()) };
+    let Some(transfer) = &mut login.transfer else { return Ok(()) };
 
     match std::mem::replace(&mut transfer.step, TransferStep::Connecting) {
         TransferStep::Reading if login.main_login.is_some() => {
@@ -158,14 +160,11 @@ pub(crate) fn advance_transfer_with_rows<G: Gate>(
         }
         TransferStep::Restoring => finish_login_transfer(state, freshness, lease),
         TransferStep::Connecting => {
-            session.end_with_error(
-                sqlstate::UNAVAILABLE,
-                "the session could not change its login",
-                EndReason::Unavailable,
-                cx,
-            );
+            let why = "the session could not change its login";
+            return Err(SessionEnd::error(sqlstate::UNAVAILABLE, why, EndReason::Unavailable));
         }
     }
+    Ok(())
 }
 
 /// Reports the result of [`Effect::ConnectMainLogin`]: the new connection's names, or the reason that there is

@@ -6,10 +6,13 @@ use writ_audit::disclosure::PossibleDisclosure;
 use writ_enforcement::disclosure::DisclosurePlan;
 use writ_model::StatementKind;
 
+use super::MaskingState;
 use super::screening::ScreeningState;
-use crate::gate::{Gate, PostgresDecision};
+use crate::gate::PostgresDecision;
+use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
-use crate::session::{Session, StepContext};
+use crate::session::protocol::replies::ReplyTracker;
+use crate::session::{PostgresEnforcer, StepContext};
 use crate::wire::frame::{self, FrameHeader};
 
 /// The largest row that is buffered to read its values, in bytes. A larger one is streamed.
@@ -46,27 +49,35 @@ fn is_deferred_error(error: Option<&[u8]>, answered: Option<&PendingReply>) -> b
         }
 }
 
-impl<G: Gate> Session<G> {
+impl ReplyTracker {
     /// Returns true if the next message is a row that must arrive completely, so that its values can be read.
-    pub(crate) fn awaits_indexed_row(&self, header: FrameHeader, rest: &[u8]) -> bool {
-        let Session { enforcer, protocol, .. } = self;
+    #[inline]
+    pub(crate) fn awaits_indexed_row(
+        &self,
+        header: FrameHeader,
+        rest: &[u8],
+        enforcer: &PostgresEnforcer,
+    ) -> bool {
         let Some(collector) = &enforcer.disclosures else { return false };
-        let running = protocol.replies.pending.front().and_then(PendingReply::statement_number);
+        let running = self.pending.front().and_then(PendingReply::statement_number);
         header.tag == b'D'
             && (rest.len() + 1..=INDEXED_ROW_BYTES_MAX).contains(&header.total_len)
             && running.is_some_and(|number| collector.plan_of(number).is_some())
             && collector.wants_values()
     }
+}
 
+impl MaskingState {
     /// Passes a message that is not dropped to the collector. Only a row may be incomplete.
     #[inline(never)]
     pub(crate) fn collect_disclosures(
         &mut self,
         header: FrameHeader,
         rest: &[u8],
+        protocol: &ProtocolState,
+        enforcer: &mut PostgresEnforcer,
         cx: &mut StepContext<'_>,
     ) {
-        let Session { enforcer, protocol, masking, .. } = self;
         let pending = &protocol.replies.pending;
         if header.tag == b'E'
             && let Some(collector) = &enforcer.disclosures
@@ -89,13 +100,13 @@ impl<G: Gate> Session<G> {
         // The server's answer to a refused statement is the error that the edge provoked.
         let Some(run) = run.filter(|it| it.refusal.is_none() || header.tag != b'E') else { return };
 
-        let plan = || masking.screening.disclosure_plan(&run.decision);
+        let plan = || self.screening.disclosure_plan(&run.decision);
         let Some(collector) = enforcer.disclosure_collector(run.number, plan, cx.journal, cx.now)
         else {
             return;
         };
 
-        let reader = &mut masking.on_demand.get_or_insert_default().disclosed_rows;
+        let reader = &mut self.on_demand.get_or_insert_default().disclosed_rows;
         match (header.tag, rest.get(..header.total_len).map(frame::body)) {
             (b'T', Some(body)) => {
                 if let Some(plan) = collector.plan_of(run.number).cloned() {

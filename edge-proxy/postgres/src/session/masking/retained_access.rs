@@ -12,11 +12,12 @@ use writ_model::facts::{CursorUse, SessionEffect};
 use writ_model::{StatementFacts, Verdict, sqlstate};
 
 use crate::gate::{Gate, PostgresDecision, RetainedColumn};
+use crate::session::ending::SessionEnd;
 use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::probe::has_temporary_relations;
 use crate::session::masking::screening::ScreeningState;
 use crate::session::protocol::replies::ReplyTracker;
-use crate::session::{PREPARES_PER_NAME_MAX, PostgresUsage, Session, StepContext};
+use crate::session::{PREPARES_PER_NAME_MAX, PostgresUsage, StepContext};
 
 /// A session's open cursors, and the sensitive columns that it may have stored.
 #[derive(Debug, Default)]
@@ -104,6 +105,21 @@ impl RetainedData {
         fetched.chain(held.map(|(name, _)| name.clone())).collect()
     }
 
+    /// Fails if the session's temporary relations hold values that the principal may no longer see. The session must then
+    /// end, because the edge cannot tell which statements read them.
+    pub(crate) fn end_if_temp_data_revoked(&mut self, gate: &impl Gate) -> Result<(), SessionEnd> {
+        let stamp = gate.version();
+        if self.stored.is_empty() || std::mem::replace(&mut self.checked_version, stamp) == stamp {
+            return Ok(());
+        }
+
+        if self.stored.values().any(|column| gate.is_mask_stricter(column)) {
+            let why = "this session has temporary tables with values that are now masked for you";
+            return Err(SessionEnd::error(sqlstate::REFUSED, why, EndReason::Revoked));
+        }
+        Ok(())
+    }
+
     /// Drops all cursors except those WITH HOLD at the end of a transaction.
     pub(crate) fn end_transaction(&mut self) {
         if !self.cursors.is_empty() {
@@ -113,27 +129,6 @@ impl RetainedData {
                 !opened.is_empty()
             });
         }
-    }
-}
-
-impl<G: Gate> Session<G> {
-    /// Ends the session if its temporary relations hold values that the principal may no longer
-    /// see, because the edge cannot tell which statements read them. Returns true if the session
-    /// ended.
-    pub(crate) fn end_if_temp_data_revoked(&mut self, cx: &mut StepContext<'_>) -> bool {
-        let Session { gate, masking, .. } = self;
-        let stamp = gate.version();
-        let Some(taken) = masking.screening.retained_data() else { return false };
-        if taken.stored.is_empty() || std::mem::replace(&mut taken.checked_version, stamp) == stamp
-        {
-            return false;
-        }
-        let lost = taken.stored.values().any(|column| gate.is_mask_stricter(column));
-        if lost {
-            let why = "this session has temporary tables with values that are now masked for you";
-            self.end_with_error(sqlstate::REFUSED, why, EndReason::Revoked, cx);
-        }
-        lost
     }
 }
 

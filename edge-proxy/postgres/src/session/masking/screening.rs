@@ -13,10 +13,11 @@ use super::plan_costs;
 use super::retained_access::RetainedData;
 use crate::gate::{Gate, PostgresDecision};
 use crate::screen::{self, SCREENED_ROW_BYTES_MAX, ScreeningPlan, ScreeningRules};
+use crate::session::ending::SessionEnd;
 use crate::session::masking::server_messages::send_frame_parts;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::{ReplyTracker, send_to_client};
-use crate::session::{PostgresUsage, Session, StepContext};
+use crate::session::{PostgresUsage, StepContext};
 use crate::wire::frame::{self, FrameHeader};
 use crate::wire::write;
 
@@ -193,24 +194,16 @@ impl ScreeningState {
     }
 }
 
-impl<G: Gate> Session<G> {
-    /// Returns true if a message to be screened has fully arrived. Ends the session if it is too
-    /// large.
-    pub(crate) fn has_complete_frame(
-        &mut self,
-        header: FrameHeader,
-        rest: &[u8],
-        cx: &mut StepContext<'_>,
-    ) -> bool {
-        let bytes = header.total_len;
-        if bytes > SCREENED_ROW_BYTES_MAX {
-            let text =
-                format!("a row of {bytes} bytes is too large to be screened for sensitive values");
-            self.end_with_error(sqlstate::TOO_LARGE, &text, EndReason::Protocol, cx);
-            return false;
-        }
-        rest.len() >= bytes
+/// Returns true if a message to be screened has fully arrived. Fails if it is too large.
+#[inline]
+pub(crate) fn has_complete_frame(header: FrameHeader, rest: &[u8]) -> Result<bool, SessionEnd> {
+    let bytes = header.total_len;
+    if bytes > SCREENED_ROW_BYTES_MAX {
+        let text =
+            format!("a row of {bytes} bytes is too large to be screened for sensitive values");
+        return Err(SessionEnd::error(sqlstate::TOO_LARGE, &text, EndReason::Protocol));
     }
+    Ok(rest.len() >= bytes)
 }
 
 fn merge_rules(to: &mut Option<Arc<ScreeningRules>>, screen: &ScreeningRules) {

@@ -9,11 +9,14 @@ use writ_model::sqlstate::SqlState;
 use crate::gate::Gate;
 use crate::message_redaction::{REDACTION_MARKER, RedactionRules, redact_message, redact_quoted};
 use crate::screen::ValueDetector;
+use crate::session::ending::SessionEnd;
+use crate::session::freshness::FreshnessTracker;
 use crate::session::freshness::ddl_race::DdlRaceDetector;
+use crate::session::masking::screening::ScreeningState;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::{ReplyTracker, send_to_client};
-use crate::session::{PostgresUsage, Session, StepContext};
+use crate::session::{PostgresEnforcer, PostgresUsage, StepContext};
 use crate::wire::frame;
 use crate::wire::write::{self};
 
@@ -184,40 +187,45 @@ fn may_reveal_masked_values(
     (maintains || (front.is_some() && ddl_race.has_lost_race)) && gate.has_masked_data()
 }
 
-impl<G: Gate> Session<G> {
+impl ScreeningState {
     /// Forwards a notification. Its payload is redacted, because another session's code may have
     /// built it from rows.
     pub(crate) fn forward_notification(
         &mut self,
         whole: &[u8],
-        body: &[u8],
+        gate: &mut impl Gate,
+        protocol: &ProtocolState,
+        freshness: &mut FreshnessTracker,
+        enforcer: &mut PostgresEnforcer,
         cx: &mut StepContext<'_>,
-    ) {
+    ) -> Result<(), SessionEnd> {
         // Nothing else refreshes the configuration between statements, and a session may listen for
         // days.
-        if self.protocol.replies.pending.is_empty() && !self.refresh_config(cx) {
-            return;
+        if protocol.replies.pending.is_empty() {
+            freshness.refresh_config(gate, enforcer, &protocol.replies, cx.now)?;
         }
 
-        let Session { gate, enforcer, protocol, masking, .. } = self;
         let Some(hidden) = gate.redaction_rules() else {
-            return send_to_client(&mut enforcer.usage, whole, cx);
+            send_to_client(&mut enforcer.usage, whole, cx);
+            return Ok(());
         };
 
-        let mut rest = body;
+        let mut rest = frame::body(whole);
         let sender = frame::take_array::<4>(&mut rest).unwrap_or_default();
         let channel = frame::take_cstr(&mut rest).unwrap_or_default();
         let payload = frame::take_cstr(&mut rest).unwrap_or_default();
         let Some(seen) = redact_bytes(gate, payload, &hidden, protocol) else {
-            return send_to_client(&mut enforcer.usage, whole, cx);
+            send_to_client(&mut enforcer.usage, whole, cx);
+            return Ok(());
         };
 
-        if !std::mem::replace(&mut masking.screening.sent_mask_notice, true) {
+        if !std::mem::replace(&mut self.sent_mask_notice, true) {
             let start = cx.out.to_client.len();
             cx.out.send_diagnostic(&redaction_notice(), protocol.charset, b'N');
             enforcer.usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
         }
         send_frame_parts(&mut enforcer.usage, b'A', &[&sender, channel, b"\0", &seen, b"\0"], cx);
+        Ok(())
     }
 }
 

@@ -208,6 +208,12 @@ pub(crate) fn send_to_client(usage: &mut PostgresUsage, whole: &[u8], cx: &mut S
     cx.out.to_client.extend_from_slice(whole);
 }
 
+/// Returns the command tag in the body of a message of type `tag`. Only CommandComplete has one.
+#[inline]
+pub(crate) fn command_tag(tag: u8, mut body: &[u8]) -> &[u8] {
+    if tag == b'C' { frame::take_cstr(&mut body).unwrap_or_default() } else { b"" }
+}
+
 /// Returns the number of changed rows in a command tag.
 pub(crate) fn rows_affected(tag: &[u8]) -> u64 {
     let changes = [&b"INSERT "[..], b"UPDATE ", b"DELETE ", b"MERGE ", b"COPY "];
