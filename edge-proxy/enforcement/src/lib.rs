@@ -34,6 +34,7 @@ pub use admission::attempt::{
 pub use admission::enforcer::Enforcer;
 pub use admission::engine::{
     AdmissionEvent, AdmissionKind, Engine, EngineContext, HoldCheck, HoldPlan, SubmissionResult,
+    TemplateSubmission,
 };
 pub use admission::hold::{HeldStatement, RecheckState};
 pub use admission::permit::{Permit, PreparePermit, UsedGrant};

@@ -31,10 +31,19 @@ const ARGUMENT_BYTES_MAX: usize = 1_000;
 const IDLE_SESSION_TTL: DurationMs = DurationMs::from_seconds(30);
 const IDLE_SESSIONS_MAX: usize = 2;
 
-/// The inputs to policy that a session is opened with: delegation, database and client.
-type SessionKey = (DelegationId, String, IpAddr);
-/// A session, and the time of its last call.
-type IdleSession = (Box<dyn GatewaySession>, Timestamp);
+/// The inputs to policy that a session is opened with.
+#[derive(PartialEq, Eq, Hash)]
+struct SessionKey {
+    delegation: DelegationId,
+    database: String,
+    client: IpAddr,
+}
+
+/// A session between two calls.
+struct IdleSession {
+    session: Box<dyn GatewaySession>,
+    last_call: Timestamp,
+}
 
 /// The tools and the state that their calls share.
 pub(crate) struct Tools {
@@ -329,14 +338,18 @@ impl Tools {
         let sql = arguments.required_string("sql")?;
         let database = self.resolve_database(caller, arguments)?;
 
-        let key = (caller.delegation.id.clone(), database, caller.address.ip());
+        let key = SessionKey {
+            delegation: caller.delegation.id.clone(),
+            database,
+            client: caller.address.ip(),
+        };
         let mut connection = match self.take_idle_session(&key) {
             Some(connection) => connection,
             None => {
                 let channel = SessionChannel::Query;
                 let session = self.gateway.new_session_id();
                 self.gateway
-                    .connect(caller, SessionRequest { database: &key.1, channel, session })
+                    .connect(caller, SessionRequest { database: &key.database, channel, session })
                     .await?
             }
         };
@@ -349,7 +362,9 @@ impl Tools {
         if !connection.had_notice() {
             let mut idle = self.idle_sessions.lock();
             let own = idle.entry(key).or_default();
-            own.extend((own.len() < IDLE_SESSIONS_MAX).then(|| (connection, self.gateway.now())));
+            if own.len() < IDLE_SESSIONS_MAX {
+                own.push(IdleSession { session: connection, last_call: self.gateway.now() });
+            }
         }
 
         let rows = result
@@ -362,7 +377,8 @@ impl Tools {
     fn take_idle_session(&self, key: &SessionKey) -> Option<Box<dyn GatewaySession>> {
         let mut idle = self.idle_sessions.lock();
         let own = idle.get_mut(key)?;
-        std::iter::from_fn(|| own.pop()).find_map(|(mut it, _)| it.is_usable().then_some(it))
+        std::iter::from_fn(|| own.pop())
+            .find_map(|mut it| it.session.is_usable().then_some(it.session))
     }
 
     async fn propose_change(
@@ -423,7 +439,7 @@ impl Tools {
     pub(crate) fn evict_idle_and_expired(&self) {
         let now = self.gateway.now();
         self.idle_sessions.lock().retain(|_, sessions| {
-            sessions.retain(|(_, since)| since.plus(IDLE_SESSION_TTL) > now);
+            sessions.retain(|it| it.last_call.plus(IDLE_SESSION_TTL) > now);
             !sessions.is_empty()
         });
         self.call_counts.lock().retain(|_, (second, _)| *second == now.seconds());

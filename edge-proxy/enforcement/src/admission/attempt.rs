@@ -353,8 +353,8 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     #[cold]
     pub(super) fn deny_or_propose_template(&mut self, number: u64, denial: &Denial) -> Outcome<E> {
         let error = match self.engine.proposed_template(self.decision) {
-            Some(Ok((change, recorded))) => {
-                return self.propose_template(number, change, recorded);
+            Some(Ok(submission)) => {
+                return self.propose_template(number, submission.content, submission.decision);
             }
             Some(Err(error)) => error,
             None => {

@@ -78,8 +78,17 @@ pub trait Engine {
     fn on_admitted(&mut self, decision: &Self::Decision, kind: AdmissionKind);
 }
 
-/// The request for a template with the decision to record, or the reason why there is none.
-pub type SubmissionResult<D> = Result<(RequestContent, Arc<D>), DiagnosticMessage>;
+/// A template that a client has proposed.
+#[derive(Debug)]
+pub struct TemplateSubmission<D> {
+    /// The content of the approval request.
+    pub content: RequestContent,
+    /// The decision to record.
+    pub decision: Arc<D>,
+}
+
+/// A proposed template, or the reason why it is refused.
+pub type SubmissionResult<D> = Result<TemplateSubmission<D>, DiagnosticMessage>;
 
 /// The parts of a session that admission uses.
 pub struct EngineContext<'a, E: Engine + ?Sized, B> {

@@ -67,8 +67,8 @@ impl MysqlSession {
                 return self.keep_admitting(request);
             }
             RequestStart::End(error) => {
-                let (error, reason) = revoked_failure(&error);
-                self.end(&error, reason, cx);
+                let failure = revoked_failure(&error);
+                self.end(&failure.error, failure.reason, cx);
                 return false;
             }
         };
@@ -280,7 +280,7 @@ impl MysqlSession {
             return Some(RowEstimate::Counted(request.own_rows_undone));
         }
 
-        let (_, decision) = request.decided.as_ref()?;
+        let decision = &request.decided.as_ref()?.decision;
         let facts = &decision.facts;
         // The optimizer evaluates subqueries and function calls. A plan also shows whether a row has a given value (E3).
         let is_plain = facts.opaque.is_empty()

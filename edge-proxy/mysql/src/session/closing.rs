@@ -9,7 +9,7 @@ use writ_enforcement::{
 };
 use writ_model::{StatementKind, Verdict, sqlstate};
 
-use super::exchange::{Exchange, ExchangeStep, UndoScope};
+use super::exchange::{Exchange, ExchangeStep, SessionFailure, UndoScope};
 use super::{MysqlSession, RequestForm, SessionPhase, StatementRequest};
 use crate::outbox::{MysqlEffect, MysqlStep};
 use crate::wire::reply::IN_TRANSACTION;
@@ -146,7 +146,7 @@ impl MysqlSession {
             matches!(&self.phase, SessionPhase::Exchanging(exchange) if exchange.may_commit());
         if !must_wait {
             self.end(&error, reason, cx);
-        } else if self.closing.replace(Box::new((error, reason))).is_none() {
+        } else if self.closing.replace(Box::new(SessionFailure { error, reason })).is_none() {
             self.on_cancel(CancelCause::Request, cx);
         }
         must_wait
@@ -156,9 +156,11 @@ impl MysqlSession {
     /// Returns the error to pass to [`Self::begin_closing`].
     pub fn on_client_closed(&mut self, unread: &[u8], cx: &mut MysqlStep<'_>) -> DiagnosticMessage {
         if self.wants_command() && !unread.is_empty() {
-            let reason = "the connection ended inside a packet".to_owned();
+            let reason = "the connection ended inside a packet";
+            let error =
+                DiagnosticMessage::error(sqlstate::PROTOCOL_VIOLATION, reason, "connect again");
             self.sequence = 1;
-            self.end_for_bad_packet((sqlstate::PROTOCOL_VIOLATION, reason, "connect again"), cx);
+            self.end_for_bad_packet(&error, cx);
         }
         DiagnosticMessage::fatal(
             sqlstate::CONNECTION_FAILURE,

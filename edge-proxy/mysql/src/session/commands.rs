@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
 use writ_enforcement::{DiagnosticMessage, EndReason};
-use writ_model::Denial;
-use writ_model::sqlstate::{self, SqlState};
+use writ_model::{Denial, sqlstate};
 use writ_mysql::quote_name;
 
 use super::exchange::{Exchange, ExchangeStep};
@@ -16,14 +15,15 @@ use crate::wire::error::{PACKET_TOO_LARGE, UNKNOWN_COMMAND};
 use crate::wire::packet::{FieldReader, PacketError, put_packet, read_packet};
 use crate::wire::reply::ok_packet;
 
-/// The code, the reason and the next step of a refused command.
-type CommandRefusal = (SqlState, String, &'static str);
-
 const REPORT_DRIVER_HINT: &str =
     "the client violated the protocol; try another driver or driver version";
 
-fn malformed_refusal() -> CommandRefusal {
-    (sqlstate::PROTOCOL_VIOLATION, "the command is malformed".to_owned(), REPORT_DRIVER_HINT)
+fn malformed_refusal() -> DiagnosticMessage {
+    DiagnosticMessage::error(
+        sqlstate::PROTOCOL_VIOLATION,
+        "the command is malformed",
+        REPORT_DRIVER_HINT,
+    )
 }
 
 impl MysqlSession {
@@ -42,18 +42,18 @@ impl MysqlSession {
             Err(error) => {
                 self.sequence = input.get(3).map_or(1, |it| it.wrapping_add(1));
                 let refusal = match error {
-                    PacketError::OutOfOrder => (
+                    PacketError::OutOfOrder => DiagnosticMessage::error(
                         sqlstate::PROTOCOL_VIOLATION,
-                        "the packets are out of order".to_owned(),
+                        "the packets are out of order",
                         REPORT_DRIVER_HINT,
                     ),
-                    PacketError::TooLarge => (
+                    PacketError::TooLarge => DiagnosticMessage::error(
                         PACKET_TOO_LARGE,
                         format!("the packet has more than {} bytes", self.packet_bytes_max),
                         "send smaller statements",
                     ),
                 };
-                self.end_for_bad_packet(refusal, cx);
+                self.end_for_bad_packet(&refusal, cx);
                 return false;
             }
         };
@@ -62,8 +62,8 @@ impl MysqlSession {
         let (code, body) =
             packet.payload.split_first().map_or((0, &[][..]), |(code, body)| (*code, body));
         if let Err(refusal) = self.start_command(code, body, cx) {
-            let error = self.record_refused_command(&format!("command {code}"), refusal, cx);
-            self.send_error(&error, cx);
+            self.record_denial(&format!("command {code}"), &refusal, cx);
+            self.send_error(&refusal, cx);
         }
 
         let consumed = packet.consumed;
@@ -72,20 +72,9 @@ impl MysqlSession {
     }
 
     /// Ends a session whose input cannot be split into packets any more.
-    pub(super) fn end_for_bad_packet(&mut self, refusal: CommandRefusal, cx: &mut MysqlStep<'_>) {
-        let error = self.record_refused_command("invalid packet", refusal, cx);
-        self.end(&error, EndReason::Protocol, cx);
-    }
-
-    fn record_refused_command(
-        &mut self,
-        description: &str,
-        (code, reason, hint): CommandRefusal,
-        cx: &mut MysqlStep<'_>,
-    ) -> DiagnosticMessage {
-        let error = DiagnosticMessage::error(code, &reason, hint);
-        self.record_denial(description, &error, cx);
-        error
+    pub(super) fn end_for_bad_packet(&mut self, error: &DiagnosticMessage, cx: &mut MysqlStep<'_>) {
+        self.record_denial("invalid packet", error, cx);
+        self.end(error, EndReason::Protocol, cx);
     }
 
     /// Records a refusal that is not policy's. `description` stands for the SQL in the record.
@@ -111,7 +100,7 @@ impl MysqlSession {
         code: u8,
         body: &[u8],
         cx: &mut MysqlStep<'_>,
-    ) -> Result<(), CommandRefusal> {
+    ) -> Result<(), DiagnosticMessage> {
         let admit = |text: &[u8], form| {
             SessionPhase::Admitting(Box::new(StatementRequest::new(text.into(), form)))
         };
@@ -136,7 +125,7 @@ impl MysqlSession {
             command::STMT_CLOSE => self.close_prepared_statement(body, cx),
             command::STMT_SEND_LONG_DATA => self.store_long_data(body, cx),
             _ => {
-                return Err((
+                return Err(DiagnosticMessage::error(
                     UNKNOWN_COMMAND,
                     format!("Writ does not support the protocol command {code}"),
                     "use an SQL statement instead",
@@ -165,12 +154,12 @@ impl MysqlSession {
         code: u8,
         body: &[u8],
         cx: &mut MysqlStep<'_>,
-    ) -> Result<(), CommandRefusal> {
+    ) -> Result<(), DiagnosticMessage> {
         let mut fields = FieldReader(body);
         let id = fields.long().ok_or_else(malformed_refusal)?;
 
         let unknown = || {
-            (
+            DiagnosticMessage::error(
                 sqlstate::UNKNOWN_STATEMENT,
                 format!("unknown prepared statement {id}"),
                 "prepare it again",
@@ -207,14 +196,15 @@ impl MysqlSession {
         let index = fields.short();
         if self.stored_bytes() + body.len() > self.packet_bytes_max {
             let reason = format!("the parameters have more than {} bytes", self.packet_bytes_max);
-            return self.end_for_bad_packet((PACKET_TOO_LARGE, reason, "send smaller values"), cx);
+            let error = DiagnosticMessage::error(PACKET_TOO_LARGE, reason, "send smaller values");
+            return self.end_for_bad_packet(&error, cx);
         }
         let parameters = id.and_then(|id| self.prepared.get_mut(&id)).map(|it| &mut it.parameters);
         match parameters.zip(index).filter(|(parameters, index)| *index < parameters.count) {
             Some((parameters, index)) => {
                 parameters.long_data.entry(index).or_default().extend_from_slice(fields.0)
             }
-            None => self.end_for_bad_packet(malformed_refusal(), cx),
+            None => self.end_for_bad_packet(&malformed_refusal(), cx),
         }
     }
 

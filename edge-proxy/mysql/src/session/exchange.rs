@@ -221,7 +221,7 @@ impl MysqlSession {
         match result {
             Ok(true) => self.finish_exchange(*exchange, cx),
             Ok(false) => self.phase = SessionPhase::Exchanging(exchange),
-            Err((error, reason)) => {
+            Err(SessionFailure { error, reason }) => {
                 self.phase = SessionPhase::Exchanging(exchange);
                 self.end(&error, reason, cx);
             }
@@ -260,14 +260,9 @@ impl MysqlSession {
                     Err(PacketError::OutOfOrder) => return Err(invalid_reply_failure()),
                     Err(PacketError::TooLarge) => {
                         let reason = format!("a row has more than {PACKET_BYTES_MAX} bytes");
-                        return Err((
-                            DiagnosticMessage::fatal(
-                                sqlstate::TOO_LARGE,
-                                reason,
-                                "select a part of its values",
-                            ),
-                            EndReason::Protocol,
-                        ));
+                        let hint = "select a part of its values";
+                        let error = DiagnosticMessage::fatal(sqlstate::TOO_LARGE, reason, hint);
+                        return Err(SessionFailure { error, reason: EndReason::Protocol });
                     }
                 };
 
@@ -306,7 +301,7 @@ impl MysqlSession {
             }
             ExchangeStep::Prepare | ExchangeStep::PrepareAgain => [
                 &[command::STMT_PREPARE],
-                decided.ok_or_else(invalid_reply_failure)?.1.forwarded_text(),
+                decided.ok_or_else(invalid_reply_failure)?.decision.forwarded_text(),
             ]
             .concat(),
             ExchangeStep::Command(code) => vec![code],
@@ -446,27 +441,26 @@ impl MysqlSession {
         self.phase = request.map_or(SessionPhase::Idle, SessionPhase::Admitting);
         if let Some(closing) = self.closing.take() {
             self.sequence = 1;
-            self.end(&closing.0, closing.1, cx);
+            self.end(&closing.error, closing.reason, cx);
         }
     }
 }
 
 /// The error for the client of a session that must end, and the reason to record.
-pub(super) type SessionFailure = (DiagnosticMessage, EndReason);
+#[derive(Debug, Clone)]
+pub(super) struct SessionFailure {
+    pub(super) error: DiagnosticMessage,
+    pub(super) reason: EndReason,
+}
 
 pub(super) fn revoked_failure(error: &AuthorizationError) -> SessionFailure {
     let message =
         DiagnosticMessage::fatal(sqlstate::AUTHENTICATION, error.to_string(), "connect again");
-    (message, EndReason::Revoked)
+    SessionFailure { error: message, reason: EndReason::Revoked }
 }
 
 pub(super) fn invalid_reply_failure() -> SessionFailure {
-    (
-        DiagnosticMessage::fatal(
-            sqlstate::CONNECTION_FAILURE,
-            "the database sent an invalid reply",
-            "connect again",
-        ),
-        EndReason::Protocol,
-    )
+    let reason = "the database sent an invalid reply";
+    let error = DiagnosticMessage::fatal(sqlstate::CONNECTION_FAILURE, reason, "connect again");
+    SessionFailure { error, reason: EndReason::Protocol }
 }

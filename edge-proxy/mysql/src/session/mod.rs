@@ -18,13 +18,13 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use writ_audit::SessionProfile;
 use writ_enforcement::throttle::rate_limit::TokenBucket;
-use writ_enforcement::{DecisionVersion, DiagnosticMessage, EndReason, Enforcer, RunningStatement};
+use writ_enforcement::{DecisionVersion, DiagnosticMessage, Enforcer, RunningStatement};
 use writ_model::facts::measurement::WriteMeasurement;
 use writ_model::{ColumnRef, Timestamp};
 use writ_mysql::NameScope;
 
 pub use self::closing::{CancelCause, is_doing_long_work};
-use self::exchange::Exchange;
+use self::exchange::{Exchange, SessionFailure};
 pub use self::retry::RequestDetails;
 use crate::gate::MysqlGate;
 use crate::gate::decision::MysqlDecision;
@@ -37,7 +37,11 @@ use crate::wire::parameters::{BoundValues, ParameterState};
 type Run = RunningStatement<MysqlDecision>;
 
 /// A decision, and the version of the inputs that it is valid for.
-type VersionedDecision = (DecisionVersion, Arc<MysqlDecision>);
+#[derive(Debug, Clone)]
+struct VersionedDecision {
+    version: DecisionVersion,
+    decision: Arc<MysqlDecision>,
+}
 
 /// The command that carries a statement.
 #[derive(Debug)]
@@ -155,7 +159,7 @@ pub struct MysqlSession {
     /// The number of cancel requests on their way to the server. One could hit the next statement.
     cancels_in_flight: u32,
     /// The end of a session that waits for the outcome of its last statement.
-    closing: Option<Box<(DiagnosticMessage, EndReason)>>,
+    closing: Option<Box<SessionFailure>>,
 }
 
 impl MysqlSession {
@@ -350,9 +354,8 @@ impl MysqlSession {
     /// Returns the decision on a request under the current inputs.
     fn decide(&mut self, request: &mut StatementRequest, now: Timestamp) -> Arc<MysqlDecision> {
         let version = self.gate.version();
-        if let Some((_, decision)) = request.decided.as_ref().filter(|(known, _)| *known == version)
-        {
-            return Arc::clone(decision);
+        if let Some(known) = request.decided.as_ref().filter(|it| it.version == version) {
+            return Arc::clone(&known.decision);
         }
 
         let prepared = match &request.form {
@@ -371,7 +374,7 @@ impl MysqlSession {
             now,
         );
 
-        request.decided = Some((version, Arc::clone(&decision)));
+        request.decided = Some(VersionedDecision { version, decision: Arc::clone(&decision) });
         if request.undone.is_none()
             && let Some(prepared) = prepared
         {

@@ -147,13 +147,10 @@ impl MysqlSession {
         count: u16,
         cx: &mut MysqlStep<'_>,
     ) {
-        let Some((request, (_, decision))) =
-            exchange.request.as_ref().and_then(|it| Some((it, it.decided.as_ref()?)))
-        else {
-            return;
-        };
+        let Some(request) = &exchange.request else { return };
+        let Some(versioned) = &request.decided else { return };
 
-        let sent = Arc::clone(decision);
+        let sent = Arc::clone(&versioned.decision);
         let names = &self.server.names;
         if let RequestForm::Execute(id, _) = &request.form {
             if let Some(prepared) = self.prepared.get_mut(id) {
@@ -213,7 +210,7 @@ impl MysqlSession {
                     Err(error) => {
                         // The second reading finds the restored values, and the default database.
                         if std::mem::replace(&mut exchange.has_restored_settings, true) {
-                            return Err((error, EndReason::Unavailable));
+                            return Err(SessionFailure { error, reason: EndReason::Unavailable });
                         }
 
                         exchange.steps.push_front(ExchangeStep::ReadSettings);
@@ -362,8 +359,6 @@ fn own_statement_failure(payload: &[u8]) -> SessionFailure {
     let reason = format!(
         "the database refused a statement that Writ added, so any open transaction is rolled back: {cause}"
     );
-    (
-        DiagnosticMessage::fatal(sqlstate::CONNECTION_FAILURE, reason, "connect again"),
-        EndReason::Unavailable,
-    )
+    let error = DiagnosticMessage::fatal(sqlstate::CONNECTION_FAILURE, reason, "connect again");
+    SessionFailure { error, reason: EndReason::Unavailable }
 }

@@ -134,19 +134,29 @@ struct MessageRedactor<'a> {
     depth: usize,
 }
 
-/// The ranges of a message to replace, each with its replacement.
-type RangeReplacements = Vec<(Range<usize>, String)>;
+/// A range of a message, and the text that replaces it.
+struct Replacement {
+    range: Range<usize>,
+    text: String,
+}
+
+impl Replacement {
+    /// Replaces `range` with the redaction marker.
+    fn marker(range: Range<usize>) -> Self {
+        Self { range, text: REDACTION_MARKER.to_owned() }
+    }
+}
 
 impl MessageRedactor<'_> {
     fn redact(self, text: &str) -> Option<String> {
-        let mut places = RangeReplacements::new();
+        let mut places = Vec::<Replacement>::new();
         if self.depth > STRING_NESTING_MAX || !self.collect_replacements(text, &mut places) {
             return Some(REDACTION_MARKER.to_owned());
         }
-        places.sort_by_key(|(range, _)| (range.start, std::cmp::Reverse(range.end)));
+        places.sort_by_key(|it| (it.range.start, std::cmp::Reverse(it.range.end)));
         let mut out = String::with_capacity(text.len());
         let mut at = 0;
-        for (range, instead) in places {
+        for Replacement { range, text: instead } in places {
             // This range overlaps one that was already replaced.
             if range.start < at {
                 continue;
@@ -165,7 +175,7 @@ impl MessageRedactor<'_> {
     }
 
     /// Collects the replacements for `text`. Returns false if it cannot be parsed.
-    fn collect_replacements(self, text: &str, places: &mut RangeReplacements) -> bool {
+    fn collect_replacements(self, text: &str, places: &mut Vec<Replacement>) -> bool {
         let mut at = 0;
         let mut prose = 0;
         let mut misread = 0;
@@ -200,7 +210,7 @@ impl MessageRedactor<'_> {
         self,
         text: &str,
         start: usize,
-        places: &mut RangeReplacements,
+        places: &mut Vec<Replacement>,
     ) -> Option<usize> {
         let first = *text.as_bytes().get(start)?;
         let node = match first {
@@ -219,7 +229,7 @@ impl MessageRedactor<'_> {
             let value = text.get((*field).clone()).unwrap_or_default();
             !rows::looks_like_non_personal_data(value)
         });
-        places.extend(masked.map(|field| (field.clone(), REDACTION_MARKER.to_owned())));
+        places.extend(masked.map(|field| Replacement::marker(field.clone())));
         Some(row.end)
     }
 
@@ -228,7 +238,7 @@ impl MessageRedactor<'_> {
         self,
         text: &str,
         start: usize,
-        places: &mut RangeReplacements,
+        places: &mut Vec<Replacement>,
     ) -> Option<usize> {
         let rest = text.get(start + 1..)?;
         let (name, after) = rest.split_at_checked(rest.find(['>', '<'])?)?;
@@ -248,7 +258,7 @@ impl MessageRedactor<'_> {
         }
 
         if self.should_redact(name, value, true) {
-            places.push((range.clone(), REDACTION_MARKER.to_owned()));
+            places.push(Replacement::marker(range.clone()));
         } else {
             self.redact_prose(text, range.clone(), places);
         }
@@ -275,11 +285,12 @@ impl MessageRedactor<'_> {
         text: &str,
         node: &DocumentNode,
         all: bool,
-        places: &mut RangeReplacements,
+        places: &mut Vec<Replacement>,
     ) {
         let raw = text.get(node.range.clone()).unwrap_or_default();
-        let replaced = |places: &mut RangeReplacements| {
-            places.push((node.range.clone(), format!("\"{REDACTION_MARKER}\"")))
+        let replaced = |places: &mut Vec<Replacement>| {
+            let text = format!("\"{REDACTION_MARKER}\"");
+            places.push(Replacement { range: node.range.clone(), text });
         };
 
         match &node.value {
@@ -292,7 +303,7 @@ impl MessageRedactor<'_> {
                 };
                 if let Some(cleared) = self.redact_nested(&inner) {
                     let quoted = serde_json::Value::String(cleared).to_string();
-                    places.push((node.range.clone(), quoted));
+                    places.push(Replacement { range: node.range.clone(), text: quoted });
                 }
             }
             documents::DocumentValue::List(values) => {
@@ -346,11 +357,11 @@ impl MessageRedactor<'_> {
     }
 
     /// Redacts unstructured text.
-    fn redact_prose(self, text: &str, part: Range<usize>, places: &mut RangeReplacements) {
+    fn redact_prose(self, text: &str, part: Range<usize>, places: &mut Vec<Replacement>) {
         let Some(prose) = text.get(part.clone()).filter(|prose| !prose.trim().is_empty()) else {
             return;
         };
-        let mut hide = |range: Range<usize>| places.push((range, REDACTION_MARKER.to_owned()));
+        let mut hide = |range: Range<usize>| places.push(Replacement::marker(range));
         let found: Vec<_> = self.find_sensitive_ranges(text, part.clone()).collect();
         similar_values::find_words_with_same_format(text, part.clone(), &found).for_each(&mut hide);
         found.into_iter().for_each(&mut hide);

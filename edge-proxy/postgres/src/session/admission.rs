@@ -6,7 +6,7 @@ use writ_audit::ProtocolKind;
 use writ_enforcement::{
     AdmissionEvent, AdmissionKind, ApprovalPurpose, Budgets, DiagnosticMessage, Engine,
     EngineContext, HeldStatement, HoldCheck, HoldPlan, MeterPlan, Permit, ReadyRequest,
-    SubmissionResult,
+    SubmissionResult, TemplateSubmission,
 };
 use writ_model::approval::impact::{DryRunResult, Impact};
 use writ_model::approval::template::{PROPOSAL_SQL_PREFIX, PROPOSAL_SQL_SUFFIX};
@@ -150,7 +150,10 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
                 rules: change.rules.iter().filter_map(|rule| rule.parse().ok()).collect(),
                 ..Decision::clone(&decision.policy)
             };
-            (change, gate.submission_decision(decision, policy))
+            TemplateSubmission {
+                content: change,
+                decision: gate.submission_decision(decision, policy),
+            }
         }))
     }
 

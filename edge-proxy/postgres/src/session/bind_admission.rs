@@ -22,10 +22,21 @@ use crate::session::running::record_statement_outcome;
 use crate::wire::frame::BindParameters;
 
 /// The permit and the record that a bound statement keeps for its first Execute.
-pub(crate) type AdmittedBind = (Permit, RunningStatement);
+#[derive(Debug)]
+pub(crate) struct AdmittedBind {
+    pub(crate) permit: Permit,
+    pub(crate) run: RunningStatement,
+}
 
-/// The statements recorded at Bind in the current series, by portal name.
-pub(crate) type RecordedBinds = VecDeque<(Box<[u8]>, AdmittedBind)>;
+/// A statement that was recorded at Bind, and has not been executed yet.
+#[derive(Debug)]
+pub(crate) struct RecordedBind {
+    pub(crate) portal: Box<[u8]>,
+    pub(crate) admitted: AdmittedBind,
+}
+
+/// The statements recorded at Bind in the current series.
+pub(crate) type RecordedBinds = VecDeque<RecordedBind>;
 
 impl<G: Gate> Session<G> {
     /// Admits a Bind. The result has a `RunningStatement` if planning may run user-defined code.
@@ -68,7 +79,8 @@ impl<G: Gate> Session<G> {
         // The meter starts at the first Execute.
         match self.admit(decision, protocol, Some(bind), ready, MeterPlan::Skip, cx) {
             AdmissionOutcome::Go(permit, run) => {
-                AdmissionOutcome::Go(permit.to_prepare_permit(), Some(Box::new((permit, run))))
+                let prepare_permit = permit.to_prepare_permit();
+                AdmissionOutcome::Go(prepare_permit, Some(Box::new(AdmittedBind { permit, run })))
             }
             AdmissionOutcome::Refuse(run) => AdmissionOutcome::Refuse(run),
             AdmissionOutcome::Wait => AdmissionOutcome::Wait,
@@ -90,13 +102,14 @@ impl ProtocolState {
         cx: &StepContext<'_>,
     ) -> Option<AdmittedBind> {
         let planned = &mut self.recorded_binds;
-        let is_it = |(name, (_, run)): &(Box<[u8]>, AdmittedBind)| {
-            **name == *portal && Arc::ptr_eq(&run.decision, decision)
+        let is_it = |bind: &RecordedBind| {
+            *bind.portal == *portal && Arc::ptr_eq(&bind.admitted.run.decision, decision)
         };
-        let (_, (permit, mut run)) =
-            planned.iter().rposition(is_it).and_then(|at| planned.remove(at))?;
-        run.started = cx.now;
-        Some((permit, run))
+        let at = planned.iter().rposition(is_it)?;
+
+        let mut admitted = planned.remove(at)?.admitted;
+        admitted.run.started = cx.now;
+        Some(admitted)
     }
 
     /// At the end of a series, writes the outcomes of statements that were recorded at Bind and
@@ -120,8 +133,9 @@ impl ProtocolState {
         enforcer: &mut PostgresEnforcer,
         cx: &mut StepContext<'_>,
     ) {
-        while let Some((_, (_, run))) = self.recorded_binds.pop_front() {
-            record_statement_outcome(gate, &run, true, &mut self.prepared, enforcer, cx);
+        while let Some(bind) = self.recorded_binds.pop_front() {
+            let run = &bind.admitted.run;
+            record_statement_outcome(gate, run, true, &mut self.prepared, enforcer, cx);
         }
     }
 }

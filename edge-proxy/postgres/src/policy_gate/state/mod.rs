@@ -327,8 +327,14 @@ struct KnownFactsIndex {
     budget: CacheBudget,
 }
 
-/// The decision on another statement with the same facts, and this statement's qualified SQL.
-type TextDecision = (Arc<PostgresDecision>, Option<Box<[u8]>>);
+/// The values from which the decision on a statement is derived.
+#[derive(Clone)]
+struct TextDecision {
+    /// The decision on another statement with the same facts.
+    base: Arc<PostgresDecision>,
+    /// This statement's qualified SQL.
+    qualified: Option<Box<[u8]>>,
+}
 
 /// The decision on one statement, and how to apply it to the others of its shape.
 struct ShapeDecision {
@@ -345,7 +351,7 @@ impl KnownFactsIndex {
     fn insert(&mut self, decision: &PostgresDecision, base: &Arc<PostgresDecision>) {
         let bytes = decision.text.len() + decision.changed_sql().map_or(0, <[u8]>::len);
         self.make_room(bytes);
-        let entry = (Arc::clone(base), decision.qualified.clone());
+        let entry = TextDecision { base: Arc::clone(base), qualified: decision.qualified.clone() };
         if self.texts.insert(decision.text.clone(), entry).is_none() {
             self.charge_entry_to_cache_budget(bytes);
         }
@@ -444,10 +450,10 @@ impl DecisionScope {
         if let Some(decision) = decisions.entries.get_by_text(text) {
             return Some(Arc::clone(decision));
         }
-        let (base, sent) = decisions.facts_index.texts.get(text)?.clone();
+        let TextDecision { base, qualified } = decisions.facts_index.texts.get(text)?.clone();
         drop(decisions);
         let decision =
-            Arc::new(base.reuse_for_secret_free_sql(std::str::from_utf8(text).ok()?, sent)?);
+            Arc::new(base.reuse_for_secret_free_sql(std::str::from_utf8(text).ok()?, qualified)?);
         let mut decisions = lock(&self.decisions);
         // Keep half of the cache free for more frequent statements.
         if decisions.entries.has_room(estimated_bytes(&decision) + CACHE_BYTES_MAX / 2) {

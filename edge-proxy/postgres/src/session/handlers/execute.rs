@@ -10,6 +10,7 @@ use writ_model::{Verdict, sqlstate};
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::admission::AdmissionOutcome;
+use crate::session::bind_admission::AdmittedBind;
 use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::handlers::bound_settings;
 use crate::session::handlers::deferred_execution::{
@@ -180,7 +181,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         let ExecuteDecision { decision, bind, types, grant, metered } = ruled;
         let meter = MeterPlan::Start { cursor: Some(self.portal), is_required: *metered };
         if session.protocol.has_recorded_binds()
-            && let Some((permit, run)) =
+            && let Some(AdmittedBind { permit, run }) =
                 session.protocol.take_admission_recorded_at_bind(self.portal, decision, cx)
         {
             session.enforcer.start_meter(&run, meter, session.gate.budgets(), cx.now);

@@ -14,7 +14,7 @@ use writ_model::{StatementFacts, Verdict, sqlstate};
 use crate::gate::{Gate, PostgresDecision};
 use crate::omitted_masks;
 use crate::session::admission::AdmissionOutcome;
-use crate::session::bind_admission::AdmittedBind;
+use crate::session::bind_admission::{AdmittedBind, RecordedBind};
 use crate::session::freshness::probe::DecisionReadiness;
 use crate::session::handlers::bound_settings;
 use crate::session::handlers::client::MessageOutcome;
@@ -313,10 +313,11 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         let version = gate.version();
         let bind = self.tail.into();
         let names = Arc::clone(gate.names());
-        let grant = run.as_ref().and_then(|it| it.0.grant());
+        let grant = run.as_ref().and_then(|it| it.permit.grant());
         if let Some(mut admitted) = run {
-            admitted.1.decision = Arc::clone(&decision);
-            protocol.recorded_binds.push_back((self.portal.into(), *admitted));
+            admitted.run.decision = Arc::clone(&decision);
+            let recorded = RecordedBind { portal: self.portal.into(), admitted: *admitted };
+            protocol.recorded_binds.push_back(recorded);
         }
 
         let generation = protocol.prepared.generation;
