@@ -13,7 +13,7 @@ use crate::metering::row_limit::RowLimit;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum HoldStage {
-    Asked,
+    Requested,
     Waiting,
     Granted,
     Using,
@@ -103,7 +103,7 @@ impl<D: EngineDecision> HeldStatement<D> {
             number: request.number,
             decision,
             kind: HoldKind::from(&request.purpose),
-            stage: HoldStage::Asked,
+            stage: HoldStage::Requested,
             voided_requests: 0,
             basis: request.binding.basis,
             version,
@@ -136,13 +136,13 @@ impl<D: EngineDecision> HeldStatement<D> {
     pub(super) fn apply_update(&mut self, update: ApprovalUpdate) -> Option<DiagnosticMessage> {
         let mut notice = None;
         match (&self.stage, update) {
-            (HoldStage::Asked, ApprovalUpdate::Covered(id)) => {
+            (HoldStage::Requested, ApprovalUpdate::Covered(id)) => {
                 self.id = Some(id);
                 self.stage = HoldStage::Granted;
             }
             // `Pending` can arrive again: if a voter saw fewer sessions than are waiting, this
             // session moves to another request.
-            (HoldStage::Asked | HoldStage::Waiting, ApprovalUpdate::Pending { id, .. })
+            (HoldStage::Requested | HoldStage::Waiting, ApprovalUpdate::Pending { id, .. })
                 if self.kind != HoldKind::Waiting =>
             {
                 self.id = Some(id);
@@ -154,7 +154,10 @@ impl<D: EngineDecision> HeldStatement<D> {
             (HoldStage::Waiting, ApprovalUpdate::NotAtOnce) if self.kind == HoldKind::Retry => {
                 self.stage = HoldStage::Left;
             }
-            (HoldStage::Asked | HoldStage::Waiting, ApprovalUpdate::Pending { id, expires }) => {
+            (
+                HoldStage::Requested | HoldStage::Waiting,
+                ApprovalUpdate::Pending { id, expires },
+            ) => {
                 if let Verdict::Hold(terms) = &self.decision.policy.verdict {
                     notice = Some(messages::waiting_notice(
                         &self.decision,
@@ -182,7 +185,7 @@ impl<D: EngineDecision> HeldStatement<D> {
 
     /// Returns true if the statement is waiting for votes.
     pub(super) fn waits_for_votes(&self) -> bool {
-        matches!(self.stage, HoldStage::Asked | HoldStage::Waiting)
+        matches!(self.stage, HoldStage::Requested | HoldStage::Waiting)
     }
 
     /// Returns true if the control plane has found that the statement's template does not cover it.

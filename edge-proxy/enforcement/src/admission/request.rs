@@ -242,7 +242,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         }
 
         match &held.stage {
-            HoldStage::Asked => self.send_request_after_dry_run(&mut held, None),
+            HoldStage::Requested => self.send_request_after_dry_run(&mut held, None),
             HoldStage::Waiting | HoldStage::Using => {}
             HoldStage::Granted => {
                 if let Some(outcome) = self.use_grant_unless_impact_grew(&mut held) {

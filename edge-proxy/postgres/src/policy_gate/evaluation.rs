@@ -213,11 +213,11 @@ impl StatementEvaluator {
             ),
             None => {
                 let PolicyContext { context, policies, .. } = question.policy;
-                let asked =
+                let inputs =
                     recorded_inputs::encode_inputs(facts, question.sensitive, context, policies);
                 (
                     question.evaluate_policy(facts),
-                    DecisionSource { inputs: Some(asked), cached: None },
+                    DecisionSource { inputs: Some(inputs), cached: None },
                 )
             }
         }

@@ -80,7 +80,7 @@ pub(crate) trait StatementMessage<G: Gate>: Sized {
     fn check_limits(
         &self,
         session: &mut Session<G>,
-        ruled: &mut Self::Decided,
+        decided: &mut Self::Decided,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck;
 
@@ -88,7 +88,7 @@ pub(crate) trait StatementMessage<G: Gate>: Sized {
     fn admit(
         &self,
         session: &mut Session<G>,
-        ruled: &Self::Decided,
+        decided: &Self::Decided,
         ready: ReadyRequest,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome<Self::Permit, Self::Run>;
@@ -230,14 +230,14 @@ impl<G: Gate> Session<G> {
         }
 
         // The gate decides on exactly these bytes,
-        let mut ruled = match request.decide(self, cx) {
+        let mut decided = match request.decide(self, cx) {
             None => return MessageOutcome::Wait,
             Some(Err(refused)) => return self.refuse_request::<R>(&refused, whole, cx),
-            Some(Ok(ruled)) => ruled,
+            Some(Ok(decided)) => decided,
         };
 
         // and the statement's limits can be enforced.
-        match request.check_limits(self, &mut ruled, cx) {
+        match request.check_limits(self, &mut decided, cx) {
             LimitCheck::Kept => {}
             LimitCheck::Wait => return MessageOutcome::Wait,
             LimitCheck::Refused(refused) => {
@@ -246,7 +246,7 @@ impl<G: Gate> Session<G> {
         }
 
         // It is approved where it has to be, and its record is as durable as its class asks for (C4, E6).
-        match request.admit(self, &ruled, ready, cx) {
+        match request.admit(self, &decided, ready, cx) {
             AdmissionOutcome::Wait => return MessageOutcome::Wait,
             AdmissionOutcome::Refuse(run) => {
                 let Session { protocol, freshness, lease, .. } = self;
@@ -258,7 +258,7 @@ impl<G: Gate> Session<G> {
                 if matches!(R::PROTOCOL, ProtocolKind::Simple | ProtocolKind::FunctionCall) {
                     freshness.note_end_of_series(&protocol.replies);
                 }
-                request.send(self, permit, ruled, run, whole, cx);
+                request.send(self, permit, decided, run, whole, cx);
             }
         }
 

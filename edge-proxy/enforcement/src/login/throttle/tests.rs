@@ -148,12 +148,12 @@ proptest! {
         tries in prop::collection::vec((0..3_u8, 0..3_u8, 0..20_000_u64), 1..200)
     ) {
         let mut world = World::new();
-        let mut heard: Vec<(u8, u8, Timestamp)> = Vec::new();
+        let mut failures: Vec<(u8, u8, Timestamp)> = Vec::new();
         for (name, address, pause) in tries {
             world.advance_clock(DurationMs(pause));
             let who = format!("service:{name}");
             let from = format!("192.0.2.{address}");
-            let lately = heard.iter().filter(|(n, a, at)| {
+            let lately = failures.iter().filter(|(n, a, at)| {
                 (*n, *a) == (name, address) && world.now.since(*at) < FAILURE_WINDOW
             });
             let lately = lately.count();
@@ -164,7 +164,7 @@ proptest! {
                     // overlap two windows.
                     prop_assert!(lately < 2 * FAILURES_PER_USER_AND_NETWORK_MAX as usize);
                     world.fail(1, &who, &from);
-                    heard.push((name, address, world.now));
+                    failures.push((name, address, world.now));
                 }
             }
         }

@@ -147,12 +147,12 @@ impl<G: Gate> Session<G> {
             ));
         }
 
-        let looked = freshness.rechecks.get_or_insert_default();
-        let mut seal = std::mem::take(&mut looked.recheck);
-        let sealed = self.advance_approval_recheck(&mut seal, decision, ProtocolKind::Simple, cx);
+        let rechecks = freshness.rechecks.get_or_insert_default();
+        let mut seal = std::mem::take(&mut rechecks.recheck);
+        let outcome = self.advance_approval_recheck(&mut seal, decision, ProtocolKind::Simple, cx);
         self.freshness.rechecks.get_or_insert_default().recheck = seal;
 
-        match sealed {
+        match outcome {
             None => LimitCheck::Wait,
             Some(Ok(())) => LimitCheck::Kept,
             Some(Err(reason)) => {
@@ -220,7 +220,7 @@ impl FreshnessTracker {
     ) -> Option<&'s mut RecheckState> {
         match enforcer.admission.held_mut() {
             Some(held) => Some(&mut held.recheck),
-            _ => self.rechecks.as_deref_mut().map(|looked| &mut looked.recheck),
+            _ => self.rechecks.as_deref_mut().map(|rechecks| &mut rechecks.recheck),
         }
     }
 
@@ -259,7 +259,7 @@ impl FreshnessTracker {
     ) -> bool {
         let seal = match enforcer.admission.held() {
             Some(held) => Some(&held.recheck),
-            _ => self.rechecks.as_deref().map(|looked| &looked.recheck),
+            _ => self.rechecks.as_deref().map(|rechecks| &rechecks.recheck),
         };
         seal.is_some_and(|seal| {
             matches!(seal, RecheckState::Locking | RecheckState::Reading | RecheckState::Done)

@@ -57,11 +57,11 @@ impl FreshnessTracker {
 
         // Retry each statement once, however long the reload took. The list is cleared when the
         // message is consumed.
-        let looked = &mut self.rechecks.get_or_insert_default().rechecked_texts;
-        if looked.iter().any(|before| **before == *text) || looked.len() >= RETRIED_STATEMENTS_MAX {
+        let texts = &mut self.rechecks.get_or_insert_default().rechecked_texts;
+        if texts.iter().any(|before| **before == *text) || texts.len() >= RETRIED_STATEMENTS_MAX {
             return None;
         }
-        looked.push(text.into());
+        texts.push(text.into());
 
         Some(self.reload_catalog(cx))
     }

@@ -231,7 +231,7 @@ impl<G: Gate> Session<G> {
         // other sessions' definitions in the shared catalog instead. Such a session runs one
         // statement at a time.
         let defines = freshness.stale.catalog_in_transaction;
-        let stood = defines.then(|| dependency_digest(gate, &running));
+        let earlier_digest = defines.then(|| dependency_digest(gate, &running));
 
         if gate.refresh(cx.now).is_err()
             && commits_without_returning_rows(protocol, &running, enforcer)
@@ -246,8 +246,8 @@ impl<G: Gate> Session<G> {
         }
 
         let unread = std::mem::take(&mut freshness.ddl_race.check_failed);
-        let stands =
-            !unread && is_result_valid(gate, input, &running, stood, &protocol.prepared, cx);
+        let stands = !unread
+            && is_result_valid(gate, input, &running, earlier_digest, &protocol.prepared, cx);
         freshness.ddl_race.config_refreshed = false;
 
         if !stands && commits_without_returning_rows(protocol, &running, enforcer) {
@@ -492,13 +492,13 @@ impl FreshnessTracker {
     }
 }
 
-/// Returns true if the result that starts with `input` is valid under the latest catalog. `stood` is the earlier digest of
-/// the statements' dependencies, if the session has uncommitted DDL.
+/// Returns true if the result that starts with `input` is valid under the latest catalog. `earlier_digest`
+/// covers the statements' dependencies, if the session has uncommitted DDL.
 fn is_result_valid(
     gate: &mut impl Gate,
     input: &[u8],
     running: &[Arc<PostgresDecision>],
-    stood: Option<BasisDigest>,
+    earlier_digest: Option<BasisDigest>,
     prepared: &PreparedNames,
     cx: &StepContext<'_>,
 ) -> bool {
@@ -514,7 +514,7 @@ fn is_result_valid(
         }
     }
 
-    match stood {
+    match earlier_digest {
         Some(before) => before == dependency_digest(gate, running),
         None => running.iter().all(|decision| is_decision_unchanged(gate, decision, prepared, cx)),
     }

@@ -155,11 +155,11 @@ impl FreshnessTracker {
     /// Retries are limited. Under constant DDL, a result that is newer than the message has to
     /// suffice, or the session would make no progress.
     pub(crate) fn should_probe_again(&mut self, changed: bool, now: Timestamp) -> bool {
-        let (asked, last) = self.probe_retries;
-        let asked = if last.elapsed(now) > REPEATED_PROBES_WINDOW { 0 } else { asked };
-        let again = changed && asked < REPEATED_PROBES_MAX;
+        let (count, last) = self.probe_retries;
+        let count = if last.elapsed(now) > REPEATED_PROBES_WINDOW { 0 } else { count };
+        let again = changed && count < REPEATED_PROBES_MAX;
         if again {
-            self.probe_retries = (asked + 1, CompactTimestamp::from_timestamp(now));
+            self.probe_retries = (count + 1, CompactTimestamp::from_timestamp(now));
         }
         again
     }
@@ -173,14 +173,14 @@ mod tests {
     fn probe_retries_are_limited_under_constant_ddl() {
         let mut freshness = FreshnessTracker::default();
         let at = |seconds: i64| Timestamp(1_800_000_000_000_000 + seconds * 1_000_000);
-        let mut asked = |changed, now| freshness.should_probe_again(changed, now);
-        assert!(!asked(false, at(0)));
+        let mut probes = |changed, now| freshness.should_probe_again(changed, now);
+        assert!(!probes(false, at(0)));
         assert_eq!(
-            [1, 2, 3, 4, 5].map(|now| asked(true, at(now))),
+            [1, 2, 3, 4, 5].map(|now| probes(true, at(now))),
             [true, true, true, false, false]
         );
         // A held statement is decided on the state at the end of its wait.
-        assert!(asked(true, at(60)));
+        assert!(probes(true, at(60)));
         freshness.reset_per_message_state();
         assert!(freshness.should_probe_again(true, at(60)));
     }

@@ -28,7 +28,7 @@ pub(crate) struct PlannerEstimate {
 #[derive(Debug)]
 enum EstimateState {
     Awaited,
-    Said(Option<u64>),
+    Rows(Option<u64>),
 }
 
 impl<G: Gate> Session<G> {
@@ -38,7 +38,7 @@ impl<G: Gate> Session<G> {
         if let Some(estimate) = &mut self.freshness.estimate
             && matches!(estimate.state, EstimateState::Awaited)
         {
-            estimate.state = EstimateState::Said(rows);
+            estimate.state = EstimateState::Rows(rows);
         }
     }
 
@@ -77,13 +77,10 @@ impl<G: Gate> Session<G> {
         if !gate.needs_estimate(&decision) {
             return Some(decision);
         }
-        if let Some(PlannerEstimate {
-            text: of,
-            requested_at: asked_at,
-            state: EstimateState::Said(rows),
-        }) = &freshness.estimate
+        if let Some(PlannerEstimate { text: of, requested_at, state: EstimateState::Rows(rows) }) =
+            &freshness.estimate
             && **of == *text
-            && cx.now.since(*asked_at) <= ESTIMATE_AGE_MAX
+            && cx.now.since(*requested_at) <= ESTIMATE_AGE_MAX
         {
             return Some(gate.decide_with_estimate(text, *rows, cx.now));
         }

@@ -124,24 +124,24 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
     fn check_limits(
         &self,
         session: &mut Session<G>,
-        ruled: &mut ExecuteDecision,
+        decided: &mut ExecuteDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
         if let Some(check) =
-            routing::route_statement_to_login(session, &ruled.decision, RouteStage::Execute, cx)
+            routing::route_statement_to_login(session, &decided.decision, RouteStage::Execute, cx)
         {
             return check;
         }
 
-        let facts = &ruled.decision.facts;
-        let policy = &ruled.decision.policy;
+        let facts = &decided.decision.facts;
+        let policy = &decided.decision.policy;
         if matches!(policy.verdict, Verdict::Deny(_)) {
             return LimitCheck::Kept;
         }
 
         // A suspended portal resumes even if its names have been redefined in the meantime.
         let suspends = self.row_limit > 0 && is_exposed_to_ddl_race(&session.gate, facts);
-        ruled.metered = suspends
+        decided.metered = suspends
             || session.protocol.replies.needs_meter(
                 facts,
                 &policy.limits,
@@ -150,18 +150,18 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
                 &session.freshness,
                 &session.enforcer.usage,
             )
-            || ruled.decision.is_measured
-            || session.enforcer.has_approved_row_limit(&ruled.decision);
+            || decided.decision.is_measured
+            || session.enforcer.has_approved_row_limit(&decided.decision);
 
-        if ruled.metered
+        if decided.metered
             && let Some((what, next)) = why_limits_unenforceable(facts, &policy.limits)
         {
             return LimitCheck::Refused(session.gate.refuse(sqlstate::REFUSED, what, next));
         }
 
         match session.protocol.replies.must_delay_execute(
-            &ruled.decision,
-            ruled.metered,
+            &decided.decision,
+            decided.metered,
             &session.gate,
             &session.lease,
             cx,
@@ -174,11 +174,11 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
     fn admit(
         &self,
         session: &mut Session<G>,
-        ruled: &ExecuteDecision,
+        decided: &ExecuteDecision,
         ready: ReadyRequest,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
-        let ExecuteDecision { decision, bind, types, grant, metered } = ruled;
+        let ExecuteDecision { decision, bind, types, grant, metered } = decided;
         let meter = MeterPlan::Start { cursor: Some(self.portal), is_required: *metered };
         if session.protocol.has_recorded_binds()
             && let Some(AdmittedBind { permit, run }) =

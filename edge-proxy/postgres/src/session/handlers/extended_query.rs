@@ -253,16 +253,16 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
     fn check_limits(
         &self,
         session: &mut Session<G>,
-        ruled: &mut RevalidatedStatement,
+        decided: &mut RevalidatedStatement,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
         screened_write_back::refuse_redacted_write_back(
             &mut session.gate,
-            ruled.decision(),
+            decided.decision(),
             self.tail,
         )
         .or_else(|| {
-            routing::route_statement_to_login(session, ruled.decision(), RouteStage::Start, cx)
+            routing::route_statement_to_login(session, decided.decision(), RouteStage::Start, cx)
         })
         .unwrap_or_else(|| {
             check_statement_or_portal_limit(
@@ -276,13 +276,13 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
     fn admit(
         &self,
         session: &mut Session<G>,
-        ruled: &RevalidatedStatement,
+        decided: &RevalidatedStatement,
         ready: ReadyRequest,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome<PreparePermit, Option<Box<AdmittedBind>>> {
         let bind =
-            BindParameters { tail: self.tail, types: ruled.prepared.known_parameter_types() };
-        session.admit_bind(ruled.decision(), bind, ready, cx)
+            BindParameters { tail: self.tail, types: decided.prepared.known_parameter_types() };
+        session.admit_bind(decided.decision(), bind, ready, cx)
     }
 
     fn send(

@@ -99,38 +99,38 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
     fn check_limits(
         &self,
         session: &mut Session<G>,
-        ruled: &mut QueryDecision,
+        decided: &mut QueryDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
         let refusal = screened_write_back::refuse_redacted_write_back(
             &mut session.gate,
-            &ruled.decision,
+            &decided.decision,
             &[],
         );
         if let Some(check) = refusal.or_else(|| {
-            routing::route_statement_to_login(session, &ruled.decision, RouteStage::Start, cx)
+            routing::route_statement_to_login(session, &decided.decision, RouteStage::Start, cx)
         }) {
             return check;
         }
 
-        let policy = &ruled.decision.policy;
+        let policy = &decided.decision.policy;
         let denied = matches!(policy.verdict, Verdict::Deny(_));
-        ruled.metered = !denied
+        decided.metered = !denied
             && (session.protocol.replies.needs_meter(
-                &ruled.decision.facts,
+                &decided.decision.facts,
                 &policy.limits,
                 None,
                 &session.gate,
                 &session.freshness,
                 &session.enforcer.usage,
-            ) || ruled.decision.is_measured
-                || session.enforcer.has_approved_row_limit(&ruled.decision));
+            ) || decided.decision.is_measured
+                || session.enforcer.has_approved_row_limit(&decided.decision));
 
-        match ruled
+        match decided
             .metered
             .then(|| {
                 session.protocol.replies.refuse_if_limits_unenforceable(
-                    &ruled.decision,
+                    &decided.decision,
                     &mut session.gate,
                     &session.lease,
                 )
@@ -138,8 +138,8 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
             .flatten()
         {
             Some(refused) => LimitCheck::Refused(refused),
-            None if ruled.metered && matches!(policy.verdict, Verdict::Allow) => {
-                session.recheck_self_committing_sql(&ruled.decision, cx)
+            None if decided.metered && matches!(policy.verdict, Verdict::Allow) => {
+                session.recheck_self_committing_sql(&decided.decision, cx)
             }
             None => LimitCheck::Kept,
         }
@@ -148,12 +148,12 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
     fn admit(
         &self,
         session: &mut Session<G>,
-        ruled: &QueryDecision,
+        decided: &QueryDecision,
         ready: ReadyRequest,
         cx: &mut StepContext<'_>,
     ) -> AdmissionOutcome {
-        let meter = MeterPlan::Start { cursor: None, is_required: ruled.metered };
-        session.admit(&ruled.decision, ProtocolKind::Simple, None, ready, meter, cx)
+        let meter = MeterPlan::Start { cursor: None, is_required: decided.metered };
+        session.admit(&decided.decision, ProtocolKind::Simple, None, ready, meter, cx)
     }
 
     fn send(

@@ -258,11 +258,11 @@ fn parse_cancel_request(body: &[u8]) -> StartupAction {
     }
 }
 
-fn parse_startup(asked: ProtocolVersion, body: &[u8]) -> StartupAction {
-    if asked.major != ProtocolVersion::NEWEST.major {
-        return StartupAction::Refuse(unsupported_version_error(asked));
+fn parse_startup(version: ProtocolVersion, body: &[u8]) -> StartupAction {
+    if version.major != ProtocolVersion::NEWEST.major {
+        return StartupAction::Refuse(unsupported_version_error(version));
     }
-    match parse_parameters(asked, body) {
+    match parse_parameters(version, body) {
         Ok(startup) if startup.get("user").is_none_or(str::is_empty) => {
             StartupAction::Refuse(DiagnosticMessage::fatal(
                 sqlstate::AUTHENTICATION,
@@ -279,14 +279,14 @@ fn parse_startup(asked: ProtocolVersion, body: &[u8]) -> StartupAction {
     }
 }
 
-fn unsupported_version_error(asked: ProtocolVersion) -> DiagnosticMessage {
+fn unsupported_version_error(version: ProtocolVersion) -> DiagnosticMessage {
     let oldest = ProtocolVersion::OLDEST;
     let newest = ProtocolVersion::NEWEST;
     DiagnosticMessage::fatal(
         sqlstate::NOT_SUPPORTED,
         format!(
             "unsupported frontend protocol {}.{}: this edge speaks {}.{} to {}.{}",
-            asked.major, asked.minor, oldest.major, oldest.minor, newest.major, newest.minor
+            version.major, version.minor, oldest.major, oldest.minor, newest.major, newest.minor
         ),
         "use a driver that speaks version 3, as all do since PostgreSQL 7.4",
     )

@@ -80,16 +80,16 @@ fn protocol_versions_are_negotiated_as_in_postgres() {
         ((3, 9_999), (3, 2), true, 32),
         ((3, u16::MAX), (3, 2), true, 32),
     ];
-    for (asked, spoken, is_negotiated, key) in table {
-        let startup = accepted_startup(version(asked.0, asked.1), DANA);
+    for (request, agreed_version, is_negotiated, key) in table {
+        let startup = accepted_startup(version(request.0, request.1), DANA);
         assert_eq!(
             startup.version(),
-            ProtocolVersion { major: spoken.0, minor: spoken.1 },
-            "{asked:?}"
+            ProtocolVersion { major: agreed_version.0, minor: agreed_version.1 },
+            "{request:?}"
         );
-        assert_eq!(startup.cancel_key_bytes(), key, "{asked:?}");
+        assert_eq!(startup.cancel_key_bytes(), key, "{request:?}");
         let expected = is_negotiated.then_some(&b"v\0\0\0\x0c\0\x03\0\x02\0\0\0\0"[..]);
-        assert_eq!(startup.negotiation_message().as_deref(), expected, "{asked:?}");
+        assert_eq!(startup.negotiation_message().as_deref(), expected, "{request:?}");
     }
 }
 

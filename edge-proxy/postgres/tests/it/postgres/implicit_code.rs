@@ -55,8 +55,8 @@ fn constraints_that_can_leak_masked_values_are_detected() {
     }
     for (text, want) in PROBES {
         let analysis = analyze(text, &catalog, &NameContext::default());
-        let asked = analysis.probed_constraints(&catalog, &masks);
-        let names = asked.iter().filter_map(|name| name.rsplit('.').next());
+        let constraints = analysis.probed_constraints(&catalog, &masks);
+        let names = constraints.iter().filter_map(|name| name.rsplit('.').next());
         assert_eq!(names.collect::<Vec<_>>(), *want, "{text}");
         // What answers about single rows is counted, and no question of policy.
         let oracles = analysis.mask_oracle_reasons(&catalog, &masks);

@@ -156,12 +156,12 @@ fn statement_too_long_to_show_approvers_is_refused() {
     for (text, asks) in [(hidden(60_000), true), (hidden(SHOWN_TEXT_BYTES_MAX), false)] {
         let mut rig = Rig::new();
         rig.client(&query(&text));
-        let asked = match rig.effects().as_slice() {
+        let has_request = match rig.effects().as_slice() {
             [Effect::RequestApproval(ask)] => ask.approver_view.statement == text,
             [] => false,
             other => panic!("{other:?}"),
         };
-        assert_eq!(asked, asks, "{} bytes", text.len());
+        assert_eq!(has_request, asks, "{} bytes", text.len());
         if !asks {
             assert_eq!(rig.to_server(), query("writ_refused"));
             rig.server(&[error("42601"), ready(b'I')].concat());

@@ -221,7 +221,7 @@ fn new_epoch_requests_approval_again_up_to_a_limit() {
         // C4: what was granted for the old epoch is void.
         rig.with(|s, cx| s.on_approval(epoch - 1, ApprovalUpdate::Granted, cx));
     };
-    for asked in 1..=16 {
+    for number in 1..=16 {
         next(&mut rig);
         let effects = rig.effects();
         assert!(
@@ -234,8 +234,8 @@ fn new_epoch_requests_approval_again_up_to_a_limit() {
         assert_eq!(rig.to_server(), b"", "nothing passes");
         // Late news of the old request are not news of the new one: they neither let it pass nor end it.
         // Each epoch made one more request.
-        let old = asked;
-        let new = asked + 1;
+        let old = number;
+        let new = number + 1;
         let pending = |id: &str| ApprovalUpdate::Pending {
             id: id.parse().expect("id"),
             expires: DurationMs(9_000),
