@@ -45,7 +45,9 @@ pub use approval::{
     RequestContent,
 };
 pub use authorization::connect_cache::ConnectCache;
-pub use authorization::{Authorization, AuthorizationError, ConnectingClient, PolicyInputs};
+pub use authorization::{
+    Authorization, AuthorizationError, ConnectingClient, LostAccess, PolicyInputs,
+};
 pub use decision::{
     DecisionVersion, EngineDecision, StatementDecision, TouchedColumn, set_recorded_decision,
 };

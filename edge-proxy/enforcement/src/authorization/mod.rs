@@ -8,8 +8,8 @@ use std::sync::Arc;
 use writ_model::config::{ActorError, Database, EdgeConfig, resolve_delegated_actor};
 use writ_model::label::LabelText;
 use writ_model::{
-    Actor, AuthenticationFacts, DelegatedContext, Delegation, Denial, Limits, PrincipalId,
-    SessionChannel, Timestamp, Usage,
+    Actor, AuthenticationFacts, ColumnRef, DelegatedContext, Delegation, Denial, Limits,
+    PrincipalId, SessionChannel, Timestamp, Usage,
 };
 use writ_policy::session::{PolicyContext, SessionRules, mapped_role};
 use writ_policy::{Policies, PolicySubject, RequestContext};
@@ -122,6 +122,23 @@ pub enum AuthorizationError {
     /// The session's delegation has expired.
     #[error("the delegation has ended; its person can start a new one")]
     DelegationExpired,
+}
+
+/// The reason why a statement in flight may not go on. Its session must end.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum LostAccess {
+    /// The session itself is no longer authorized.
+    #[error(transparent)]
+    Session(AuthorizationError),
+    /// The statement reads this column, which is now masked.
+    #[error("the running statement reads {0}, which is now masked for you")]
+    MaskedColumn(ColumnRef),
+    /// Policy now denies the statement, for this reason.
+    #[error("policy now refuses the running statement: {0}")]
+    Denied(String),
+    /// The statement would now be denied, or get stricter masks.
+    #[error("the access that the running statement depends on has ended")]
+    Reduced,
 }
 
 /// The proof that a client may connect, with the identity and the limits of its session.

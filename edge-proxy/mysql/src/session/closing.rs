@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use writ_audit::record::TextValue;
 use writ_enforcement::{
-    ActivitySnapshot, DiagnosticMessage, EndReason, RefreshInputs, SessionState,
+    ActivitySnapshot, DiagnosticMessage, EndReason, LostAccess, RefreshInputs, SessionState,
     abandon_pending_admission,
 };
 use writ_model::{StatementKind, Verdict, sqlstate};
@@ -96,7 +96,7 @@ impl MysqlSession {
     }
 
     /// Checks the session against the latest configuration. Returns the reason if its running statement has lost its access.
-    pub fn find_lost_access(&mut self, cx: &mut MysqlStep<'_>) -> Option<String> {
+    pub fn find_lost_access(&mut self, cx: &mut MysqlStep<'_>) -> Option<LostAccess> {
         let SessionPhase::Exchanging(exchange) = &self.phase else { return None };
         let (run, request) = exchange.run.as_ref().zip(exchange.request.as_ref())?;
         let before = Arc::clone(&run.decision);
@@ -112,12 +112,10 @@ impl MysqlSession {
         };
 
         if let Err(error) = self.gate.refresh_inputs(cx.now) {
-            return Some(error.to_string());
+            return Some(LostAccess::Session(error));
         }
         if let Some(column) = columns.iter().find(|it| self.gate.is_masked(it)) {
-            return Some(format!(
-                "the running statement reads {column}, which is now masked for you"
-            ));
+            return Some(LostAccess::MaskedColumn(column.clone()));
         }
 
         // DDL changes the catalog itself, so deciding it again says nothing about access.
@@ -128,7 +126,7 @@ impl MysqlSession {
                     && now.sqlstate == sqlstate::REFUSED
                     && before.facts.ddl.kinds.is_empty() =>
             {
-                Some(format!("policy now refuses the running statement: {}", denial.reason))
+                Some(LostAccess::Denied(denial.reason.clone()))
             }
             Verdict::Allow | Verdict::Hold(_) | Verdict::Deny(_) => None,
         }

@@ -9,7 +9,8 @@ use std::sync::{Arc, OnceLock};
 use writ_audit::EncodedStatement;
 use writ_enforcement::staleness::Staleness;
 use writ_enforcement::{
-    Budgets, DecisionVersion, EngineDecision, StatementDecision, StopRequest, WriteReview,
+    AuthorizationError, Budgets, DecisionVersion, EngineDecision, StatementDecision, StopRequest,
+    WriteReview,
 };
 use writ_model::approval::impact::RowCounts;
 use writ_model::facts::measurement::WriteMeasurement;
@@ -354,7 +355,7 @@ pub trait DdlWatch {
 pub trait Gate: DdlWatch + ApprovalSupport {
     /// Switches to the latest configuration and catalog. An error means that the principal or the
     /// database is gone, and ends the session.
-    fn refresh(&mut self, now: Timestamp) -> Result<(), String>;
+    fn refresh(&mut self, now: Timestamp) -> Result<(), AuthorizationError>;
     /// Returns the current version of the inputs to decisions.
     fn version(&self) -> DecisionVersion;
     /// Returns the inputs that were stale at the last refresh.

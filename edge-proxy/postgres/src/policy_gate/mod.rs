@@ -39,8 +39,8 @@ use writ_decision::{SensitiveColumns, opaque_facts};
 pub use writ_decision::{override_bindings, sensitivity};
 use writ_enforcement::staleness::Staleness;
 use writ_enforcement::{
-    Budgets, ConnectingClient, DecisionVersion, OwnSessionPredicate, RefreshInputs, SessionInputs,
-    WriteReview,
+    AuthorizationError, Budgets, ConnectingClient, DecisionVersion, OwnSessionPredicate,
+    RefreshInputs, SessionInputs, WriteReview,
 };
 use writ_model::approval::impact::RowCounts;
 use writ_model::config::LoginKind;
@@ -230,8 +230,8 @@ impl StatementEvaluator {
 }
 
 impl Gate for PolicyGate {
-    fn refresh(&mut self, now: Timestamp) -> Result<(), String> {
-        self.refresh_inputs(now).map_err(|error| error.to_string())
+    fn refresh(&mut self, now: Timestamp) -> Result<(), AuthorizationError> {
+        self.refresh_inputs(now)
     }
 
     fn version(&self) -> DecisionVersion {

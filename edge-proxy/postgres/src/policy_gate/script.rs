@@ -28,7 +28,7 @@ impl ScriptPlanner for PolicyGate {
     type Decision = PostgresDecision;
 
     fn refresh_definitions(&mut self, now: Timestamp) -> Result<(), String> {
-        self.refresh(now)
+        self.refresh(now).map_err(|error| error.to_string())
     }
 
     fn split_script(&self, sql: &str) -> Result<Vec<String>, String> {

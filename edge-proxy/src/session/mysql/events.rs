@@ -81,7 +81,7 @@ impl MysqlTask {
             }
             SessionEvent::Recheck | SessionEvent::GraceEnded => {
                 if let Some(reason) = self.step(|session, cx| session.find_lost_access(cx)) {
-                    self.begin_closing(shutdown_error(reason), EndReason::Revoked);
+                    self.begin_closing(shutdown_error(reason.to_string()), EndReason::Revoked);
                 }
             }
             SessionEvent::SyncFailed => {

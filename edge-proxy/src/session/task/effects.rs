@@ -41,7 +41,7 @@ impl SessionTask {
         if self.supervisor.closing.is_none()
             && let Some(reason) = writ_edge_postgres::lost_access_reason(&mut self.session, &mut cx)
         {
-            self.begin_closing(shutdown_error(reason), EndReason::Revoked);
+            self.begin_closing(shutdown_error(reason.to_string()), EndReason::Revoked);
         }
     }
 

@@ -14,8 +14,8 @@ use writ_edge_postgres::gate::{
 use writ_edge_postgres::message_redaction::RedactionRules;
 use writ_edge_postgres::screen::{ScreeningRules, ValueDetector};
 use writ_enforcement::{
-    ApprovedTemplate, BudgetBalance, Budgets, DecisionVersion, LeakBudgetBalance, RemainingBudgets,
-    StatementDecision, TouchedColumn,
+    ApprovedTemplate, AuthorizationError, BudgetBalance, Budgets, DecisionVersion,
+    LeakBudgetBalance, RemainingBudgets, StatementDecision, TouchedColumn,
 };
 use writ_model::approval::impact::{Impact, RowCounts};
 use writ_model::approval::template::Template;
@@ -350,7 +350,7 @@ impl DdlWatch for WordGate {
 }
 
 impl Gate for WordGate {
-    fn refresh(&mut self, _now: Timestamp) -> Result<(), String> {
+    fn refresh(&mut self, _now: Timestamp) -> Result<(), AuthorizationError> {
         self.stamp = self.epoch;
         self.dependencies = self.behavior.next_dependencies.take().or(self.dependencies);
         Ok(())

@@ -22,7 +22,7 @@ impl<G: Gate> RefreshInputs for GateInputs<'_, G> {
     #[inline]
     fn refresh_inputs(&mut self, now: Timestamp) -> Result<(), AuthorizationError> {
         let before = self.gate.version();
-        self.gate.refresh(now).map_err(AuthorizationError::Denied)?;
+        self.gate.refresh(now)?;
 
         if self.gate.version() != before {
             self.ddl_race.note_config_refreshed(self.replies);

@@ -3,14 +3,13 @@
 
 use std::sync::Arc;
 
+use writ_enforcement::LostAccess;
 use writ_model::{DurationMs, OpaqueReason, Timestamp, Verdict, sqlstate};
 
 use crate::gate::{Gate, PostgresDecision};
 use crate::session::freshness::ddl_race::statements_run_by;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::{Session, StepContext};
-
-const ACCESS_ENDED_MESSAGE: &str = "the access that the running statement depends on has ended";
 
 /// The time from its start in which a write without result rows may finish although its access has ended.
 const WRITE_GRACE: DurationMs = DurationMs(250);
@@ -39,7 +38,7 @@ pub fn write_grace_period<G: Gate>(session: &Session<G>, now: Timestamp) -> Opti
 pub fn lost_access_reason<G: Gate>(
     session: &mut Session<G>,
     cx: &mut StepContext<'_>,
-) -> Option<String> {
+) -> Option<LostAccess> {
     let Session { gate, protocol, freshness, masking, .. } = session;
     let running = protocol.replies.pending.iter().filter_map(PendingReply::running_statement);
     let running = running.filter(|run| run.refusal.is_none()).map(|run| Arc::clone(&run.decision));
@@ -49,8 +48,8 @@ pub fn lost_access_reason<G: Gate>(
     }
 
     let stamp = gate.version();
-    if let Err(reason) = gate.refresh(cx.now) {
-        return Some(reason);
+    if let Err(error) = gate.refresh(cx.now) {
+        return Some(LostAccess::Session(error));
     }
     if gate.version() != stamp {
         freshness.ddl_race.note_config_refreshed(&protocol.replies);
@@ -76,7 +75,7 @@ pub fn lost_access_reason<G: Gate>(
                 has_stricter_masks(before, &gate.decide_with_names(before, &names, cx.now))
             })
     };
-    running.iter().any(is_lost).then(|| ACCESS_ENDED_MESSAGE.to_owned())
+    running.iter().any(is_lost).then_some(LostAccess::Reduced)
 }
 
 /// Returns true if the decision `now` hides something that `before`, on the same SQL, did not.

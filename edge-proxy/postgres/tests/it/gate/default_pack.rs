@@ -336,7 +336,8 @@ fn a_session_ends_when_its_principal_becomes_read_only() {
     gate.refresh(NOW).expect("still there");
     let file = PolicyFile { name: "site.cedar".into(), text: READ_ONLY.into() };
     *current.0.lock().expect("no panic") = state_with(&[file]);
-    assert!(gate.refresh(NOW).expect_err("ended").contains("are now read-only"));
+    let error = gate.refresh(NOW).expect_err("ended").to_string();
+    assert!(error.contains("are now read-only"));
 }
 
 #[test]

@@ -187,7 +187,7 @@ fn a_session_ends_when_its_role_changes() {
         PolicyGate::connect(shared, client("user:ada"), names("analyst"), NOW).expect("may");
     let mut become_of = |rules: &[&str]| {
         *current.0.lock().expect("no panic") = state(rules);
-        gate.refresh(NOW)
+        gate.refresh(NOW).map_err(|error| error.to_string())
     };
     become_of(&["*=analyst", "user:bob=admin"]).expect("control: the same role");
     assert!(become_of(&["*=other"]).expect_err("ended").contains("a different database role"));

@@ -11,7 +11,9 @@ use writ_edge_postgres::gate::{
 };
 use writ_edge_postgres::screen::ValueDetector;
 use writ_edge_postgres::{Gate, message_redaction};
-use writ_enforcement::{ApprovedTemplate, Budgets, DecisionVersion, StatementDecision};
+use writ_enforcement::{
+    ApprovedTemplate, AuthorizationError, Budgets, DecisionVersion, StatementDecision,
+};
 use writ_model::approval::impact::{Impact, RowCounts};
 use writ_model::approval::template::Template;
 use writ_model::facts::SessionEffect;
@@ -183,9 +185,9 @@ impl DdlWatch for FuzzGate {
 }
 
 impl Gate for FuzzGate {
-    fn refresh(&mut self, now: Timestamp) -> Result<(), String> {
+    fn refresh(&mut self, now: Timestamp) -> Result<(), AuthorizationError> {
         if self.is_revoked {
-            return Err("the principal is gone".to_owned());
+            return Err(AuthorizationError::Denied("the principal is gone".to_owned()));
         }
         let before = (self.words.version(), self.seen_verdict_index);
         self.seen_verdict_index = self.verdict_index;
