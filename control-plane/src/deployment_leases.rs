@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use writ_control_core::approvals::ApprovalCommand;
-use writ_control_core::approvals::deployments::DeploymentCommand;
+use writ_control_core::approvals::{ApprovalCommand, DeploymentCommand};
 use writ_control_core::{ActorName, Approval, ControlState};
 use writ_model::{ApprovalId, Delegation, Timestamp};
 

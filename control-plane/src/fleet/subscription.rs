@@ -11,7 +11,7 @@ use futures::StreamExt;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Sleep};
 use tonic::{Status, Streaming};
-use writ_control_core::fleet::reconcile::missing_object_names;
+use writ_control_core::fleet::missing_object_names;
 use writ_control_core::{
     ActorName, Command, ControlState, EventHash, FleetNode, HeldConfigVersion, NodeDrain, NodeKind,
     fleet, restore,

@@ -4,7 +4,7 @@ use tonic::Status;
 use writ_control_core::federation::FederationCommand;
 use writ_control_core::gate::needs_approval;
 use writ_control_core::notifications::NotificationCommand;
-use writ_control_core::{Command, Submission, batch};
+use writ_control_core::{Command, Submission, decide_commands_in_order};
 use writ_proto::v1;
 use writ_proto::v1::change::Change;
 
@@ -53,7 +53,7 @@ impl AdminHandler {
 
         let state = self.leader.state();
         let by = (&caller.actor_name(), self.leader.log_time());
-        let results = match batch::decide_commands_in_order(&state, by, &commands, &|_| Ok(())) {
+        let results = match decide_commands_in_order(&state, by, &commands, &|_| Ok(())) {
             Ok(events) => events
                 .iter()
                 .map(|it| v1::ChangeResult {

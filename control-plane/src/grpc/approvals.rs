@@ -1,9 +1,8 @@
 //! Lists and shows the approvals that a user may see, and takes requests for temporary access.
 
 use tonic::Status;
-use writ_control_core::approvals::access::PermittedAccess;
-use writ_control_core::approvals::{ApprovalCommand, summary};
-use writ_control_core::gate::effects::ChangedValue;
+use writ_control_core::approvals::{ApprovalCommand, PermittedAccess, summary};
+use writ_control_core::gate::ChangedValue;
 use writ_control_core::{
     Approval, ApprovalRequest, ApprovalStatus, ControlState, Event, GROUP_ADMINS,
 };

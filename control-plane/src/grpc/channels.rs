@@ -2,7 +2,7 @@
 
 use tonic::Status;
 use writ_control_core::Command;
-use writ_control_core::gate::effects::ChangedValue;
+use writ_control_core::gate::ChangedValue;
 use writ_control_core::notifications::message::Notification;
 use writ_control_core::notifications::{Channel, ChannelFilter, NotificationCommand};
 use writ_model::{ChannelName, PrincipalId};

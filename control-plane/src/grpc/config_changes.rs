@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use writ_control_core::approvals::ApprovalCommand;
-use writ_control_core::gate::effects::ChangedValue;
+use writ_control_core::gate::ChangedValue;
 use writ_control_core::{
     ActorName, Approval, ApprovalStatus, Command, Refusal, Submission, UnapprovedChange, decide,
 };

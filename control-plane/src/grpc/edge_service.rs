@@ -389,7 +389,7 @@ impl EdgeService for EdgeHandler {
         let id = convert::parse_id("id", &request.get_ref().id)?;
         let report = serde_json::from_str(&request.get_ref().report_json)
             .map_err(convert::invalid_argument)?;
-        let command = approvals::deployments::DeploymentCommand::Report(report);
+        let command = approvals::DeploymentCommand::Report(report);
         self.submit(name, approvals::ApprovalCommand::Deployment { id, command }.into()).await?;
         Ok(Response::new(v1::ReportDeploymentReply {}))
     }

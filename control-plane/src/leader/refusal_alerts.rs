@@ -1,7 +1,6 @@
 //! Alerts about refused commands of nodes and of the system. No person sees the reply to such a command.
 
-use writ_control_core::approvals::ApprovalCommand;
-use writ_control_core::approvals::deployments::DeploymentCommand;
+use writ_control_core::approvals::{ApprovalCommand, DeploymentCommand};
 use writ_control_core::databases::DatabaseCommand;
 use writ_control_core::monitoring::MonitoringCommand;
 use writ_control_core::monitoring::alerts::AlertSource;

@@ -6,8 +6,7 @@ use std::fmt;
 use std::fmt::Write;
 
 use parking_lot::Mutex;
-use writ_control_core::decide::TEXT_BYTES_MAX;
-use writ_control_core::{Command, identity};
+use writ_control_core::{Command, TEXT_BYTES_MAX, identity};
 use writ_model::{DurationMs, Timestamp};
 
 /// Maximum number of refusals recorded per principal within [`RATE_LIMIT_WINDOW`]. The next recorded refusal

@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use writ_control_core::notifications::message::{Notification, NotificationKind};
+use writ_control_core::notifications::NotificationKind;
+use writ_control_core::notifications::message::Notification;
 use writ_model::Timestamp;
 use writ_model::detection::Severity;
 

@@ -22,7 +22,7 @@ const FIELDS_MAX: usize = 20;
 const WIDE_TYPES: &[&str] = &[
     "audit-lake/store/src/records/row.rs: RecordRow",
     "cli/src/planes/options.rs: EdgeFile",
-    "control-plane/core/src/approvals/approval.rs: ApprovalRequest",
+    "control-plane/core/src/types/approvals/request.rs: ApprovalRequest",
     "edge-proxy/src/telemetry/metrics.rs: EdgeMetrics",
 ];
 

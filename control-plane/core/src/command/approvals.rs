@@ -1,29 +1,15 @@
-//! Approvals (C4): requests, votes, and the grants that they become.
+//! The commands for approval requests, votes and grants.
 
-use writ_model::{ApprovalId, BindingDigest, DurationMs, PrincipalId, Timestamp};
+use writ_model::approval::access::RequestedAccess;
+use writ_model::approval::deployment::{DeploymentReport, RequestedDeployment};
+use writ_model::{
+    ApprovalId, BindingDigest, DatabaseName, DurationMs, EnvironmentName, HoldTerms, PrincipalId,
+    RuleId, Timestamp,
+};
 
-pub mod access;
-pub mod approval;
-pub mod config_changes;
-pub mod confirmation;
-pub mod decide;
-pub mod deployments;
-pub(crate) mod eligibility;
-pub mod evolve;
-pub mod join;
-pub mod later_runs;
-mod observe;
-pub mod scripts;
-pub mod slack_votes;
-pub mod step_up;
-pub mod summary;
-pub mod templates;
-mod validation;
-mod votes;
-pub mod waiters;
-
-use approval::ApprovalRequest;
-pub(crate) use decide::decide;
+use crate::types::approvals::request::ApprovalRequest;
+use crate::types::gate::UnapprovedChange;
+use crate::types::notifications::slack::SlackAccount;
 
 /// A command that acts on approvals.
 #[allow(missing_docs)] // the fields carry the model's own names
@@ -58,7 +44,7 @@ pub enum ApprovalCommand {
     },
     /// Casts the vote of a button in Slack.
     #[serde(skip)]
-    VoteInSlack(Box<slack_votes::SlackVote>),
+    VoteInSlack(Box<SlackVote>),
     /// Confirms a statement as the person behind its requester.
     Confirm {
         id: ApprovalId,
@@ -91,19 +77,19 @@ pub enum ApprovalCommand {
     #[serde(skip)]
     RequestAccess {
         id: ApprovalId,
-        request: Box<access::PermittedAccess>,
+        request: Box<PermittedAccess>,
     },
     /// Acts on the deployment `id`.
     #[serde(skip)]
     Deployment {
         id: ApprovalId,
-        command: deployments::DeploymentCommand,
+        command: DeploymentCommand,
     },
     /// Requests approval for the change in a [`Refusal::NeedsApproval`](crate::Refusal::NeedsApproval).
     #[serde(skip)]
     RequestChange {
         id: ApprovalId,
-        change: Box<crate::UnapprovedChange>,
+        change: Box<UnapprovedChange>,
     },
     /// Requests observe mode for a service.
     ObserveService {
@@ -118,4 +104,72 @@ pub enum ApprovalCommand {
     },
     /// Expires all overdue approvals. Only the system may submit this.
     ExpireDue,
+}
+
+/// A request for access that policy permits.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PermittedAccess {
+    /// The access.
+    pub access: RequestedAccess,
+    /// The requester's justification.
+    pub reason: String,
+    /// The rule that permits it.
+    pub rule: RuleId,
+    /// The rule's terms.
+    pub terms: HoldTerms,
+    /// [`crate::ControlState::policy_and_groups_digest`]
+    /// in the state on which policy was evaluated.
+    pub basis: BindingDigest,
+}
+
+/// A request for a deployment that policy permits.
+#[allow(missing_docs)] // the fields carry the names of `ApprovalRequest`
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PermittedDeployment {
+    pub environment: EnvironmentName,
+    pub database: DatabaseName,
+    pub deployment: RequestedDeployment,
+    pub reason: String,
+    pub rules: Vec<RuleId>,
+    pub terms: HoldTerms,
+    /// The digest of the run's secret.
+    pub run_key: String,
+    /// [`crate::ControlState::policy_and_groups_digest`]
+    /// in the state on which policy was evaluated.
+    pub basis: BindingDigest,
+}
+
+/// A command that acts on one deployment.
+#[allow(missing_docs)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DeploymentCommand {
+    Request(Box<PermittedDeployment>),
+    /// Uses the grant, unless another deployment to the database is running. The deployment ends with the single
+    /// sign-on login `login`.
+    Start {
+        run_key: String,
+        login: Option<String>,
+    },
+    /// Ends the deployment, or withdraws its request. Only the system may omit the key.
+    End {
+        run_key: Option<String>,
+        reason: String,
+    },
+    /// Adds the calling edge's report.
+    Report(Box<DeploymentReport>),
+}
+
+/// A click on Approve or Deny.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SlackVote {
+    /// The account that clicked.
+    pub account: SlackAccount,
+    /// The request that the message shows.
+    pub id: ApprovalId,
+    /// True for Approve.
+    pub approve: bool,
+    /// The text in the message's field for a reason.
+    pub reason: String,
+    /// A fresh id for the request to which further waiting sessions move.
+    pub follow_up: ApprovalId,
 }

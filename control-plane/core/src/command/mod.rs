@@ -1,10 +1,21 @@
 //! The commands that the control plane accepts. Time and random ids are inputs (C2).
 
+pub(crate) mod approvals;
+pub(crate) mod cluster;
+pub(crate) mod databases;
+pub(crate) mod federation;
+pub(crate) mod fleet;
+pub(crate) mod identity;
+pub(crate) mod key_rotation;
+pub(crate) mod monitoring;
+pub(crate) mod notifications;
+pub(crate) mod policy;
+pub(crate) mod reviews;
+
 use writ_model::config::TokenKey;
 use writ_model::{Principal, Timestamp};
 
-use crate::event::ActorName;
-use crate::{approvals, cluster, databases, federation, fleet, identity, notifications, policy};
+use crate::types::actor::ActorName;
 
 /// A command with its actor and time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,7 +28,7 @@ pub struct Submission {
     pub command: Command,
 }
 
-/// Any command. The commands of each subject are defined in that subject's module.
+/// Any command. The commands of each feature are defined in that feature's module.
 ///
 /// A command is serialized only while it waits for approval, so this is not part of the log format.
 #[allow(missing_docs)] // the fields carry the model's own names
@@ -37,10 +48,10 @@ pub enum Command {
     Approvals(approvals::ApprovalCommand),
     Cluster(cluster::ClusterCommand),
     Notifications(notifications::NotificationCommand),
-    Monitoring(crate::monitoring::MonitoringCommand),
-    Review(crate::reviews::ReviewCommand),
+    Monitoring(monitoring::MonitoringCommand),
+    Review(reviews::ReviewCommand),
     #[serde(skip)]
-    Slack(notifications::slack::SlackCommand),
+    Slack(notifications::SlackCommand),
     /// Casts an approving `vote` on the request for `change`. The last vote also makes the change.
     ApproveChange {
         vote: approvals::ApprovalCommand,
@@ -113,3 +124,6 @@ impl From<notifications::NotificationCommand> for Command {
         Self::Notifications(command)
     }
 }
+
+/// The actor and the time of a command.
+pub(crate) type CommandContext<'a> = (&'a ActorName, Timestamp);

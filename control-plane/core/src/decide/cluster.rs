@@ -3,89 +3,26 @@
 //! Node ids are never reused, because a node that returns without its log must not vote under its
 //! old id.
 
-use std::collections::BTreeSet;
+use writ_model::DurationMs;
 
-use serde::{Deserialize, Serialize};
-use writ_model::{DurationMs, Timestamp};
-
+use super::chain::level_raised_event;
+use super::gate::options;
+use super::identity::administrator_rule;
+use super::key_rotation;
 use crate::GROUP_ADMINS;
-use crate::decide::{
-    CommandContext, level_raised_event, require_group_member, require_system_caller,
-};
-use crate::envelope::EventEnvelope;
-use crate::event::{Event, EventHash, LATEST_FORMAT_LEVEL};
-use crate::identity::administrator_rule;
-use crate::key_rotation::{self, KeyCommand};
-use crate::persistent_map::{PersistentMap, PersistentMapExt};
-use crate::refusal::Refusal;
+use crate::command::CommandContext;
+use crate::command::cluster::ClusterCommand;
+use crate::event::{Event, LATEST_FORMAT_LEVEL};
 use crate::state::ControlState;
+use crate::state::callers::{require_group_member, require_system_caller};
+use crate::types::refusal::Refusal;
 
 /// The maximum lifetime of a node's invitation.
-pub const INVITATION_LIFETIME_MAX: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
+const INVITATION_LIFETIME_MAX: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 /// The maximum length of a node's address, in bytes: a 253-character host name and a port.
 const ADDRESS_BYTES_MAX: usize = 260;
 
-/// A command that acts on the control plane's own nodes.
-#[allow(missing_docs)] // the fields carry the model's own names
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub enum ClusterCommand {
-    /// Invites a node. Only the system may submit this: the new node receives all keys, so the
-    /// inviter must already hold them.
-    InviteNode {
-        hash: EventHash,
-        expires_at: Timestamp,
-    },
-    /// Adds an invited node. `highest_node_id` is the highest node id known to the Raft log.
-    JoinNode {
-        hash: EventHash,
-        address: String,
-        highest_node_id: u64,
-    },
-    RemoveNode {
-        id: u64,
-    },
-    /// Raises the log level to this version's. Earlier versions can no longer start on the log.
-    FinalizeUpgrade,
-    /// Turns the two-administrator rule on or off.
-    SetAdministratorRule {
-        enabled: bool,
-    },
-    /// Changes options of that rule. `None` keeps an option's value.
-    SetRuleOptions {
-        open_groups: Option<BTreeSet<writ_model::GroupName>>,
-        step_up: Option<bool>,
-    },
-    /// Performs a step of a key rotation.
-    #[serde(skip)]
-    Keys(KeyCommand),
-}
-
-/// The control plane's node ids and outstanding invitations.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ControlNodes {
-    /// The last node id assigned, or 0 if none was. The first node's id is not assigned here.
-    pub last: u64,
-    /// The expiry times of outstanding join tokens, by token hash.
-    pub invitations: PersistentMap<EventHash, Timestamp>,
-    /// The ids of permanently removed nodes.
-    pub removed: BTreeSet<u64>,
-}
-
-impl ControlNodes {
-    /// Returns true if `id` was assigned to a node that has not been removed.
-    #[must_use]
-    pub fn is_admitted(&self, id: u64) -> bool {
-        (1..=self.last).contains(&id) && !self.removed.contains(&id)
-    }
-
-    /// Returns true if the control plane has only ever had its first node, and none is invited.
-    #[must_use]
-    pub fn is_untouched(&self) -> bool {
-        self.last == 0 && self.invitations.is_empty() && self.removed.is_empty()
-    }
-}
-
-pub(crate) fn decide(
+pub(super) fn decide(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     command: &ClusterCommand,
@@ -138,7 +75,7 @@ pub(crate) fn decide(
             administrator_rule::set_rule(state, actor, *enabled)
         }
         ClusterCommand::SetRuleOptions { open_groups, step_up } => {
-            crate::gate::options::set_options(state, actor, open_groups.as_ref(), *step_up)
+            options::set_options(state, actor, open_groups.as_ref(), *step_up)
         }
         ClusterCommand::Keys(command) => key_rotation::decide(state, (actor, at), command),
     }
@@ -146,24 +83,4 @@ pub(crate) fn decide(
 
 fn upgrade_format_level_event(state: &ControlState) -> Option<Event> {
     (state.log.level < LATEST_FORMAT_LEVEL).then(|| level_raised_event(LATEST_FORMAT_LEVEL))
-}
-
-pub(crate) fn apply_node_invited(state: &mut ControlState, envelope: &EventEnvelope) {
-    let Event::ControlNodeInvited { hash, expires_at } = &envelope.event else { return };
-    let invitations = &mut state.log.nodes.invitations;
-    invitations.retain(|_, ends| *ends > envelope.at);
-    invitations.insert_mut(*hash, *expires_at);
-}
-
-pub(crate) fn apply_node_joined(state: &mut ControlState, hash: &EventHash, id: u64) {
-    state.log.nodes.invitations.remove_mut(hash);
-    crate::fleet::workloads::record_token_use(state, hash, Some(id));
-    state.log.nodes.last = state.log.nodes.last.max(id);
-    key_rotation::abandon_staged_keys(state);
-}
-
-pub(crate) fn apply_node_removed(state: &mut ControlState, id: u64) {
-    state.log.nodes.removed.insert(id);
-    state.log.keys.exposed_to.insert(id);
-    key_rotation::abandon_staged_keys(state);
 }

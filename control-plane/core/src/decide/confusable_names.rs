@@ -5,7 +5,7 @@
 use unicode_security::confusable_detection::skeleton;
 use unicode_security::{RestrictionLevel, RestrictionLevelDetection};
 
-use crate::refusal::Refusal;
+use crate::types::refusal::Refusal;
 
 /// Returns an error if `name` mixes scripts, or looks like one of the existing names in `known`.
 pub fn check_not_confusable<'a>(

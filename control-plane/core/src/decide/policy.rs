@@ -2,47 +2,20 @@
 
 use writ_model::config::{PolicyFile, policy_digest};
 
-use crate::decide::{CommandContext, require_group_member};
-use crate::event::{ActorName, Event};
-use crate::refusal::Refusal;
+use crate::GROUP_ADMINS;
+use crate::command::CommandContext;
+use crate::command::policy::{PolicyCheck, PolicySetCommand};
+use crate::event::Event;
 use crate::state::ControlState;
-use crate::{EventEnvelope, GROUP_ADMINS};
+use crate::state::callers::require_group_member;
+use crate::types::refusal::Refusal;
 
 /// The largest policy set, in bytes of text.
 pub const POLICY_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The maximum number of files in a policy set.
-pub const POLICY_FILES_MAX: usize = 1_000;
-/// A callback that compiles a policy set and describes any errors. It is injected so that this
-/// crate does not depend on a policy language.
-pub type PolicyCheck<'a> = &'a dyn Fn(&[PolicyFile]) -> Result<(), String>;
+const POLICY_FILES_MAX: usize = 1_000;
 
-/// A command that acts on the policy set.
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub enum PolicySetCommand {
-    /// Replaces the whole policy set.
-    ApplyPolicies {
-        /// All files of the new policy set.
-        files: Vec<PolicyFile>,
-    },
-    /// Replaces the whole policy set, unless somebody has changed it since the caller read it.
-    ReplacePolicies {
-        /// All files of the new policy set.
-        files: Vec<PolicyFile>,
-        /// The [`policy_digest`] of the set that the caller read.
-        digest: String,
-    },
-}
-
-impl PolicySetCommand {
-    /// Returns the files of the new policy set.
-    #[must_use]
-    pub fn files(&self) -> &[PolicyFile] {
-        let (Self::ApplyPolicies { files } | Self::ReplacePolicies { files, .. }) = self;
-        files
-    }
-}
-
-pub(crate) fn decide(
+pub(super) fn decide(
     state: &ControlState,
     (actor, _): CommandContext<'_>,
     command: &PolicySetCommand,
@@ -87,16 +60,4 @@ fn replace_policies(
         return Ok(Vec::new());
     }
     Ok(vec![Event::PoliciesApplied { files: files.to_vec() }])
-}
-
-/// Applies a `PoliciesApplied` event.
-pub(crate) fn store_policies(
-    state: &mut ControlState,
-    envelope: &EventEnvelope,
-    files: &[PolicyFile],
-) {
-    state.policies = files.to_vec().into();
-    if !matches!(envelope.actor, ActorName::Node(_)) {
-        state.log.policies_changed_at = Some(envelope.at);
-    }
 }

@@ -1,14 +1,18 @@
 //! Decides the commands of access reviews.
 
-use writ_model::{BindingDigest, DurationMs, GroupName, PrincipalId, Timestamp};
+use writ_model::{BindingDigest, DurationMs, Timestamp};
 
-use super::{Membership, MembershipUsage, Need, ReviewCommand, ReviewSettings};
+use super::identity::principals;
 use crate::GROUP_ADMINS;
-use crate::decide::{CommandContext, check_length, require_group_member};
-use crate::event::{ActorName, Event};
-use crate::identity::principals;
-use crate::refusal::Refusal;
+use crate::command::CommandContext;
+use crate::command::reviews::ReviewCommand;
+use crate::event::Event;
 use crate::state::ControlState;
+use crate::state::callers::require_group_member;
+use crate::types::actor::ActorName;
+use crate::types::refusal::Refusal;
+use crate::types::reviews::{Membership, MembershipUsage, Need, ReviewItem, ReviewSettings};
+use crate::types::text::check_length;
 
 /// The most memberships in one event.
 const MEMBERSHIPS_PER_EVENT_MAX: usize = 1_000;
@@ -17,7 +21,7 @@ const PERIOD_MIN: DurationMs = DurationMs::from_seconds(10);
 /// The longest ones. Every framework asks for a review at least once a year.
 const PERIOD_MAX: DurationMs = DurationMs::from_seconds(366 * 24 * 60 * 60);
 
-pub(crate) fn decide(
+pub(super) fn decide(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     command: &ReviewCommand,
@@ -79,7 +83,7 @@ fn start_events(state: &ControlState, at: Timestamp) -> Vec<Event> {
     let memberships: Vec<Membership> = members
         .flat_map(|member| member.groups.iter().map(move |group| (&member.id, group)))
         .filter(|(_, group)| !state.are_all_groups_unguarded([*group]))
-        .filter(|(id, group)| reviews.item(id, group).is_none_or(super::ReviewItem::is_complete))
+        .filter(|(id, group)| reviews.item(id, group).is_none_or(ReviewItem::is_complete))
         .map(|(id, group)| Membership { id: id.clone(), group: group.clone() })
         .collect();
     let reviewers =
@@ -139,42 +143,4 @@ fn decide_item(
     }
 
     Ok(events)
-}
-
-impl ControlState {
-    /// Fails unless `actor` may decide on the membership of `member` in `group`. Administrators can stand in for any reviewer.
-    pub fn check_may_review(
-        &self,
-        actor: &ActorName,
-        at: Timestamp,
-        member: &PrincipalId,
-        group: &GroupName,
-    ) -> Result<(), Refusal> {
-        let mut groups = vec![self.log.reviews.settings.reviewer_of(group), GROUP_ADMINS];
-        groups.dedup();
-        let id = require_group_member(self, actor, &groups)?;
-        let refused = |why: String| Err(Refusal::NotAReviewer(id.to_string(), why));
-        if !self.is_individual_human(id) {
-            return refused(
-                "only a person can review access; log in under your own name".to_owned(),
-            );
-        }
-
-        let behind = |it: &&PrincipalId| self.principals.get(it)?.on_behalf_of.as_ref();
-        let tokens = self.credentials.tokens.outstanding.values().map(|it| &it.token);
-        let own_tokens = tokens.filter(|it| it.principal == *member && at < it.expires_at);
-        let delegators = own_tokens.filter_map(|it| Some(&it.delegation.as_ref()?.terms.person));
-        let sponsors = std::iter::successors(Some(member), behind).take(self.principals.size());
-        let mut chain = sponsors.chain(delegators);
-
-        match chain.find(|it| self.may_be_one_person(id, it, at)) {
-            None => Ok(()),
-            Some(_) if member == id => {
-                refused("nobody reviews their own access; ask another reviewer".to_owned())
-            }
-            Some(_) => refused(format!(
-                "{member} acts for you, or one person has held the credentials of you both; ask another reviewer"
-            )),
-        }
-    }
 }

@@ -11,7 +11,9 @@ use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
 use writ_model::{Epoch, EventSeq, Timestamp};
 
-use crate::event::{ActorName, Event, EventHash};
+use super::Event;
+use crate::types::actor::ActorName;
+use crate::types::hash::EventHash;
 
 /// The maximum stored size of an event, in bytes.
 ///

@@ -3,13 +3,14 @@
 //! The names and fields here are the log format. Existing ones never change (C1). A new field needs
 //! `serde(default)`, and every addition must be declared in [`Event::min_format_level`].
 
-mod actor;
-mod hash;
+mod envelope;
 mod levels;
 mod properties;
 
-pub use actor::{ActorName, NodeKind};
-pub use hash::EventHash;
+pub use envelope::{
+    ChainError, ChainLinks, EVENT_BYTES_MAX, EventBody, EventEnvelope, EventReadError,
+    NewerLogError, RecordedEvent,
+};
 pub(crate) use levels::FIRST_FORMAT_LEVEL;
 pub use levels::LATEST_FORMAT_LEVEL;
 pub(crate) use properties::{
@@ -29,20 +30,25 @@ use writ_model::{
     ProviderName, SessionId, Timestamp,
 };
 
-use crate::approvals::approval::{ApprovalRequest, Vote};
-use crate::approvals::waiters::WaitingSession;
-use crate::federation::ExternalAccount;
-use crate::federation::trust::{Trust, TrustRemoval};
-use crate::identity::invitation::IssuedToken;
-use crate::identity::password::{Salt, SealedKeys};
-use crate::identity::review::ReviewedAccount;
-use crate::monitoring::alerts::AlertSource;
-use crate::monitoring::disclosures::DisclosureSearch;
-use crate::monitoring::rules::{DetectionSettings, RuleProgress};
-use crate::notifications::Channel;
-use crate::notifications::slack::{SlackAccount, SlackMessage};
-use crate::reviews::{Membership, MembershipUsage, ReviewSettings};
-use crate::scim::{ScimResource, ScimUser};
+use crate::types::actor::NodeKind;
+use crate::types::approvals::Vote;
+use crate::types::approvals::request::ApprovalRequest;
+use crate::types::approvals::waiters::WaitingSession;
+use crate::types::federation::ExternalAccount;
+use crate::types::federation::scim::{ScimResource, ScimUser};
+use crate::types::federation::trust::{Trust, TrustRemoval};
+use crate::types::gate::RuleOptions;
+use crate::types::hash::EventHash;
+use crate::types::identity::administrator_rule::RuleChangeCause;
+use crate::types::identity::password::{Salt, SealedKeys};
+use crate::types::identity::review::ReviewedAccount;
+use crate::types::identity::tokens::IssuedToken;
+use crate::types::monitoring::alerts::AlertSource;
+use crate::types::monitoring::disclosures::DisclosureSearch;
+use crate::types::monitoring::rules::{DetectionSettings, RuleProgress};
+use crate::types::notifications::Channel;
+use crate::types::notifications::slack::{SlackAccount, SlackMessage};
+use crate::types::reviews::{Membership, MembershipUsage, ReviewSettings};
 
 /// A fact recorded in the control plane's log.
 #[allow(missing_docs)] // the fields carry the model's own names
@@ -495,10 +501,10 @@ pub enum Event {
     },
     TwoAdministratorRuleSet {
         enabled: bool,
-        cause: crate::identity::administrator_rule::RuleChangeCause,
+        cause: RuleChangeCause,
     },
     TwoAdministratorOptionsSet {
-        options: crate::gate::options::RuleOptions,
+        options: RuleOptions,
     },
     /// A user whom SCIM or a link tied to an account logged in, and the provider has the name `name` for that account.
     LoginNameDiffered {

@@ -1,24 +1,63 @@
 //! Applies events to the state.
 
-use crate::approvals::approval::ApprovalStatus::{Cancelled, Denied, Revoked};
-use crate::approvals::{access, confirmation, evolve as approvals};
-use crate::databases::{self, apply_database_set, classifications};
-use crate::envelope::EventEnvelope;
+pub(crate) mod approvals;
+mod cluster;
+mod databases;
+mod federation;
+mod fleet;
+mod identity;
+mod key_rotation;
+mod monitoring;
+mod notifications;
+mod policy;
+mod restore;
+mod reviews;
+
+use self::approvals::{access, deployments, scripts};
+use self::databases::{apply_database_set, classifications};
+use self::federation::scim;
+use self::fleet::apply_records_diverged;
+use self::identity::principals::{self, apply_groups_set};
+use self::identity::{administrator_rule as rule, holders, invitation, password, tokens};
 use crate::event::{
-    Event, approval_events, deployment_events, monitoring_events, notification_events,
-    review_events, slack_events,
+    ChainError, Event, EventEnvelope, LATEST_FORMAT_LEVEL, NewerLogError, approval_events,
+    deployment_events, monitoring_events, notification_events, review_events, slack_events,
 };
-use crate::federation::evolve as federation;
-use crate::fleet::{self, apply_records_diverged};
-use crate::identity::principals::{self, apply_groups_set};
-use crate::identity::{administrator_rule as rule, invitation, password, tokens};
 use crate::state::ControlState;
-use crate::{cluster, key_rotation, notifications, restore, reviews, scim};
+use crate::types::approvals::request::ApprovalStatus::{Cancelled, Denied, Revoked};
+
+impl ControlState {
+    /// Applies the next event. On error, the state is unchanged.
+    pub fn apply(&mut self, envelope: &EventEnvelope) -> Result<(), ChainError> {
+        // C1: check for gaps and verify the hash chain wherever state is built.
+        let expected = self.last.0.saturating_add(1);
+        if envelope.seq.0 != expected {
+            return Err(ChainError::Gap { last: self.last.0, found: envelope.seq.0 });
+        }
+        if envelope.previous_hash() != self.last_hash || !envelope.has_valid_hash() {
+            return Err(ChainError::Hash(envelope.seq.0));
+        }
+        if let Event::LevelRaised { level, required_version } = &envelope.event
+            && *level > LATEST_FORMAT_LEVEL
+        {
+            let event = envelope.seq.0;
+            let required_version = required_version.clone();
+            return Err(ChainError::Newer(NewerLogError::Level { event, required_version }));
+        }
+
+        evolve(self, envelope);
+        self.last = envelope.seq;
+        self.last_hash = envelope.hash();
+        self.epoch = envelope.epoch;
+        self.log.at = self.log.at.max(envelope.at);
+        Ok(())
+    }
+}
 
 /// Applies one event to `state`. This never fails: an event about a missing object changes nothing.
 /// The match is exhaustive, so that no event kind is forgotten. Some events exist only for the
 /// audit trail.
-pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
+fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
     let at = envelope.at;
     let by = &envelope.actor;
     apply_to_observers(state, envelope);
@@ -37,7 +76,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::TwoAdministratorOptionsSet { options } => state.rule_options = options.clone(),
         Event::LoggedIn { id, .. } => rule::apply_logged_in(state, id),
         Event::TwoAdministratorRuleSet { enabled, .. } => rule::apply_rule_set(state, *enabled),
-        Event::WorkloadAdmitted { .. } => crate::fleet::workloads::apply_admitted(state, envelope),
+        Event::WorkloadAdmitted { .. } => fleet::apply_admitted(state, envelope),
         Event::AccessReviewed { .. } | Event::CommandRefused { .. } => {}
         slack_events!() | review_events!() => {}
         Event::PrincipalAdded { principal } => principals::apply_added(state, principal),
@@ -62,7 +101,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::ExternalAccountSet { .. } => federation::apply_account_set(state, envelope),
         Event::ScimUserSet { .. } | Event::ScimGroupSet { .. } => scim::evolve(state, envelope),
         Event::ScimResourceDeleted { .. } => scim::evolve(state, envelope),
-        Event::PoliciesApplied { files } => crate::policy::store_policies(state, envelope, files),
+        Event::PoliciesApplied { files } => policy::store_policies(state, envelope, files),
         Event::EnvironmentSet { environment: it } => databases::apply_environment_set(state, it),
         Event::DatabaseSet { database, key } => apply_database_set(state, database, key.as_ref()),
         Event::DatabaseRemoved { name } => databases::apply_database_removed(state, name),
@@ -71,7 +110,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::ClassificationReset { .. } => evolve_classification(state, &envelope.event),
 
         Event::JoinTokenIssued { .. } => fleet::apply_join_token_issued(state, envelope),
-        Event::JoinTokenUsed { hash } => crate::fleet::apply_join_token_used(state, hash),
+        Event::JoinTokenUsed { hash } => fleet::apply_join_token_used(state, hash),
         Event::NodeEnrolled { .. } => fleet::apply_enrolled(state, envelope),
         Event::NodeRenewed { .. } => fleet::apply_renewed(state, envelope),
         Event::NodeRemoved { name } => fleet::apply_removed(state, envelope.seq, name),
@@ -81,16 +120,16 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         event @ (Event::AccessGranted { .. } | Event::AccessRevoked { .. }) => {
             access::evolve(state, at, event)
         }
-        monitoring_events!() => crate::monitoring::evolve(state, envelope),
+        monitoring_events!() => monitoring::evolve(state, envelope),
         notification_events!() => notifications::evolve(state, envelope),
-        deployment_events!() => crate::approvals::deployments::evolve(state, at, &envelope.event),
+        deployment_events!() => deployments::evolve(state, at, &envelope.event),
         approval_events!() => evolve_approval(state, envelope),
     }
 }
 
 /// Updates the parts of the state that follow the events of other subjects, besides their own.
 fn apply_to_observers(state: &mut ControlState, envelope: &EventEnvelope) {
-    crate::identity::holders::evolve(state, envelope);
+    holders::evolve(state, envelope);
     notifications::slack::evolve(state, envelope);
     reviews::evolve(&mut state.log.reviews, envelope);
 }
@@ -123,12 +162,10 @@ fn evolve_approval(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::ApprovalFinished { id, key } => {
             approvals::apply_statement_finished(state, by, id, key)
         }
-        Event::ScriptReported { id, progress } => {
-            crate::approvals::scripts::apply_reported(state, id, *progress)
-        }
+        Event::ScriptReported { id, progress } => scripts::apply_reported(state, id, *progress),
         Event::ApprovalRevoked { id, reason } => approvals::apply_ended(state, id, Revoked, reason),
         Event::ApprovalConfirmed { id, expires_at } => {
-            confirmation::apply_confirmed(state, at, id, *expires_at);
+            approvals::apply_confirmed(state, at, id, *expires_at);
         }
         _ => {}
     }

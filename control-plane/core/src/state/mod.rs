@@ -1,5 +1,18 @@
 //! The control plane's state: a fold over the log's events that is identical on every node (C1).
 
+pub(crate) mod approvals;
+pub(crate) mod callers;
+mod databases;
+mod federation;
+pub(crate) mod fleet;
+mod gate;
+mod identity;
+mod key_rotation;
+pub(crate) mod monitoring;
+mod notifications;
+pub(crate) mod restore;
+mod reviews;
+
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
@@ -11,25 +24,21 @@ use writ_model::{
     PrincipalId, Timestamp,
 };
 
-use crate::approvals::approval::Approval;
-use crate::approvals::waiters::Waiter;
-use crate::cluster::ControlNodes;
-use crate::databases::classifications::ClassifiedColumns;
-use crate::envelope::{ChainError, EventEnvelope, NewerLogError};
-use crate::event::{Event, EventHash, FIRST_FORMAT_LEVEL, LATEST_FORMAT_LEVEL};
-use crate::evolve::evolve;
-use crate::fleet::departure::DepartedNodes;
-use crate::fleet::{FleetNode, JoinToken};
-use crate::gate::options::RuleOptions;
-use crate::identity::administrators::UserHistory;
-use crate::identity::invitation::CredentialRegistry;
-use crate::identity::password::ServicePasswords;
-use crate::key_rotation::KeyRotation;
-use crate::monitoring::MonitoringState;
-use crate::notifications::NotificationState;
+use crate::event::FIRST_FORMAT_LEVEL;
 use crate::persistent_map::{CopyOnWrite, PersistentMap};
-use crate::restore::LostEvents;
-use crate::reviews::ReviewState;
+use crate::types::approvals::Approval;
+use crate::types::cluster::ControlNodes;
+use crate::types::databases::classifications::ClassifiedColumns;
+use crate::types::fleet::{DepartedNodes, FleetNode, JoinToken};
+use crate::types::gate::RuleOptions;
+use crate::types::hash::EventHash;
+use crate::types::identity::password::ServicePasswords;
+use crate::types::identity::{CredentialRegistry, UserHistory};
+use crate::types::key_rotation::KeyRotation;
+use crate::types::monitoring::MonitoringState;
+use crate::types::notifications::NotificationState;
+use crate::types::restore::LostEvents;
+use crate::types::reviews::ReviewState;
 
 /// The format version of [`ControlState`]. Saved states with another version are unusable. Increment it
 /// whenever the same log would yield a different state or a different serialization.
@@ -38,7 +47,8 @@ pub const STATE_FORMAT: u32 = 1;
 /// Metadata about the log itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogStatus {
-    /// The log level, which limits the events that may be written. See [`Event::min_format_level`].
+    /// The log level, which limits the events that may be written. See
+    /// [`crate::Event::min_format_level`].
     pub level: u32,
     /// The latest time of any event. No command is decided at an earlier time, even if the clock
     /// goes back, so whatever has expired stays expired.
@@ -138,32 +148,6 @@ impl PrincipalLookup for ControlState {
 }
 
 impl ControlState {
-    /// Applies the next event. On error, the state is unchanged.
-    pub fn apply(&mut self, envelope: &EventEnvelope) -> Result<(), ChainError> {
-        // C1: check for gaps and verify the hash chain wherever state is built.
-        let expected = self.last.0.saturating_add(1);
-        if envelope.seq.0 != expected {
-            return Err(ChainError::Gap { last: self.last.0, found: envelope.seq.0 });
-        }
-        if envelope.previous_hash() != self.last_hash || !envelope.has_valid_hash() {
-            return Err(ChainError::Hash(envelope.seq.0));
-        }
-        if let Event::LevelRaised { level, required_version } = &envelope.event
-            && *level > LATEST_FORMAT_LEVEL
-        {
-            let event = envelope.seq.0;
-            let required_version = required_version.clone();
-            return Err(ChainError::Newer(NewerLogError::Level { event, required_version }));
-        }
-
-        evolve(self, envelope);
-        self.last = envelope.seq;
-        self.last_hash = envelope.hash();
-        self.epoch = envelope.epoch;
-        self.log.at = self.log.at.max(envelope.at);
-        Ok(())
-    }
-
     /// Resolves a principal with everyone it acts for.
     pub fn resolve_actor_chain(
         &self,
@@ -180,27 +164,5 @@ impl ControlState {
             |one: &Principal| one.groups.iter().any(|group| groups.contains(&group.as_str()));
         self.resolve_actor_chain(id)
             .is_ok_and(|actor| is_one(&actor.principal) && actor.chain.iter().all(is_one))
-    }
-
-    /// Returns the approval that `edge` requested with idempotency key `key`, and the session's
-    /// `Waiter` in it. The approval `near`, where the session was last seen, is searched first.
-    #[must_use]
-    pub fn find_waiter(
-        &self,
-        edge: &EdgeId,
-        key: &str,
-        near: Option<&ApprovalId>,
-    ) -> Option<(&Approval, &Waiter)> {
-        let near = near.and_then(|id| self.approvals.get(id));
-        let find = |approval: &'_ Approval| approval.waiters.find(edge, key).is_some();
-        let approval =
-            near.filter(|a| find(a)).or_else(|| self.approvals.values().find(|a| find(a)))?;
-        approval.waiters.find(edge, key).map(|seat| (approval, seat))
-    }
-
-    /// Returns the time at which the next approval expires.
-    #[must_use]
-    pub fn next_approval_expiry(&self) -> Option<Timestamp> {
-        self.approvals.values().filter(|a| a.status.can_expire()).map(|a| a.expires_at).min()
     }
 }

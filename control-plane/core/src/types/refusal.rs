@@ -2,7 +2,7 @@
 
 use writ_model::config::ActorError;
 
-use crate::gate::UnapprovedChange;
+use super::gate::UnapprovedChange;
 
 /// The category of a refusal, which determines the status code that the caller sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,19 +3,14 @@
 //! An item stays open, with its first due date, until it is kept or the membership has ended. A later review does not
 //! replace it.
 
-mod decide;
-
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use writ_model::{BindingDigest, DurationMs, GroupName, PrincipalId, Timestamp};
+use writ_model::{DurationMs, GroupName, PrincipalId, Timestamp};
 
-pub(crate) use self::decide::decide;
+use super::actor::ActorName;
 use crate::GROUP_ADMINS;
-use crate::envelope::EventEnvelope;
-use crate::event::{ActorName, Event};
-use crate::persistent_map::{CopyOnWrite, PersistentMap, PersistentMapExt};
-use crate::state::ControlState;
+use crate::persistent_map::{CopyOnWrite, PersistentMap};
 
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 
@@ -124,12 +119,12 @@ pub struct ReviewItem {
     /// The latest decision.
     pub decision: Option<ReviewDecision>,
     /// True if the member has left the group.
-    has_ended: bool,
+    pub(crate) has_ended: bool,
 }
 
 impl ReviewItem {
     /// Returns true if the membership was kept or has ended.
-    fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.has_ended || self.decision.as_ref().is_some_and(|it| it.keep)
     }
 }
@@ -180,7 +175,7 @@ pub struct ReviewState {
     /// The number and the start of the latest review.
     pub latest: Option<(u64, Timestamp)>,
     /// The items of that review, and those of earlier reviews that were incomplete when it began.
-    items: PersistentMap<PrincipalId, BTreeMap<GroupName, ReviewItem>>,
+    pub(crate) items: PersistentMap<PrincipalId, BTreeMap<GroupName, ReviewItem>>,
 }
 
 impl ReviewState {
@@ -189,7 +184,7 @@ impl ReviewState {
         self.items.iter().flat_map(|(id, own)| own.iter().map(move |(group, it)| (id, group, it)))
     }
 
-    fn item(&self, id: &PrincipalId, group: &GroupName) -> Option<&ReviewItem> {
+    pub(crate) fn item(&self, id: &PrincipalId, group: &GroupName) -> Option<&ReviewItem> {
         self.items.get(id)?.get(group)
     }
 
@@ -197,83 +192,5 @@ impl ReviewState {
     #[must_use]
     pub fn next_start(&self, created_at: Timestamp) -> Option<Timestamp> {
         Some(self.latest.map_or(created_at, |(_, at)| at).plus(self.settings.interval?))
-    }
-}
-
-impl ControlState {
-    /// Returns the progress of an item of `member`.
-    #[must_use]
-    pub fn review_status(&self, member: &PrincipalId, item: &ReviewItem) -> ItemStatus {
-        let is_disabled = self.principals.get(member).is_none_or(|it| it.disabled);
-        match (item.decision.as_ref().map(|it| it.keep), item.has_ended) {
-            (Some(true), _) => ItemStatus::Kept,
-            (Some(false), true) => ItemStatus::Removed,
-            (None, true) => ItemStatus::Ended,
-            (_, false) if is_disabled => ItemStatus::Disabled,
-            (Some(false), false) => ItemStatus::AwaitingProvider,
-            (None, false) => ItemStatus::Waiting,
-        }
-    }
-}
-
-/// A command about access reviews.
-#[allow(missing_docs)] // the fields carry the model's own names
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ReviewCommand {
-    SetSettings {
-        settings: ReviewSettings,
-    },
-    /// Starts a review. For the system, this does nothing unless one is due.
-    Start,
-    Decide {
-        membership: Membership,
-        keep: bool,
-        note: String,
-        usage: Option<MembershipUsage>,
-        /// [`ControlState::policy_and_groups_digest`] of a state in which no rule restricts the group's members.
-        unrestricted_in: Option<BindingDigest>,
-    },
-}
-
-/// Applies the events of reviews, and the end of memberships.
-pub(crate) fn evolve(state: &mut ReviewState, envelope: &EventEnvelope) {
-    let by = &envelope.actor;
-    let at = envelope.at;
-
-    match &envelope.event {
-        Event::ReviewSettingsSet { settings } => (*state.settings).clone_from(settings),
-        Event::ReviewStarted { review, .. } => {
-            state.latest = Some((*review, at));
-            let mut incomplete = PersistentMap::<_, BTreeMap<_, _>>::default();
-            for (id, group, item) in state.items().filter(|(.., it)| !it.is_complete()) {
-                incomplete.update(id, |own| _ = own.insert(group.clone(), item.clone()));
-            }
-            state.items = incomplete;
-        }
-        Event::ReviewItemsAdded { review, due_at, memberships } => {
-            let new =
-                ReviewItem { review: *review, due_at: *due_at, decision: None, has_ended: false };
-            for Membership { id, group } in memberships {
-                state.items.update(id, |own| _ = own.insert(group.clone(), new.clone()));
-            }
-        }
-        Event::MembershipReviewed { id, group, keep, note, usage, .. } => {
-            if let Some(item) = state.items.get_mut(id).and_then(|own| own.get_mut(group)) {
-                let by = by.clone();
-                let keep = *keep;
-                let note = note.clone();
-                let usage = *usage;
-                item.decision = Some(ReviewDecision { by, at, keep, note, usage });
-            }
-        }
-        Event::PrincipalGroupsSet { id, groups } if state.items.contains_key(id) => {
-            for (group, item) in state.items.get_mut(id).into_iter().flatten() {
-                // A membership that administrators grant again is a new one. One that the provider restores never ended.
-                if !groups.contains(group) || *by == ActorName::System {
-                    item.has_ended = !groups.contains(group);
-                }
-            }
-        }
-        _ => {}
     }
 }

@@ -9,7 +9,7 @@ use writ_model::approval::impact::{RowCounts, display_name};
 use writ_model::text::{display_identifier, format_thousands, pluralize};
 use writ_model::{PrincipalId, PrincipalKind};
 
-use super::approval::{ApprovalRequest, RequestSubject};
+use crate::types::approvals::request::{ApprovalRequest, RequestSubject};
 
 /// The maximum number of tables or actions that a sentence names.
 const LISTED_NAMES_MAX: usize = 3;
@@ -343,7 +343,7 @@ fn format_tables(tables: &BTreeSet<String>) -> String {
 }
 
 /// Lists the first `count` of `names`, and counts the others.
-pub(super) fn format_truncated_name_list(mut names: Vec<String>, count: usize) -> String {
+pub(crate) fn format_truncated_name_list(mut names: Vec<String>, count: usize) -> String {
     let more = names.len().saturating_sub(count);
     names.truncate(count);
     names.extend((more > 0).then(|| format!("{more} more")));

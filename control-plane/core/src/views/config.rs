@@ -6,13 +6,12 @@ use writ_model::config::{EdgeConfig, EnrolledNode};
 use writ_model::database_reference::qualified_name;
 use writ_model::{DatabaseKey, DatabaseName, EdgeId, EnvironmentName, PrincipalId};
 
-use crate::databases::classifications::ClassifiedColumns;
-use crate::event::NodeKind;
-use crate::fleet::FleetNode;
-use crate::fleet::departure::DepartedNodes;
-use crate::monitoring::detection_principal;
 use crate::persistent_map::{PersistentMap, PersistentMapExt};
 use crate::state::ControlState;
+use crate::types::actor::NodeKind;
+use crate::types::databases::classifications::ClassifiedColumns;
+use crate::types::fleet::{DepartedNodes, FleetNode};
+use crate::types::monitoring::detection_principal;
 
 /// The maximum number of departed nodes listed in a configuration.
 const LISTED_DEPARTED_NODES_MAX: usize = 256;

@@ -2,98 +2,19 @@
 //!
 //! A notification leaves Writ. It never contains SQL, bind values or free text that a user wrote.
 
-use std::fmt;
-use std::str::FromStr;
-
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use writ_model::detection::Severity;
 use writ_model::text::pluralize;
 use writ_model::{ApprovalId, EdgeId, EnvironmentName, GroupName, Timestamp};
 
-use super::ChannelFilter;
-use crate::approvals::approval::{Approval, ApprovalRequest};
-use crate::approvals::summary;
-use crate::envelope::EventEnvelope;
-use crate::event::{ActorName, Event};
-use crate::identity::administrator_rule::RuleChangeCause;
+use super::approvals::{describe_request, principal_label};
+use crate::event::{Event, EventEnvelope};
 use crate::state::ControlState;
-
-/// The kind of a notification. Its text form is the webhook's `type`.
-#[allow(missing_docs)] // `KINDS` has the names
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum NotificationKind {
-    ApprovalRequested,
-    ApprovalDecided,
-    ApprovalExpired,
-    ApprovalCancelled,
-    EdgeSilent,
-    EdgeRecovered,
-    AuditGap,
-    ChannelTest,
-    ConfirmationRequested,
-    EmergencyAccess,
-    /// No filter can select or exclude this kind.
-    AdministratorRule,
-    AlertRaised,
-    AlertClosed,
-    ReviewStarted,
-}
-
-const KIND_NAMES: [(NotificationKind, &str); 12] = [
-    (NotificationKind::AlertRaised, "alert.raised"),
-    (NotificationKind::AlertClosed, "alert.closed"),
-    (NotificationKind::ReviewStarted, "review.started"),
-    (NotificationKind::EmergencyAccess, "access.emergency"),
-    (NotificationKind::ConfirmationRequested, "confirmation.requested"),
-    (NotificationKind::ApprovalRequested, "approval.requested"),
-    (NotificationKind::ApprovalDecided, "approval.decided"),
-    (NotificationKind::ApprovalExpired, "approval.expired"),
-    (NotificationKind::ApprovalCancelled, "approval.cancelled"),
-    (NotificationKind::EdgeSilent, "edge.silent"),
-    (NotificationKind::EdgeRecovered, "edge.recovered"),
-    (NotificationKind::AuditGap, "audit.gap"),
-];
-
-impl NotificationKind {
-    fn is_about_alert(self) -> bool {
-        matches!(self, Self::AlertRaised | Self::AlertClosed)
-    }
-
-    pub(super) fn has_approvers(self) -> bool {
-        matches!(
-            self,
-            Self::EmergencyAccess
-                | Self::ReviewStarted
-                | Self::ConfirmationRequested
-                | Self::ApprovalRequested
-                | Self::ApprovalDecided
-                | Self::ApprovalExpired
-                | Self::ApprovalCancelled
-        )
-    }
-}
-
-impl fmt::Display for NotificationKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let known = KIND_NAMES.iter().find(|(kind, _)| kind == self);
-        let other = if *self == Self::AdministratorRule {
-            "two_administrators.changed"
-        } else {
-            "channel.test"
-        };
-        f.write_str(known.map_or(other, |(_, name)| name))
-    }
-}
-
-impl FromStr for NotificationKind {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let known = KIND_NAMES.iter().find(|(_, name)| *name == text).map(|(kind, _)| *kind);
-        let names = KIND_NAMES.map(|(_, name)| name).join(", ");
-        known.ok_or_else(|| format!("unknown event `{text}`; the events are {names}"))
-    }
-}
+use crate::types::actor::ActorName;
+use crate::types::approvals::Approval;
+use crate::types::approvals::request::ApprovalRequest;
+use crate::types::identity::administrator_rule::RuleChangeCause;
+use crate::types::notifications::{ChannelFilter, NotificationKind};
 
 /// The facts of a notification that a program may act on. Absent facts are omitted.
 #[allow(missing_docs)] // documented in docs/guides/notifications.md
@@ -317,7 +238,7 @@ impl Notification {
             ActorName::Principal(voter) if decision.is_some() => Some(voter),
             _ => None,
         };
-        let by = voter.map_or(String::new(), |it| format!(" by {}", summary::principal_label(it)));
+        let by = voter.map_or(String::new(), |it| format!(" by {}", principal_label(it)));
 
         // Approvers hear of a request only after its person has confirmed it.
         let is_unconfirmed = kind == Kind::ConfirmationRequested
@@ -344,7 +265,7 @@ impl Notification {
             kind,
             at: envelope.at,
             title: format!("{title}{by}"),
-            summary: request.map_or_else(|| format!("request {id}"), summary::describe_request),
+            summary: request.map_or_else(|| format!("request {id}"), describe_request),
             path: format!("/approvals/{id}"),
             expires_at: expiry,
             facts,

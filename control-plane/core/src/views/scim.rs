@@ -4,10 +4,11 @@ use scim_v2::filter::Filter;
 use serde_json::{Value, json};
 use writ_model::Timestamp;
 
-use super::filter::{as_equality, matches};
-use super::schema::ResourceKind;
-use super::{ScimDirectory, resource_not_found, scim_refusal};
-use crate::refusal::Refusal;
+use crate::persistent_map::PersistentMap;
+use crate::types::federation::scim::ScimDirectory;
+use crate::types::federation::scim::filter::{as_equality, matches};
+use crate::types::federation::scim::schema::{ResourceKind, resource_not_found, scim_refusal};
+use crate::types::refusal::Refusal;
 
 /// The maximum, and default, number of resources on a page.
 pub const PAGE_SIZE_MAX: usize = 200;
@@ -35,7 +36,7 @@ pub struct DirectoryReader<'a> {
     /// The directory.
     pub directory: &'a ScimDirectory,
     /// The principals, which say whether a user is active.
-    pub principals: &'a crate::PersistentMap<writ_model::PrincipalId, writ_model::Principal>,
+    pub principals: &'a PersistentMap<writ_model::PrincipalId, writ_model::Principal>,
     /// The URL of the SCIM service, without a trailing slash.
     pub base_url: &'a str,
     /// Formats a time as RFC 3339.

@@ -11,8 +11,9 @@ mod steps;
 mod templates;
 mod tickets;
 
-use writ_control_core::approvals::decide::{PENDING_PER_EDGE_MAX, PENDING_PER_USER_MAX};
-use writ_control_core::approvals::evolve::ENDED_APPROVALS_KEPT_MAX;
+use writ_control_core::approvals::{
+    ENDED_APPROVALS_KEPT_MAX, PENDING_PER_EDGE_MAX, PENDING_PER_USER_MAX,
+};
 use writ_control_core::{
     ActorName, ApprovalRequest, ApprovalStatus, Command, EventHash, NodeKind, Refusal,
     TouchedColumn, approvals, databases, identity,

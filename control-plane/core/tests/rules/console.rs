@@ -1,7 +1,6 @@
 //! Tests of the rules behind the console: request summaries, `@step_up` and notification channels.
 
-use writ_control_core::approvals::step_up::LOGIN_AGE_MAX;
-use writ_control_core::approvals::{ApprovalCommand, summary};
+use writ_control_core::approvals::{ApprovalCommand, LOGIN_AGE_MAX, summary};
 use writ_control_core::notifications::{Channel, ChannelFilter, ChannelKind, NotificationCommand};
 use writ_control_core::{ActorName, ApprovalRequest, Command, Refusal, TouchedColumn};
 use writ_model::approval::impact::{DryRunResult, Impact, RowChanges, RowCounts};

@@ -1,9 +1,7 @@
 //! Tests of invitations, including those that need a second administrator (C6).
 
-use writ_control_core::identity::invitation::{
-    INVITATION_LIFETIME_MAX, IssuedToken, LOGIN_KEY_LIFETIME,
-};
-use writ_control_core::{Command, Event, EventHash, Refusal, identity};
+use writ_control_core::identity::invitation::{INVITATION_LIFETIME_MAX, LOGIN_KEY_LIFETIME};
+use writ_control_core::{Command, Event, EventHash, IssuedToken, Refusal, identity};
 use writ_model::config::TokenKey;
 use writ_model::{DurationMs, PrincipalId, Timestamp};
 

@@ -1,6 +1,6 @@
 //! Tests of operator commands: ending sessions and draining edges.
 
-use writ_control_core::fleet::operations::DRAIN_DURATION_MAX;
+use writ_control_core::fleet::DRAIN_DURATION_MAX;
 use writ_control_core::{
     Command, Event, EventHash, NodeKind, Refusal, SessionToEnd, databases, fleet,
 };

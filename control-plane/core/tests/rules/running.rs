@@ -1,7 +1,7 @@
 //! Tests that a running statement can always be revoked, and that finished approvals are not
 //! retained for that purpose (C4).
 
-use writ_control_core::approvals::evolve::ENDED_APPROVALS_KEPT_MAX;
+use writ_control_core::approvals::ENDED_APPROVALS_KEPT_MAX;
 use writ_control_core::{Command, EventHash, NodeKind, Refusal, approvals, fleet};
 use writ_model::{ApprovalId, BindingDigest, DurationMs};
 

@@ -2,8 +2,7 @@
 
 use tonic::Status;
 use writ_control_core::Command;
-use writ_control_core::notifications::ChannelKind;
-use writ_control_core::notifications::slack::SlackCommand;
+use writ_control_core::notifications::{ChannelKind, SlackCommand};
 use writ_proto::v1;
 
 use super::ConsoleRpcs;

@@ -1,8 +1,7 @@
 //! Requests, starts and ends deployments.
 
 use tonic::Status;
-use writ_control_core::approvals::ApprovalCommand;
-use writ_control_core::approvals::deployments::{DeploymentCommand, PermittedDeployment};
+use writ_control_core::approvals::{ApprovalCommand, DeploymentCommand, PermittedDeployment};
 use writ_control_core::{ApprovalStatus, EventHash};
 use writ_model::ApprovalId;
 use writ_model::approval::deployment::RequestedDeployment;

@@ -7,9 +7,9 @@ use std::collections::HashMap;
 
 use parking_lot::Mutex;
 use serde_json::Value;
-use writ_control_core::approvals::ApprovalCommand;
-use writ_control_core::approvals::slack_votes::SlackVote;
-use writ_control_core::notifications::slack::{SlackAccount, SlackCommand};
+use writ_control_core::approvals::{ApprovalCommand, SlackVote};
+use writ_control_core::notifications::SlackCommand;
+use writ_control_core::notifications::slack::SlackAccount;
 use writ_control_core::{ActorName, ApprovalStatus, Command};
 use writ_model::{DurationMs, PrincipalId, Timestamp};
 

@@ -1,9 +1,9 @@
 //! Keeps one Slack message for each request up to date, and sends direct messages.
 
 use serde_json::Value;
-use writ_control_core::notifications::Channel;
-use writ_control_core::notifications::message::{Notification, NotificationKind};
-use writ_control_core::notifications::slack::{SlackCommand, SlackMessage};
+use writ_control_core::notifications::message::Notification;
+use writ_control_core::notifications::slack::SlackMessage;
+use writ_control_core::notifications::{Channel, NotificationKind, SlackCommand};
 use writ_control_core::{ActorName, Approval, Command, ControlState, Event, EventEnvelope};
 use writ_model::{ApprovalId, PrincipalId};
 

@@ -6,13 +6,16 @@ use writ_model::{
     ApprovalId, BindingDigest, DurationMs, HoldTerms, PrincipalId, PrincipalKind, RuleId, Timestamp,
 };
 
-use super::approval::{Approval, ApprovalRequest, ApprovalStatus, RequestSubject};
-use super::decide::{APPROVAL_TIMEOUT_MAX, check_pending_limits};
+use super::pending::{APPROVAL_TIMEOUT_MAX, check_pending_limits};
 use super::validation::accept_request;
-use crate::decide::CommandContext;
-use crate::event::{ActorName, Event, EventHash};
-use crate::refusal::Refusal;
+use crate::command::CommandContext;
+use crate::command::approvals::PermittedAccess;
+use crate::event::Event;
 use crate::state::ControlState;
+use crate::types::actor::ActorName;
+use crate::types::approvals::Approval;
+use crate::types::approvals::request::{ApprovalRequest, ApprovalStatus, RequestSubject};
+use crate::types::refusal::Refusal;
 
 /// The environment, database and session that a request for access names. A group applies everywhere.
 const ALL_SCOPES_PLACEHOLDER: &str = "all";
@@ -26,53 +29,6 @@ const EMERGENCY_REVIEW_TIMEOUT: DurationMs = DurationMs::from_seconds(100 * 365 
 /// The most uses of emergency access by one user that may be unreviewed. The limits on pending requests
 /// do not apply, so that others cannot block an emergency.
 const UNREVIEWED_EMERGENCIES_MAX: usize = 20;
-
-/// A request for access that policy permits.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PermittedAccess {
-    /// The access.
-    pub access: RequestedAccess,
-    /// The requester's justification.
-    pub reason: String,
-    /// The rule that permits it.
-    pub rule: RuleId,
-    /// The rule's terms.
-    pub terms: HoldTerms,
-    /// [`ControlState::policy_and_groups_digest`] in the state on which policy was evaluated.
-    pub basis: BindingDigest,
-}
-
-impl ControlState {
-    /// Returns a digest of the inputs that policy has for a user's request: the rules and the groups.
-    #[must_use]
-    pub fn policy_and_groups_digest(&self, user: &PrincipalId) -> BindingDigest {
-        let groups = self.principals.get(user).map(|it| &it.groups);
-        BindingDigest(
-            EventHash::digest(&serde_json::to_vec(&(&self.policies, groups)).unwrap_or_default()).0,
-        )
-    }
-
-    /// Returns the membership that `approval` grants at `at`, if any.
-    #[must_use]
-    pub fn membership_granted_by(
-        &self,
-        approval: &Approval,
-        at: Timestamp,
-    ) -> Option<&TemporaryMembership> {
-        let user =
-            approval.request.access().and(self.principals.get(&approval.request.principal))?;
-        user.temporary.iter().find(|it| it.request == approval.id && at < it.until)
-    }
-}
-
-impl Approval {
-    /// Returns true for emergency access that nobody has reviewed. Only a review ends such a request.
-    #[must_use]
-    pub fn awaits_review(&self) -> bool {
-        self.status == ApprovalStatus::Pending
-            && self.request.access().is_some_and(|access| access.emergency)
-    }
-}
 
 pub(super) fn parse_name<T: std::str::FromStr>(text: &str) -> Result<T, Refusal> {
     text.parse().map_err(|_| Refusal::Invalid(format!("{text} is not a valid name")))
@@ -268,22 +224,4 @@ pub(super) fn early_end_event(
 pub(crate) fn revocation_event(user: &PrincipalId, membership: &TemporaryMembership) -> Event {
     let TemporaryMembership { request, group, until: _ } = membership.clone();
     Event::AccessRevoked { id: user.clone(), request, group }
-}
-
-/// Applies `AccessGranted` or `AccessRevoked`. No event marks the scheduled end of a membership.
-pub(crate) fn evolve(state: &mut ControlState, at: Timestamp, event: &Event) {
-    let (Event::AccessGranted { id, request, .. } | Event::AccessRevoked { id, request, .. }) =
-        event
-    else {
-        return;
-    };
-    let Some(user) = state.principals.get_mut(id) else { return };
-    user.temporary.retain(|it| at < it.until && it.request != *request);
-    if let Event::AccessGranted { group, until, .. } = event {
-        user.temporary.push(TemporaryMembership {
-            request: request.clone(),
-            group: group.clone(),
-            until: *until,
-        });
-    }
 }

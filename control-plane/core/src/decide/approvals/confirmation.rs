@@ -2,61 +2,18 @@
 //!
 //! A confirmation is not a vote. It never counts towards a quorum.
 
-use writ_model::config::resolve_delegated_actor;
-use writ_model::{Actor, ApprovalId, DurationMs, PrincipalId, PrincipalKind, Timestamp};
+use writ_model::{Actor, ApprovalId, DurationMs, PrincipalKind, Timestamp};
 
-use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
-use super::decide::{APPROVAL_TIMEOUT_MAX, check_pending, find_approval, grant_events};
+use super::grants::grant_events;
+use super::pending::{APPROVAL_TIMEOUT_MAX, check_pending, find_approval};
 use super::step_up;
-use crate::decide::{CommandContext, check_length};
-use crate::event::{ActorName, Event};
-use crate::refusal::Refusal;
+use crate::command::CommandContext;
+use crate::event::Event;
 use crate::state::ControlState;
-
-impl ApprovalRequest {
-    /// Returns the principal at the end of the requester's chain, if the request needs confirmation.
-    #[must_use]
-    pub fn confirmer(&self) -> Option<&PrincipalId> {
-        self.confirm.then(|| self.on_behalf_of.last().unwrap_or(&self.principal))
-    }
-}
-
-impl Approval {
-    /// Returns true if the request needs a confirmation that it does not have.
-    #[must_use]
-    pub fn is_unconfirmed(&self) -> bool {
-        self.request.confirm && self.confirmed_at.is_none()
-    }
-
-    /// Returns true if `actor` is the person who confirms this request.
-    #[must_use]
-    pub fn is_confirmer(&self, actor: &ActorName) -> bool {
-        matches!(actor, ActorName::Principal(id) if self.request.confirmer() == Some(id))
-    }
-}
-
-impl ControlState {
-    /// Resolves the requester with its chain. Fails if one of them may not act, or if the request's
-    /// delegation has ended or has other terms.
-    pub(super) fn resolve_requester(
-        &self,
-        request: &ApprovalRequest,
-        at: Timestamp,
-    ) -> Result<Actor, Refusal> {
-        let Some(named) = &request.delegation else {
-            return Ok(self.resolve_actor_chain(&request.principal)?);
-        };
-        let known = self.find_active_delegation(&named.id, at).filter(|(given, it)| {
-            given.token.principal == request.principal
-                && given.token.audience == format!("edge/{}", request.environment)
-                && request.on_behalf_of.iter().eq(it.terms.acts_for())
-                && it.terms.purpose == named.purpose
-        });
-        let ended = || Refusal::Conflict(format!("delegation {} has ended", named.id));
-        let person = known.ok_or_else(ended)?.1.terms.acts_for();
-        Ok(resolve_delegated_actor(self, &request.principal, person)?)
-    }
-}
+use crate::types::approvals::Approval;
+use crate::types::approvals::request::ApprovalRequest;
+use crate::types::refusal::Refusal;
+use crate::types::text::check_length;
 
 /// Checks that a request which needs confirmation has a user to give it.
 pub(super) fn check_has_human_confirmer(
@@ -117,18 +74,4 @@ pub(super) fn decline(
     let reason = if reason.is_empty() { "no reason given" } else { reason };
     let reason = format!("declined by {actor}: {reason}");
     Ok(vec![Event::ApprovalDenied { id: approval.id.clone(), reason }])
-}
-
-/// Applies an `ApprovalConfirmed` event.
-pub(crate) fn apply_confirmed(
-    state: &mut ControlState,
-    at: Timestamp,
-    id: &ApprovalId,
-    expires_at: Timestamp,
-) {
-    let pending = state.approvals.get_mut(id).filter(|it| it.status == ApprovalStatus::Pending);
-    if let Some(approval) = pending {
-        approval.confirmed_at = Some(at);
-        approval.expires_at = expires_at;
-    }
 }

@@ -3,137 +3,31 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
-use writ_model::approval::deployment::{
-    DURATION_MAX, DeploymentReport, DeploymentRun, DeploymentTerms, MAY_DROP_BYTES_MAX,
-    REPORT_COPIES_MAX, RequestedDeployment,
-};
+use writ_model::approval::deployment::{DeploymentReport, DeploymentTerms, REPORT_COPIES_MAX};
 use writ_model::config::{ClassificationSource, ColumnClassification};
-use writ_model::delegation::PURPOSE_BYTES_MAX;
 use writ_model::delegation::untrusted_text::is_text_trust_tag;
 use writ_model::{
-    ApprovalId, BindingDigest, ColumnRef, DatabaseKey, DatabaseName, Delegation, DelegationAmounts,
-    DurationMs, EnvironmentName, HoldTerms, PrincipalKind, RuleId, Tag, Timestamp,
+    ApprovalId, ColumnRef, DatabaseKey, Delegation, DelegationAmounts, PrincipalKind, Tag,
+    Timestamp,
 };
 
 use super::access::{
     PLACEHOLDER_EDGE_NAME, base_request_without_sql, check_policy_and_groups_unchanged, parse_name,
 };
-use super::approval::{Approval, ApprovalRequest, ApprovalStatus, RequestSubject};
-use super::decide::{check_pending_limits, find_approval};
+use super::pending::{check_pending_limits, find_approval};
 use super::validation::accept_request;
-use crate::IssuedToken;
-use crate::decide::{CommandContext, check_length, require_edge_caller, require_system_caller};
-use crate::event::{ActorName, Event};
-use crate::identity::delegations::IssuedDelegation;
-use crate::refusal::Refusal;
+use crate::command::CommandContext;
+use crate::command::approvals::{DeploymentCommand, PermittedDeployment};
+use crate::event::Event;
 use crate::state::ControlState;
-
-/// A request for a deployment that policy permits.
-#[allow(missing_docs)] // the fields carry the names of `ApprovalRequest`
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PermittedDeployment {
-    pub environment: EnvironmentName,
-    pub database: DatabaseName,
-    pub deployment: RequestedDeployment,
-    pub reason: String,
-    pub rules: Vec<RuleId>,
-    pub terms: HoldTerms,
-    /// The digest of the run's secret.
-    pub run_key: String,
-    /// [`ControlState::policy_and_groups_digest`] in the state on which policy was evaluated.
-    pub basis: BindingDigest,
-}
-
-/// A command that acts on one deployment.
-#[allow(missing_docs)]
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum DeploymentCommand {
-    Request(Box<PermittedDeployment>),
-    /// Uses the grant, unless another deployment to the database is running. The deployment ends with the single
-    /// sign-on login `login`.
-    Start {
-        run_key: String,
-        login: Option<String>,
-    },
-    /// Ends the deployment, or withdraws its request. Only the system may omit the key.
-    End {
-        run_key: Option<String>,
-        reason: String,
-    },
-    /// Adds the calling edge's report.
-    Report(Box<DeploymentReport>),
-}
-
-impl Approval {
-    /// Returns true for a deployment that has started and not ended.
-    #[must_use]
-    pub fn is_deploying(&self) -> bool {
-        self.run.as_ref().is_some_and(|run| run.ended_at.is_none())
-    }
-
-    /// Fails unless this is a deployment that `actor` requested with the run's secret.
-    pub fn check_requester_and_run_key(
-        &self,
-        actor: &ActorName,
-        run_key: &str,
-    ) -> Result<(), Refusal> {
-        let ApprovalRequest { principal, idempotency_key, .. } = &self.request;
-        if self.request.deployment().is_some()
-            && *actor == ActorName::Principal(principal.clone())
-            && idempotency_key == run_key
-        {
-            return Ok(());
-        }
-        Err(Refusal::Conflict(format!("{} belongs to another run of `writ migrate`", self.id)))
-    }
-}
-
-impl ControlState {
-    /// Returns the other deployment that is running in the database of `approval`.
-    #[must_use]
-    pub fn blocking_deployment(&self, approval: &Approval) -> Option<&ApprovalId> {
-        let ApprovalRequest { environment, database, .. } = &approval.request;
-        let mut running =
-            self.approvals.values().filter(|it| it.is_deploying() && it.id != approval.id);
-        running
-            .find(|it| it.request.environment == *environment && it.request.database == *database)
-            .map(|it| &it.id)
-    }
-}
-
-pub(super) fn validate_request(
-    deployment: &RequestedDeployment,
-    reason: &str,
-) -> Result<(), Refusal> {
-    let RequestedDeployment { duration, allowance, command, commit, plan, engine: _ } = deployment;
-    check_length("the command", command)?;
-    check_length("the commit", commit)?;
-
-    let mut lines = allowance.may_drop.iter().map(String::as_str).chain([reason]);
-    let problem = if !(DurationMs::from_seconds(1)..=DURATION_MAX).contains(duration) {
-        format!(
-            "a deployment lasts at most {}; choose another time with --for",
-            DURATION_MAX.describe()
-        )
-    } else if reason.len() > PURPOSE_BYTES_MAX
-        || lines.any(|it| it.trim().is_empty() || it.contains(char::is_control))
-    {
-        format!(
-            "the reason and each name in --may-drop must be one line of 1 to {PURPOSE_BYTES_MAX} bytes"
-        )
-    } else if serde_json::to_vec(&allowance.may_drop).unwrap_or_default().len() > MAY_DROP_BYTES_MAX
-    {
-        format!(
-            "--may-drop has more than {MAY_DROP_BYTES_MAX} bytes; name whole tables, or SCHEMA.*"
-        )
-    } else if plan.len() > SHOWN_TEXT_BYTES_MAX {
-        format!("the plan has more than {SHOWN_TEXT_BYTES_MAX} bytes; attach a summary instead")
-    } else {
-        return Ok(());
-    };
-    Err(Refusal::Invalid(problem))
-}
+use crate::state::callers::{require_edge_caller, require_system_caller};
+use crate::types::actor::ActorName;
+use crate::types::approvals::Approval;
+use crate::types::approvals::request::{ApprovalRequest, ApprovalStatus, RequestSubject};
+use crate::types::identity::delegations::IssuedDelegation;
+use crate::types::identity::tokens::IssuedToken;
+use crate::types::refusal::Refusal;
+use crate::types::text::check_length;
 
 pub(super) fn decide(
     state: &ControlState,
@@ -390,23 +284,4 @@ fn tag_copies(
             },
         })
         .collect()
-}
-
-/// Applies an event of a deployment's run.
-pub(crate) fn evolve(state: &mut ControlState, at: Timestamp, event: &Event) {
-    let Some(approval) = event.approval_id().and_then(|id| state.approvals.get_mut(id)) else {
-        return;
-    };
-    let run: &mut DeploymentRun = approval.run.get_or_insert_default();
-    match event {
-        Event::DeploymentStarted { until, .. } => run.until = *until,
-        Event::DeploymentEnded { reason, .. } => {
-            run.ended_at = Some(at);
-            approval.ended_reason = reason.clone();
-        }
-        Event::DeploymentReported { report, .. } => {
-            run.report = Some(DeploymentReport::clone(report))
-        }
-        _ => {}
-    }
 }

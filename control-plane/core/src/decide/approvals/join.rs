@@ -3,12 +3,13 @@
 
 use writ_model::{ApprovalId, Timestamp};
 
-use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
-use super::decide::APPROVAL_TIMEOUT_MAX;
-use super::waiters::WaitingSession;
+use super::pending::APPROVAL_TIMEOUT_MAX;
 use crate::event::Event;
-use crate::refusal::Refusal;
 use crate::state::ControlState;
+use crate::types::approvals::Approval;
+use crate::types::approvals::request::{ApprovalRequest, ApprovalStatus};
+use crate::types::approvals::waiters::WaitingSession;
+use crate::types::refusal::Refusal;
 
 /// The maximum number of sessions that ever join one request. The next session starts a new
 /// request, which later ones join.
@@ -20,7 +21,7 @@ pub const JOIN_TIME_LEFT_PERCENT_MIN: u64 = 50;
 /// Returns a pending request that the session may join instead of creating its own.
 ///
 /// A request that has a vote cannot be joined, so that the scope of a vote never grows.
-pub(crate) fn find_joinable_request<'s>(
+pub(super) fn find_joinable_request<'s>(
     state: &'s ControlState,
     at: Timestamp,
     who: &WaitingSession,
@@ -47,7 +48,7 @@ pub(crate) fn find_joinable_request<'s>(
 /// Returns true if `request` matches everything that `known` shows to approvers. The epoch may
 /// differ (E5), because the digests cover the basis of the decision. So may the estimate of the
 /// table's size.
-pub(crate) fn is_same_request(
+pub(super) fn is_same_request(
     known: &ApprovalRequest,
     who: &WaitingSession,
     request: &ApprovalRequest,
@@ -58,7 +59,7 @@ pub(crate) fn is_same_request(
 
 /// Returns the number of waiting sessions that an approving vote covers. The voter may omit the
 /// number only if at most one session is waiting.
-pub(crate) fn count_sessions_covered_by_vote(
+pub(super) fn count_sessions_covered_by_vote(
     approval: &Approval,
     stated_count: Option<u32>,
 ) -> Result<usize, Refusal> {
@@ -73,7 +74,7 @@ pub(crate) fn count_sessions_covered_by_vote(
 
 /// Moves all waiting sessions after the first `seen` into the new request `follow_up`, which has no
 /// votes and the same expiry time.
-pub(crate) fn move_uncovered_sessions(
+pub(super) fn move_uncovered_sessions(
     state: &ControlState,
     approval: &Approval,
     seen: usize,

@@ -1,54 +1,46 @@
 //! Decides approval commands (C4): who may vote, when a request is granted, and when a grant may be
 //! used.
 
+pub(super) mod access;
+mod config_changes;
+mod confirmation;
+mod deployments;
+mod grants;
+pub(crate) mod join;
+mod later_runs;
+mod observe;
+pub(crate) mod pending;
+mod scripts;
+mod slack_votes;
+pub(crate) mod step_up;
+mod templates;
+mod validation;
+mod votes;
+
 use std::collections::BTreeSet;
 
-use writ_model::approval::LATER_RUN_PERIOD;
-use writ_model::{
-    Actor, ApprovalId, BindingDigest, DurationMs, EdgeId, EnvironmentName, PrincipalId, Timestamp,
-};
+use writ_model::{ApprovalId, BindingDigest, EdgeId, PrincipalId, Timestamp};
 
-use super::approval::{Approval, ApprovalRequest, ApprovalStatus, RequestSubject};
-use super::validation::{accept_request, check_request};
-use super::votes::{ApprovingVote, decide_approve_vote, decide_deny_vote};
-use super::waiters::{Waiter, WaitingSession};
-use super::{
-    ApprovalCommand, access, config_changes, confirmation, deployments, join, later_runs, observe,
-    scripts, slack_votes, templates,
+use self::pending::{
+    APPROVAL_TIMEOUT_MAX, check_pending_limits, find_approval, wrong_status_refusal,
 };
-use crate::decide::{
-    CommandContext, check_length, require_edge_caller, require_group_member, require_system_caller,
-};
-use crate::event::{ActorName, Event};
-use crate::fleet::FleetNode;
-use crate::refusal::Refusal;
+use self::validation::{accept_request, check_request};
+use self::votes::{ApprovingVote, decide_approve_vote, decide_deny_vote};
+use crate::command::CommandContext;
+use crate::command::approvals::ApprovalCommand;
+use crate::event::Event;
 use crate::state::ControlState;
+use crate::state::callers::{require_edge_caller, require_group_member, require_system_caller};
+use crate::types::actor::ActorName;
+use crate::types::approvals::Approval;
+use crate::types::approvals::request::{ApprovalRequest, ApprovalStatus, RequestSubject};
+use crate::types::approvals::waiters::{Waiter, WaitingSession};
+use crate::types::fleet::FleetNode;
+use crate::types::refusal::Refusal;
+use crate::types::text::check_length;
 use crate::{GROUP_ADMINS, GROUP_DBA};
 
-/// The longest time that a request may wait for votes.
-pub const APPROVAL_TIMEOUT_MAX: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
-/// How long a grant stays usable after the deciding vote. This is short, because the edge is
-/// waiting and uses the grant immediately.
-pub const GRANT_LIFETIME: DurationMs = DurationMs::from_seconds(60);
-/// The maximum number of pending requests.
-pub const PENDING_APPROVALS_MAX: usize = 1_000;
-/// The maximum number of pending requests per user and environment, including those of the user's
-/// agents. Sessions that join an existing request do not count.
-pub const PENDING_PER_USER_MAX: usize = 100;
-/// The maximum number of pending requests per edge, so that one edge cannot starve the others.
-pub const PENDING_PER_EDGE_MAX: usize = 900;
-/// The largest quorum that a request may require.
-pub const QUORUM_MAX: u32 = 16;
-/// The maximum number of columns in a request.
-pub const TOUCHED_COLUMNS_MAX: usize = 10_000;
-/// The maximum size of a client's application name, in bytes. This is PostgreSQL's limit for a
-/// startup message.
-pub const CLIENT_TEXT_BYTES_MAX: usize = 10_000;
-/// The maximum total size of the names in one of a request's lists, in bytes. Ten thousand columns
-/// with typical names use half of it.
-pub const NAME_LIST_BYTES_MAX: usize = 4 * 1024 * 1024;
-
-pub(crate) fn decide(
+pub(super) fn decide(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     command: &ApprovalCommand,
@@ -214,89 +206,6 @@ fn request_approval(
     }])
 }
 
-/// Checks the limits on pending requests, so that no user or edge can fill the queue for everyone
-/// else.
-pub(super) fn check_pending_limits(
-    state: &ControlState,
-    edge: &EdgeId,
-    environment: &EnvironmentName,
-    requester: &Actor,
-) -> Result<(), Refusal> {
-    let person = requester.chain_ids().last().unwrap_or(&requester.principal.id);
-    let mut all = 0;
-    let mut own = 0;
-    let mut here = 0;
-    for approval in state.approvals.values().filter(|a| a.status == ApprovalStatus::Pending) {
-        all += 1;
-        let theirs =
-            approval.request.principal == *person || approval.excluded_voters.contains(person);
-        // Count per environment: a compromised edge could file requests in any user's name.
-        own += usize::from(theirs && approval.request.environment == *environment);
-        here += usize::from(
-            approval.waiters.iter().next().is_some_and(|seat| seat.session.edge == *edge),
-        );
-    }
-
-    if own >= PENDING_PER_USER_MAX {
-        return Err(Refusal::Conflict(format!(
-            "{person} and their agents have {own} pending requests, the limit per user; cancel some, or wait for the approvers"
-        )));
-    }
-    if here >= PENDING_PER_EDGE_MAX {
-        return Err(Refusal::Conflict(format!(
-            "{edge} has {here} pending requests, the limit per edge; try again later, or use another edge"
-        )));
-    }
-    if all >= PENDING_APPROVALS_MAX {
-        return Err(Refusal::Conflict(format!(
-            "the limit of {PENDING_APPROVALS_MAX} pending requests is reached; try again later"
-        )));
-    }
-    Ok(())
-}
-
-/// Returns the events that grant a request which has all of its votes.
-pub(super) fn grant_events(
-    state: &ControlState,
-    approval: &Approval,
-    at: Timestamp,
-) -> Result<Vec<Event>, Refusal> {
-    let id = &approval.id;
-    let request = &approval.request;
-    let usable = match &request.subject {
-        RequestSubject::Statement { cannot_wait: false } => GRANT_LIFETIME,
-        RequestSubject::Statement { cannot_wait: true } | RequestSubject::Script(_) => {
-            LATER_RUN_PERIOD
-        }
-        RequestSubject::Template(template) => template.lifetime,
-        // It may have to wait for another deployment.
-        RequestSubject::Deployment(_) => writ_model::approval::deployment::DURATION_MAX,
-        RequestSubject::Access(access) => access.duration,
-        RequestSubject::Config(_) => APPROVAL_TIMEOUT_MAX,
-    };
-
-    let mut events = templates::end_replaced_versions(state, approval);
-    events.push(Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(usable) });
-    // Emergency access has already started.
-    if request.access().is_some() && !approval.awaits_review() {
-        access::check_policy_and_groups_unchanged(state, request)?;
-        observe::check_requester_still_admin(state, request)?;
-        events.extend(access::grant_event(id, request, at));
-    }
-    Ok(events)
-}
-
-pub(super) fn check_pending(approval: &Approval, at: Timestamp) -> Result<(), Refusal> {
-    // C4: an overdue request takes no votes, even before its expiry is logged.
-    if approval.status == ApprovalStatus::Pending && approval.expires_at <= at {
-        return Err(wrong_status_refusal(approval, ApprovalStatus::Expired));
-    }
-    if approval.status != ApprovalStatus::Pending {
-        return Err(wrong_status_refusal(approval, approval.status));
-    }
-    Ok(())
-}
-
 /// The arguments of a command that uses a grant.
 struct GrantUsage<'a> {
     id: &'a ApprovalId,
@@ -445,17 +354,6 @@ fn expire_due_approvals(state: &ControlState, at: Timestamp) -> Vec<Event> {
     due.map(|a| Event::ApprovalExpired { id: a.id.clone() }).collect()
 }
 
-pub(super) fn find_approval<'s>(
-    state: &'s ControlState,
-    id: &ApprovalId,
-) -> Result<&'s Approval, Refusal> {
-    state.approvals.get(id).ok_or_else(|| Refusal::NotFound {
-        kind: "approval",
-        name: id.to_string(),
-        list: "writ approvals list --all",
-    })
-}
-
 /// Returns the approval's `Waiter` for `key`, or an error unless the session belongs to the calling
 /// edge.
 fn require_waiter_of_calling_edge<'s>(
@@ -472,35 +370,4 @@ fn require_waiter_of_calling_edge<'s>(
             approval.id
         ),
     })
-}
-
-fn wrong_status_refusal(approval: &Approval, status: ApprovalStatus) -> Refusal {
-    let next = match status {
-        _ if approval.request.deployment().is_some() || approval.request.script().is_some() => {
-            "`writ approvals show` has the details"
-        }
-        ApprovalStatus::Used if approval.request.config().is_some() => "the change was made",
-        _ if approval.request.config().is_some() => "its author must run the command again",
-        ApprovalStatus::Pending => "it needs more votes first",
-        ApprovalStatus::Granted => {
-            "the edge is about to use it; revoke it with `writ approvals revoke`"
-        }
-        // An edge that cancels a request because something changed makes a new one automatically.
-        ApprovalStatus::Cancelled => {
-            "`writ approvals list` shows whether a new request is pending; if not, run the statement again"
-        }
-        _ => "run the statement again to request a new one",
-    };
-
-    let why = match approval.ended_reason.as_str() {
-        "" => String::new(),
-        reason => format!(" ({reason})"),
-    };
-
-    Refusal::ApprovalState {
-        id: approval.id.to_string(),
-        status: status.as_str(),
-        reason: why,
-        next,
-    }
 }

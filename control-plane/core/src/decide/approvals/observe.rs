@@ -5,26 +5,17 @@ use writ_model::approval::access::{OBSERVE_DURATION_MAX, OBSERVE_GROUP, Requeste
 use writ_model::{ApprovalId, DurationMs, PrincipalId, PrincipalKind};
 
 use super::access::{
-    PLACEHOLDER_EDGE_NAME, PermittedAccess, admin_approval_terms, build_access_request,
-    grant_event, parse_name,
+    PLACEHOLDER_EDGE_NAME, admin_approval_terms, build_access_request, grant_event, parse_name,
 };
-use super::approval::ApprovalRequest;
-use super::decide::check_pending_limits;
+use super::pending::check_pending_limits;
 use super::validation::accept_request;
-use crate::decide::CommandContext;
+use crate::command::CommandContext;
+use crate::command::approvals::PermittedAccess;
 use crate::event::Event;
-use crate::identity::administrators::require_human_admin;
-use crate::refusal::Refusal;
 use crate::state::ControlState;
-
-impl ApprovalRequest {
-    /// Returns true if this is a request for observe mode.
-    #[must_use]
-    pub fn is_for_observe_mode(&self) -> bool {
-        self.principal.kind() == PrincipalKind::Service
-            && self.access().is_some_and(|it| it.group.as_str() == OBSERVE_GROUP)
-    }
-}
+use crate::state::callers::require_human_admin;
+use crate::types::approvals::request::ApprovalRequest;
+use crate::types::refusal::Refusal;
 
 /// Decides a request. It waits for another administrator while the two-administrator rule is on (C7).
 pub(super) fn decide_request(

@@ -3,8 +3,8 @@
 
 use writ_model::{DurationMs, PrincipalId, Timestamp};
 
-use super::approval::Approval;
-use crate::refusal::Refusal;
+use crate::types::approvals::Approval;
+use crate::types::refusal::Refusal;
 
 /// The longest time between the login and the vote.
 pub const LOGIN_AGE_MAX: DurationMs = DurationMs::from_seconds(5 * 60);

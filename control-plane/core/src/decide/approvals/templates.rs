@@ -1,43 +1,17 @@
 //! Approved templates (C4). A template is a request that stays granted until it expires. Each run gets
 //! a single-use grant under it, so its rate and its revocation hold on all edges at once.
 
-use writ_model::approval::template::SUSPENDED_REASON;
-use writ_model::approval::template::Template;
-use writ_model::{ApprovalId, DurationMs, EnvironmentName, Timestamp};
+use writ_model::approval::template::{SUSPENDED_REASON, Template};
+use writ_model::{ApprovalId, Timestamp};
 
-use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
-use super::waiters::Waiter;
-use crate::decide::require_edge_caller;
-use crate::event::{ActorName, Event};
-use crate::refusal::Refusal;
+use crate::event::Event;
 use crate::state::ControlState;
-
-const HOUR: DurationMs = DurationMs::from_seconds(60 * 60);
-
-impl ControlState {
-    /// Returns the active templates that have the name which `new` proposes.
-    pub fn templates_replaced_by(&self, new: &Approval) -> impl Iterator<Item = &Approval> {
-        let name = new.request.template().map(|template| &template.name);
-        let active = self.approved_templates(&new.request.environment);
-        active.filter(move |(_, it)| Some(&it.name) == name).map(|(old, _)| old)
-    }
-
-    /// Returns the templates that may run in `environment`.
-    pub fn approved_templates(
-        &self,
-        environment: &EnvironmentName,
-    ) -> impl Iterator<Item = (&Approval, &Template)> {
-        let may_run = move |it: &&Approval| {
-            it.status == ApprovalStatus::Granted && it.request.environment == *environment
-        };
-        self.approvals.values().filter(may_run).filter_map(|it| Some((it, it.request.template()?)))
-    }
-}
-
-/// Returns true if `seat` is a run that still counts towards the rate, or has not finished.
-pub(super) fn is_recent_or_unfinished_run(seat: &Waiter, at: Timestamp) -> bool {
-    seat.runs || at < seat.requested_at.plus(HOUR)
-}
+use crate::state::callers::require_edge_caller;
+use crate::types::actor::ActorName;
+use crate::types::approvals::Approval;
+use crate::types::approvals::request::ApprovalRequest;
+use crate::types::approvals::waiters::is_recent_or_unfinished_run;
+use crate::types::refusal::Refusal;
 
 /// Returns the reason why a template does not cover a run, if it does not.
 pub(super) fn template_run_refusal_reason(

@@ -1,17 +1,30 @@
 //! Checks the sizes and the terms of an approval request.
 
-use writ_model::ApprovalStep;
+use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
+use writ_model::approval::deployment::{DURATION_MAX, MAY_DROP_BYTES_MAX, RequestedDeployment};
 use writ_model::approval::script::STATEMENTS_MAX;
-use writ_model::approval::{SHOWN_TEXT_BYTES_MAX, ticket};
+use writ_model::delegation::PURPOSE_BYTES_MAX;
+use writ_model::{ApprovalStep, DurationMs};
 
-use super::approval::{ApprovalRequest, RequestSubject};
-use super::decide::{CLIENT_TEXT_BYTES_MAX, NAME_LIST_BYTES_MAX, QUORUM_MAX, TOUCHED_COLUMNS_MAX};
-use crate::decide::check_length;
-use crate::refusal::Refusal;
+use crate::state::approvals::later_runs::find_ticket;
+use crate::types::approvals::request::{ApprovalRequest, RequestSubject};
+use crate::types::refusal::Refusal;
+use crate::types::text::check_length;
+
+/// The largest quorum that a request may require.
+const QUORUM_MAX: u32 = 16;
+/// The maximum number of columns in a request.
+const TOUCHED_COLUMNS_MAX: usize = 10_000;
+/// The maximum size of a client's application name, in bytes. This is PostgreSQL's limit for a
+/// startup message.
+const CLIENT_TEXT_BYTES_MAX: usize = 10_000;
+/// The maximum total size of the names in one of a request's lists, in bytes. Ten thousand columns
+/// with typical names use half of it.
+const NAME_LIST_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Checks the size of every string that an edge supplies. The request is destructured, so that a
 /// new field breaks the build until it is handled here.
-pub(super) fn check_text_sizes(request: &ApprovalRequest) -> Result<(), Refusal> {
+fn check_text_sizes(request: &ApprovalRequest) -> Result<(), Refusal> {
     let ApprovalRequest {
         idempotency_key,
         principal: _,
@@ -90,9 +103,7 @@ fn check_subject(request: &ApprovalRequest) -> Result<(), Refusal> {
         RequestSubject::Template(template) => {
             template.validate().map_err(|error| Refusal::Invalid(error.to_string()))
         }
-        RequestSubject::Deployment(deployment) => {
-            super::deployments::validate_request(deployment, &request.reason)
-        }
+        RequestSubject::Deployment(deployment) => validate_request(deployment, &request.reason),
         RequestSubject::Config(change) => {
             check_size(SHOWN_TEXT_BYTES_MAX, "its plan", change.plan.len())
         }
@@ -115,7 +126,7 @@ fn check_steps_and_details(request: &ApprovalRequest) -> Result<(), Refusal> {
     check_size(NAME_LIST_BYTES_MAX, "its impact report", details.len())
 }
 
-pub(super) fn check_size(bytes_max: usize, what: &str, bytes: usize) -> Result<(), Refusal> {
+fn check_size(bytes_max: usize, what: &str, bytes: usize) -> Result<(), Refusal> {
     if bytes <= bytes_max {
         return Ok(());
     }
@@ -143,24 +154,39 @@ pub(super) fn check_request(request: &ApprovalRequest) -> Result<(), Refusal> {
     wrong.map_or(Ok(()), |what| Err(Refusal::Invalid(format!("an approval request needs {what}"))))
 }
 
-/// Returns the ticket references for `patterns` that the requester gave: in the SQL's first comments, or else in the reason.
-pub(super) fn find_ticket(
-    patterns: &[String],
-    request: &ApprovalRequest,
-) -> Result<Option<String>, Refusal> {
-    let (found, hint) = match request.has_statement() {
-        true => (
-            ticket::find_references_in_sql(patterns, &request.statement_text),
-            ticket::COMMENT_HINT,
-        ),
-        false => (ticket::find_references(patterns, &request.reason), "put it into the reason"),
-    };
-    found.map_err(|problem| Refusal::Invalid(format!("{problem}; {hint}")))
-}
-
 /// Checks a new request, and returns it as it is logged, with its ticket references.
 pub(super) fn accept_request(request: ApprovalRequest) -> Result<Box<ApprovalRequest>, Refusal> {
     check_request(&request)?;
     let ticket = find_ticket(&request.ticket_patterns, &request)?;
     Ok(Box::new(ApprovalRequest { ticket, ..request }))
+}
+
+fn validate_request(deployment: &RequestedDeployment, reason: &str) -> Result<(), Refusal> {
+    let RequestedDeployment { duration, allowance, command, commit, plan, engine: _ } = deployment;
+    check_length("the command", command)?;
+    check_length("the commit", commit)?;
+
+    let mut lines = allowance.may_drop.iter().map(String::as_str).chain([reason]);
+    let problem = if !(DurationMs::from_seconds(1)..=DURATION_MAX).contains(duration) {
+        format!(
+            "a deployment lasts at most {}; choose another time with --for",
+            DURATION_MAX.describe()
+        )
+    } else if reason.len() > PURPOSE_BYTES_MAX
+        || lines.any(|it| it.trim().is_empty() || it.contains(char::is_control))
+    {
+        format!(
+            "the reason and each name in --may-drop must be one line of 1 to {PURPOSE_BYTES_MAX} bytes"
+        )
+    } else if serde_json::to_vec(&allowance.may_drop).unwrap_or_default().len() > MAY_DROP_BYTES_MAX
+    {
+        format!(
+            "--may-drop has more than {MAY_DROP_BYTES_MAX} bytes; name whole tables, or SCHEMA.*"
+        )
+    } else if plan.len() > SHOWN_TEXT_BYTES_MAX {
+        format!("the plan has more than {SHOWN_TEXT_BYTES_MAX} bytes; attach a summary instead")
+    } else {
+        return Ok(());
+    };
+    Err(Refusal::Invalid(problem))
 }

@@ -2,15 +2,19 @@
 
 use writ_model::{ApprovalId, PrincipalId, Timestamp};
 
-use super::approval::{Approval, ApprovalStatus, Vote};
-use super::decide::{APPROVAL_TIMEOUT_MAX, check_pending, find_approval, grant_events};
-use super::eligibility::{require_eligible_voter, token_generation};
+use super::grants::grant_events;
+use super::pending::{APPROVAL_TIMEOUT_MAX, check_pending, find_approval};
 use super::{access, join, step_up};
-use crate::decide::{CommandContext, check_length};
-use crate::event::{ActorName, Event};
-use crate::notifications::slack::SlackAccount;
-use crate::refusal::Refusal;
+use crate::command::CommandContext;
+use crate::event::Event;
 use crate::state::ControlState;
+use crate::state::approvals::eligibility::{require_eligible_voter, token_generation};
+use crate::types::actor::ActorName;
+use crate::types::approvals::request::ApprovalStatus;
+use crate::types::approvals::{Approval, Vote};
+use crate::types::notifications::slack::SlackAccount;
+use crate::types::refusal::Refusal;
+use crate::types::text::check_length;
 
 /// The arguments of an approving vote.
 pub(super) struct ApprovingVote<'a> {

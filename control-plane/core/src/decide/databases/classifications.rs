@@ -1,109 +1,33 @@
-//! Column classifications: those that edges detect, and manual overrides.
+//! Decides the classifications that edges detect, and manual overrides.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
 use writ_model::config::{ClassificationSource, ColumnClassification};
-use writ_model::delegation::untrusted_text::{
-    TRUSTED_TEXT, UNTRUSTED_TEXT, is_text_trust_tag, is_untrusted_text_column,
-};
+use writ_model::delegation::untrusted_text::{TRUSTED_TEXT, UNTRUSTED_TEXT, is_text_trust_tag};
 use writ_model::ids::DETECTED_TAGS;
 use writ_model::{ColumnRef, DatabaseKey, DatabaseName, EnvironmentName, Tag};
 
-use crate::decide::check_length;
 use crate::event::Event;
-use crate::persistent_map::{CopyOnWrite, PersistentMapExt};
-use crate::refusal::Refusal;
 use crate::state::ControlState;
+use crate::types::databases::classifications::ClassifiedColumns;
+use crate::types::refusal::Refusal;
+use crate::types::text::check_length;
 
 /// The maximum number of classified columns in one database.
-pub const CLASSIFIED_COLUMNS_MAX: usize = 200_000;
+const CLASSIFIED_COLUMNS_MAX: usize = 200_000;
 /// The maximum serialized size of the columns in one event, in bytes. The rest go into further
 /// events.
-pub const CLASSIFICATION_BYTES_PER_EVENT: usize = 4 * 1024 * 1024;
+const CLASSIFICATION_BYTES_PER_EVENT: usize = 4 * 1024 * 1024;
 /// The maximum length of a schema, relation or column name, in bytes. MySQL allows 64 characters of
 /// four bytes; PostgreSQL allows 63 bytes.
-pub const COLUMN_NAME_BYTES_MAX: usize = 256;
+const COLUMN_NAME_BYTES_MAX: usize = 256;
 /// The minimum Jaro-Winkler similarity (0 to 1) at which a column name is treated as a typo of
 /// another.
 const TYPO_SIMILARITY_MIN: f64 = 0.85;
 /// The maximum edit distance at which a tag is treated as a typo of another.
 const TAG_TYPO_DISTANCE_MAX: usize = 2;
 
-/// The classifications of one database's columns. Overrides survive repeated detection.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClassifiedColumns {
-    /// The edge's latest report, sorted by column.
-    pub detected: CopyOnWrite<Vec<ColumnClassification>>,
-    /// Manual overrides, sorted by column. They take precedence over `detected`.
-    pub overrides: CopyOnWrite<Vec<ColumnClassification>>,
-}
-
-impl ClassifiedColumns {
-    /// Replaces the detected columns, or appends to them if the report is `continued` from the
-    /// previous event.
-    fn set_detected(&mut self, columns: &[ColumnClassification], continued: bool) {
-        match continued {
-            true => self.detected.extend_from_slice(columns),
-            false => self.detected = columns.to_vec().into(),
-        }
-    }
-
-    /// Returns one classification per column, preferring overrides.
-    #[must_use]
-    pub fn effective_classifications(&self) -> Vec<ColumnClassification> {
-        let both = self.detected.iter().chain(self.overrides.iter());
-        let by_column: BTreeMap<&ColumnRef, &ColumnClassification> =
-            both.map(|c| (&c.column, c)).collect();
-        by_column.into_values().cloned().collect()
-    }
-
-    /// Returns each column's sensitivity, and whether outsiders write it. As at an edge, an override
-    /// that only marks a column leaves its detected sensitivity in effect.
-    #[must_use]
-    pub fn with_untrusted_flags(&self) -> Vec<(ColumnClassification, bool)> {
-        let split = |entry: ColumnClassification| {
-            let ColumnRef { relation, column, .. } = &entry.column;
-            let untrusted = is_untrusted_text_column(relation, column, entry.tag.as_ref());
-            if !entry.tag.as_ref().is_some_and(is_text_trust_tag) {
-                return (entry, untrusted);
-            }
-            let place = self.detected.binary_search_by(|it| it.column.cmp(&entry.column));
-            let detected = place.ok().and_then(|place| self.detected.get(place)).cloned();
-            (detected.unwrap_or(ColumnClassification { tag: None, ..entry }), untrusted)
-        };
-        self.effective_classifications().into_iter().map(split).collect()
-    }
-}
-
-pub(crate) fn apply_detected(
-    state: &mut ControlState,
-    database: &DatabaseKey,
-    columns: &[ColumnClassification],
-    continued: bool,
-) {
-    state.classifications.update(database, |known| known.set_detected(columns, continued));
-}
-
-pub(crate) fn apply_overridden(
-    state: &mut ControlState,
-    database: &DatabaseKey,
-    classification: &ColumnClassification,
-) {
-    state.classifications.update(database, |known| {
-        known.overrides.retain(|c| c.column != classification.column);
-        known.overrides.push(classification.clone());
-        known.overrides.sort_by(|a, b| a.column.cmp(&b.column));
-    });
-}
-
-pub(crate) fn apply_reset(state: &mut ControlState, database: &DatabaseKey, column: &ColumnRef) {
-    if let Some(known) = state.classifications.get_mut(database) {
-        known.overrides.retain(|entry| entry.column != *column);
-    }
-}
-
-pub(crate) fn decide_detection_report(
+pub(super) fn decide_detection_report(
     state: &ControlState,
     environment: Option<&EnvironmentName>,
     name: &DatabaseName,
@@ -230,7 +154,7 @@ fn split_report_into_events(
 
 /// Overrides a column's classification. If `ahead` is true, the column and the tag need not exist
 /// yet. If `is_new_tag` is, only the tag need not.
-pub(crate) fn decide_override(
+pub(super) fn decide_override(
     state: &ControlState,
     database: &DatabaseKey,
     column: &ColumnRef,
@@ -299,7 +223,7 @@ fn override_events(
 }
 
 /// Removes a column's override, so that the detected classification applies again.
-pub(crate) fn decide_remove_override(
+pub(super) fn decide_remove_override(
     state: &ControlState,
     database: &DatabaseKey,
     column: &ColumnRef,

@@ -1,61 +1,29 @@
-//! Environments, their databases, and column classifications.
+//! Decides the commands for environments, databases and column classifications.
+
+pub(super) mod classifications;
 
 use writ_model::config::{
-    CA_FILE_TAG, ColumnClassification, ConnectionPooling, Database, Environment, LoginKind,
-    POOL_SIZE_MAX, UpstreamTls,
+    CA_FILE_TAG, ConnectionPooling, Database, Environment, LoginKind, POOL_SIZE_MAX, UpstreamTls,
 };
-use writ_model::database_reference::{self, ReferenceError, qualified_name};
+use writ_model::database_reference::qualified_name;
 use writ_model::role::ROLE_RULES_MAX;
-use writ_model::{ColumnRef, DatabaseKey, DatabaseName, EnvironmentName, Tag};
+use writ_model::{DatabaseKey, EnvironmentName};
 
-use crate::decide::{CommandContext, check_length, require_edge_caller, require_group_member};
+use super::confusable_names;
+use crate::command::CommandContext;
+use crate::command::databases::DatabaseCommand;
 use crate::event::Event;
-use crate::refusal::Refusal;
 use crate::state::ControlState;
-use crate::{GROUP_ADMINS, GROUP_DBA, confusable_names};
-
-pub mod classifications;
-pub mod login_methods;
+use crate::state::callers::{require_edge_caller, require_group_member};
+use crate::types::databases::login_methods::check_login_options;
+use crate::types::refusal::Refusal;
+use crate::types::text::check_length;
+use crate::{GROUP_ADMINS, GROUP_DBA};
 
 /// The maximum number of databases.
-pub const DATABASES_MAX: usize = 10_000;
+const DATABASES_MAX: usize = 10_000;
 
-/// A command that acts on environments or databases. A user may give a database's name as
-/// `ENVIRONMENT/NAME`.
-#[allow(missing_docs)] // the fields carry the model's own names
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub enum DatabaseCommand {
-    SetEnvironment {
-        environment: Environment,
-    },
-    SetDatabase {
-        database: Database,
-    },
-    RemoveDatabase {
-        name: DatabaseName,
-    },
-    /// Replaces the detected classifications with an edge's report. Overrides are kept.
-    ReportClassification {
-        database: DatabaseName,
-        columns: Vec<ColumnClassification>,
-    },
-    OverrideClassification {
-        database: DatabaseName,
-        column: ColumnRef,
-        tag: Option<Tag>,
-        reason: String,
-        /// True if the column and the tag need not exist yet.
-        allow_unknown: bool,
-        allow_unknown_tag: bool,
-    },
-    /// Removes an override, so that the detected classification applies again.
-    ResetClassification {
-        database: DatabaseName,
-        column: ColumnRef,
-    },
-}
-
-pub(crate) fn decide(
+pub(super) fn decide(
     state: &ControlState,
     by: CommandContext<'_>,
     command: &DatabaseCommand,
@@ -64,7 +32,7 @@ pub(crate) fn decide(
     match command {
         DatabaseCommand::SetEnvironment { environment } => {
             require_group_member(state, actor, &[GROUP_ADMINS])?;
-            login_methods::decide_set_environment(state, environment)
+            decide_set_environment(state, environment)
         }
         DatabaseCommand::SetDatabase { database } => {
             require_group_member(state, actor, &[GROUP_ADMINS])?;
@@ -114,25 +82,7 @@ pub(crate) fn decide(
     }
 }
 
-pub(crate) fn apply_environment_set(state: &mut ControlState, environment: &Environment) {
-    state.environments.insert_mut(environment.name.clone(), environment.clone());
-}
-
-pub(crate) fn apply_database_set(
-    state: &mut ControlState,
-    database: &Database,
-    key: Option<&DatabaseKey>,
-) {
-    let key = key.cloned().unwrap_or_else(|| DatabaseKey::from_unique_name(&database.name));
-    state.databases.insert_mut(key, database.clone());
-}
-
-pub(crate) fn apply_database_removed(state: &mut ControlState, name: &DatabaseKey) {
-    state.databases.remove_mut(name);
-    state.classifications.remove_mut(name);
-}
-
-pub(crate) fn require_environment(
+pub(super) fn require_environment(
     state: &ControlState,
     name: &EnvironmentName,
 ) -> Result<(), Refusal> {
@@ -144,40 +94,6 @@ pub(crate) fn require_environment(
         name: name.to_string(),
         list: "writ environments list",
     })
-}
-
-impl ControlState {
-    /// Returns the database of `environment` that has this name, with its key.
-    #[must_use]
-    pub fn database_in_environment(
-        &self,
-        environment: &EnvironmentName,
-        name: &DatabaseName,
-    ) -> Option<(DatabaseKey, &Database)> {
-        let later = qualified_name(environment.as_str(), name.as_str()).parse().ok();
-        [DatabaseKey::from_unique_name(name)].into_iter().chain(later).find_map(|key| {
-            let database = self.databases.get(&key)?;
-            (database.environment == *environment && database.name == *name)
-                .then_some((key, database))
-        })
-    }
-
-    /// Returns the only database that `NAME` or `ENVIRONMENT/NAME` refers to, with its key.
-    pub fn find_database(
-        &self,
-        reference: &DatabaseName,
-    ) -> Result<(&DatabaseKey, &Database), Refusal> {
-        let found =
-            database_reference::resolve(reference.as_str(), self.databases.iter(), |(_, it)| {
-                (it.environment.as_str(), it.name.as_str())
-            });
-        found.map_err(|error| match error {
-            ReferenceError::Unknown(name) => {
-                Refusal::NotFound { kind: "database", name, list: "writ databases list" }
-            }
-            ReferenceError::Ambiguous(..) => Refusal::Invalid(error.to_string()),
-        })
-    }
 }
 
 fn check_restricted_or_writer_role(database: &Database, kind: LoginKind) -> Result<(), Refusal> {
@@ -316,4 +232,18 @@ fn allocate_database_key(
     }
     confusable_names::check_not_confusable(name, names())?;
     Ok(DatabaseKey::from_unique_name(&database.name))
+}
+
+fn decide_set_environment(state: &ControlState, new: &Environment) -> Result<Vec<Event>, Refusal> {
+    check_login_options(&new.logins)?;
+    let known = state.environments.get(&new.name);
+    if known.is_none() {
+        let all = state.environments.keys().map(EnvironmentName::as_str);
+        confusable_names::check_not_confusable(new.name.as_str(), all)?;
+    }
+
+    if known == Some(new) {
+        return Ok(Vec::new());
+    }
+    Ok(vec![Event::EnvironmentSet { environment: new.clone() }])
 }

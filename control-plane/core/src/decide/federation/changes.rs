@@ -3,21 +3,24 @@
 use writ_model::{PrincipalId, PrincipalKind, ProviderName, Timestamp};
 
 use super::memberships::replace_mappings;
-use super::trust::{GroupMapping, ProviderSettings, Trust, TrustRemoval, check_text};
-use super::{ExternalAccount, Federation, not_found};
-use crate::decide::{CommandContext, require_group_member};
+use crate::GROUP_ADMINS;
+use crate::command::CommandContext;
+use crate::decide::confusable_names;
+use crate::decide::identity::principals;
 use crate::event::Event;
-use crate::identity::{administrators, principals};
-use crate::refusal::Refusal;
 use crate::state::ControlState;
-use crate::{GROUP_ADMINS, confusable_names};
+use crate::state::callers::{require_group_member, require_human_admin};
+use crate::types::federation::trust::{GroupMapping, ProviderSettings, Trust, TrustRemoval};
+use crate::types::federation::{ExternalAccount, not_found};
+use crate::types::refusal::Refusal;
+use crate::types::text::check_text;
 
 pub(super) fn add_trust(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     trust: &Trust,
 ) -> Result<Vec<Event>, Refusal> {
-    administrators::require_human_admin(state, actor)?;
+    require_human_admin(state, actor)?;
     check_trust(state, trust)?;
     let federation = &state.credentials.federation;
     if federation.has_trust(trust) {
@@ -43,31 +46,6 @@ pub(super) fn bootstrap_provider(
     let mut events = add_trust_events(&trust, state, at)?;
     events.push(Event::FirstAdministratorNamed { provider: name.clone(), id: admin.clone() });
     Ok(events)
-}
-
-impl Federation {
-    /// Returns true if `trust` is already in effect.
-    fn has_trust(&self, trust: &Trust) -> bool {
-        let provider = |name| self.providers.get(name);
-        match trust {
-            Trust::Provider { name, settings } => {
-                provider(name).is_some_and(|known| known.settings == *settings)
-            }
-            Trust::Mapping { provider: name, mapping } => {
-                provider(name).is_some_and(|known| known.mappings.contains(mapping))
-            }
-            Trust::ScimToken { provider: name, hash } => {
-                provider(name).is_some_and(|known| known.directory.token == Some(*hash))
-            }
-            Trust::Workload { name, rule } => self.workloads.get(name) == Some(rule),
-            Trust::Link { provider: name, subject, user } => {
-                self.linked.contains_key(user)
-                    && provider(name).is_some_and(|known| {
-                        self.user_for_account(&known.settings.issuer.url, subject) == Some(user)
-                    })
-            }
-        }
-    }
 }
 
 fn check_trust(state: &ControlState, trust: &Trust) -> Result<(), Refusal> {

@@ -8,23 +8,21 @@ use writ_model::{
     WorkloadName,
 };
 
-use super::claims::Claims;
 use super::memberships::{groups_after_mapping, mappings_allowed_by_scim};
-use super::trust::WorkloadRule;
-use super::{ExternalAccount, Federation, IdentityProvider};
+use crate::decide::identity::{delegations, principals};
 use crate::event::Event;
-use crate::identity::holders::local_part;
-use crate::identity::principals;
-use crate::refusal::Refusal;
 use crate::state::ControlState;
+use crate::types::federation::claims::Claims;
+use crate::types::federation::provider::IdentityProvider;
+use crate::types::federation::{ExternalAccount, no_workload_rule_refusal};
+use crate::types::identity::holders::local_part;
+use crate::types::refusal::Refusal;
 
 /// How long an ended login stays on the revocation list. Its tokens expire much sooner, but an edge
 /// that was disconnected must still learn that it has to end the login's sessions.
 const LOGIN_REVOCATION_RETENTION: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 /// The maximum length of a display name from a provider, in characters.
 const DISPLAY_NAME_CHARS_MAX: usize = 200;
-/// The maximum length of a claim in an error message, in characters.
-const SHOWN_CLAIM_CHARS_MAX: usize = 120;
 
 pub(super) fn log_in_user(
     state: &ControlState,
@@ -171,48 +169,6 @@ fn new_user(id: &PrincipalId, claims: &Claims, groups: BTreeSet<GroupName>) -> P
     }
 }
 
-impl WorkloadRule {
-    fn matches(&self, claims: &Claims) -> bool {
-        claims.string_claim("iss") == Some(&self.issuer.url)
-            && claims.claim_as_strings("aud").contains(&self.audience)
-            && self.claims.first_unmet(claims).is_none()
-    }
-}
-
-impl Federation {
-    /// Returns the workload rule that matches `claims`. Fails if none does, or if the matching
-    /// rules name different services.
-    pub fn match_workload_rule(
-        &self,
-        claims: &Claims,
-    ) -> Result<(&WorkloadName, &WorkloadRule), Refusal> {
-        let mut matching = self.workloads.iter().filter(|(_, rule)| rule.matches(claims));
-        let first = matching.next().ok_or_else(|| no_workload_rule_refusal(claims))?;
-        if matching.any(|(_, other)| other.service != first.1.service) {
-            return Err(Refusal::Login(
-                "the token matches the workload rules of several services; an administrator must narrow them".to_owned(),
-            ));
-        }
-        Ok(first)
-    }
-}
-
-fn no_workload_rule_refusal(claims: &Claims) -> Refusal {
-    // The claims are not verified yet, so they are shortened and quoted.
-    let shown = |claim| {
-        claims
-            .claim_as_strings(claim)
-            .join(" ")
-            .chars()
-            .take(SHOWN_CLAIM_CHARS_MAX)
-            .collect::<String>()
-    };
-    let [issuer, audience, subject] = ["iss", "aud", "sub"].map(shown);
-    Refusal::Login(format!(
-        "no workload rule matches the token (iss {issuer:?}, aud {audience:?}, sub {subject:?}); an administrator can compare its claims with `writ identity-providers list`"
-    ))
-}
-
 pub(super) fn log_in_workload(
     state: &ControlState,
     name: &WorkloadName,
@@ -242,6 +198,6 @@ pub(super) fn end_login(
         return Vec::new();
     }
     let expires_at = at.plus(LOGIN_REVOCATION_RETENTION).max(usable_until.unwrap_or_default());
-    let delegations = crate::identity::delegations::end_delegations_of_login(state, at, login);
+    let delegations = delegations::end_delegations_of_login(state, at, login);
     [vec![Event::TokenRevoked { id, expires_at }], delegations].concat()
 }

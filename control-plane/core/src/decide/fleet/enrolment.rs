@@ -5,45 +5,18 @@
 
 use writ_model::{DurationMs, EdgeId, EnvironmentName, Timestamp};
 
-use super::{FleetNode, JoinToken, departure, host_names};
-use crate::confusable_names;
-use crate::databases::require_environment;
-use crate::decide::require_node_caller;
-use crate::event::{ActorName, Event, EventHash, NodeKind};
-use crate::refusal::Refusal;
+use crate::decide::confusable_names;
+use crate::decide::databases::require_environment;
+use crate::event::Event;
 use crate::state::ControlState;
+use crate::state::callers::require_node_caller;
+use crate::types::actor::{ActorName, NodeKind};
+use crate::types::fleet::{JoinToken, host_names};
+use crate::types::hash::EventHash;
+use crate::types::refusal::Refusal;
 
 /// The maximum lifetime of a join token.
-pub const JOIN_TOKEN_LIFETIME_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
-
-impl FleetNode {
-    /// Returns true if the node's name is bound to the key with this SHA-256.
-    #[must_use]
-    pub fn is_bound_to_key(&self, key: &EventHash) -> bool {
-        self.key == *key
-    }
-}
-
-impl ControlState {
-    /// Returns the join token with this SHA-256, or an error unless it is valid at `at`.
-    pub fn require_valid_join_token(
-        &self,
-        hash: &EventHash,
-        at: Timestamp,
-    ) -> Result<&JoinToken, Refusal> {
-        let token = self.join_tokens.get(hash);
-        let token = token.ok_or(Refusal::JoinToken("is unknown or was already used"))?;
-        if token.expires_at <= at {
-            return Err(Refusal::JoinToken("has expired"));
-        }
-        if !self.is_system_or_current_admin(&token.issued_by) {
-            return Err(Refusal::JoinToken(
-                "was issued by someone who is no longer an administrator",
-            ));
-        }
-        Ok(token)
-    }
-}
+const JOIN_TOKEN_LIFETIME_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
 
 fn check_environment_for_node_kind(
     kind: NodeKind,
@@ -61,7 +34,7 @@ fn check_environment_for_node_kind(
 }
 
 /// The parameters of a join token to be issued.
-pub(crate) struct JoinTokenParams<'a> {
+pub(super) struct JoinTokenParams<'a> {
     pub(crate) hash: EventHash,
     pub(crate) kind: NodeKind,
     pub(crate) environment: Option<&'a EnvironmentName>,
@@ -69,7 +42,7 @@ pub(crate) struct JoinTokenParams<'a> {
     pub(crate) replaces: Option<&'a EdgeId>,
 }
 
-pub(crate) fn issue_join_token(
+pub(super) fn issue_join_token(
     state: &ControlState,
     at: Timestamp,
     asked: &JoinTokenParams<'_>,
@@ -109,12 +82,12 @@ fn check_replaceable(
     )))
 }
 
-pub(crate) fn unknown_node_refusal(name: &EdgeId) -> Refusal {
+pub(super) fn unknown_node_refusal(name: &EdgeId) -> Refusal {
     Refusal::NotFound { kind: "node", name: name.to_string(), list: "writ edges list" }
 }
 
 /// The parameters of a node that is enrolling.
-pub(crate) struct EnrolmentParams<'a> {
+pub(super) struct EnrolmentParams<'a> {
     pub(crate) name: &'a EdgeId,
     pub(crate) kind: NodeKind,
     pub(crate) environment: Option<&'a EnvironmentName>,
@@ -123,7 +96,7 @@ pub(crate) struct EnrolmentParams<'a> {
     pub(crate) key: EventHash,
 }
 
-pub(crate) fn enroll(
+pub(super) fn enroll(
     state: &ControlState,
     at: Timestamp,
     token_hash: &EventHash,
@@ -154,7 +127,7 @@ pub(crate) fn enroll(
     ])
 }
 
-pub(crate) fn renew_node_certificate(
+pub(super) fn renew_node_certificate(
     state: &ControlState,
     actor: &ActorName,
     certificate_expires_at: Timestamp,
@@ -200,7 +173,7 @@ fn check_name_ownership(
     token: &JoinToken,
 ) -> Result<(), Refusal> {
     let Some(known) = state.nodes.get(name) else {
-        if departure::was_name_in_other_environment(state, name, key, token.environment.as_ref()) {
+        if was_name_in_other_environment(state, name, key, token.environment.as_ref()) {
             return Err(Refusal::Conflict(format!(
                 "{name} was used by a machine in another environment, and its records still carry that name; choose another name"
             )));
@@ -219,4 +192,17 @@ fn check_name_ownership(
         )));
     }
     Ok(())
+}
+
+/// Returns true if `name` belonged to a different key in a different environment. That node's
+/// records are stored under the name, and a new holder could add to them (C6).
+fn was_name_in_other_environment(
+    state: &ControlState,
+    name: &EdgeId,
+    key: &EventHash,
+    environment: Option<&EnvironmentName>,
+) -> bool {
+    let others =
+        state.departed_nodes.values().filter(|gone| gone.name == *name && gone.key != *key);
+    others.into_iter().any(|gone| gone.environment.as_ref() != environment)
 }

@@ -1,52 +1,21 @@
 //! Operator commands: killing a session, and draining or resuming an edge.
 
-use writ_model::config::Database;
-use writ_model::{DatabaseName, DurationMs, EdgeId, PrincipalId, SessionId, Timestamp};
+use writ_model::{DurationMs, EdgeId, Timestamp};
 
-use super::FleetNode;
-use crate::GROUP_ADMINS;
-use crate::decide::{check_length, require_group_member};
-use crate::event::{ActorName, Event, NodeKind};
-use crate::refusal::Refusal;
+use crate::command::fleet::SessionToEnd;
+use crate::event::Event;
 use crate::state::ControlState;
+use crate::state::callers::require_group_member;
+use crate::state::fleet::session_admin_groups;
+use crate::types::actor::{ActorName, NodeKind};
+use crate::types::fleet::FleetNode;
+use crate::types::refusal::Refusal;
+use crate::types::text::check_length;
 
 /// The longest time that the sessions of a drained edge may continue.
 pub const DRAIN_DURATION_MAX: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 
-/// A session to be killed, as described by its edge.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SessionToEnd {
-    /// The session.
-    pub session: SessionId,
-    /// Its edge.
-    pub edge: EdgeId,
-    /// The session's principal.
-    pub principal: PrincipalId,
-    /// The database that it is connected to.
-    pub database: DatabaseName,
-}
-
-/// Returns the groups that may list and kill a database's sessions: the administrators and the
-/// owner group.
-fn session_admin_groups(database: Option<&Database>) -> Vec<&str> {
-    [GROUP_ADMINS].into_iter().chain(database.map(|it| it.owner.as_str())).collect()
-}
-
-impl ControlState {
-    /// Returns true if the principal is an administrator or is in the group that owns the database.
-    #[must_use]
-    pub fn is_admin_or_owner(&self, id: &PrincipalId, database: &Database) -> bool {
-        self.is_member(id, &session_admin_groups(Some(database)))
-    }
-
-    /// Returns the database that `edge` serves under this name.
-    #[must_use]
-    pub fn database_of_edge(&self, edge: &EdgeId, name: &DatabaseName) -> Option<&Database> {
-        Some(self.database_in_environment(self.nodes.get(edge)?.environment.as_ref()?, name)?.1)
-    }
-}
-
-pub(crate) fn kill_session(
+pub(super) fn kill_session(
     state: &ControlState,
     actor: &ActorName,
     target: &SessionToEnd,
@@ -74,7 +43,7 @@ fn require_known_edge<'s>(
     })
 }
 
-pub(crate) fn drain_edge(
+pub(super) fn drain_edge(
     state: &ControlState,
     at: Timestamp,
     name: &EdgeId,
@@ -93,7 +62,7 @@ pub(crate) fn drain_edge(
     Ok(vec![Event::EdgeDrained { name, deadline: at.plus(deadline), reason }])
 }
 
-pub(crate) fn resume_edge(state: &ControlState, name: &EdgeId) -> Result<Vec<Event>, Refusal> {
+pub(super) fn resume_edge(state: &ControlState, name: &EdgeId) -> Result<Vec<Event>, Refusal> {
     if require_known_edge(state, name)?.drain.is_none() {
         return Ok(Vec::new());
     }

@@ -11,10 +11,11 @@ use writ_model::{
 };
 
 use crate::GROUP_ADMINS;
-use crate::databases::classifications;
-use crate::event::{Event, EventHash};
-use crate::identity::principals;
+use crate::decide::databases::classifications;
+use crate::decide::identity::principals;
+use crate::event::Event;
 use crate::state::ControlState;
+use crate::types::hash::EventHash;
 
 /// How long a revocation is kept if only the token's id is known. This is the longest lifetime of a
 /// token.

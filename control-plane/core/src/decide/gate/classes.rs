@@ -5,11 +5,12 @@ use writ_model::delegation::untrusted_text::{TRUSTED_TEXT, UNTRUSTED_TEXT};
 use writ_model::login::LoginOptions;
 use writ_model::{ColumnRef, DatabaseKey, PrincipalId, PrincipalKind, Tag};
 
-use crate::event::{Event, NodeKind, approval_events, deployment_events, slack_events};
-use crate::federation::ExternalAccount;
-use crate::federation::trust::TrustRemoval;
-use crate::identity::invitation::IssuedToken;
+use crate::event::{Event, approval_events, deployment_events, slack_events};
 use crate::state::ControlState;
+use crate::types::actor::NodeKind;
+use crate::types::federation::ExternalAccount;
+use crate::types::federation::trust::TrustRemoval;
+use crate::types::identity::tokens::IssuedToken;
 
 /// A pattern that matches the events that only reduce access.
 macro_rules! reductions {

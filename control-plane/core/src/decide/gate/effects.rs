@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::{Value, json};
 use writ_model::config::{ColumnClassification, Database, Environment};
 use writ_model::disclosure::DisclosureSettings;
@@ -10,26 +10,15 @@ use writ_model::text::pluralize;
 use writ_model::{ColumnRef, DatabaseKey, GroupName, PrincipalId, Tag, Timestamp};
 
 use super::classes::{count_protective_tags, find_column_override, needs_second_admin};
-use crate::event::{Event, EventHash};
-use crate::federation::trust::{Trust, TrustRemoval};
-use crate::monitoring::rules::DetectionSettings;
-use crate::reviews::ReviewSettings;
+use crate::event::Event;
 use crate::state::ControlState;
+use crate::types::federation::trust::{Trust, TrustRemoval};
+use crate::types::gate::ChangedValue;
+use crate::types::hash::EventHash;
+use crate::types::monitoring::rules::DetectionSettings;
+use crate::types::reviews::ReviewSettings;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
-
-/// One setting of an object, before and after a change. An empty text means that it is not set.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChangedValue {
-    /// The object, such as "database prod/shop".
-    pub object: String,
-    /// The setting's name, with dots between levels.
-    pub setting: String,
-    /// The value before the change.
-    pub old: String,
-    /// The value after it.
-    pub new: String,
-}
 
 /// The change of one object. An approval is bound to all of it.
 #[derive(Debug, Serialize)]

@@ -2,25 +2,24 @@
 //!
 //! Nobody can approve such a command, so a missing exemption breaks a feature wherever the rule is on.
 //! C9: every command is therefore matched by name, and a new one does not compile until it is listed.
+
 #![deny(clippy::wildcard_enum_match_arm)]
 
 use writ_model::delegation::untrusted_text::is_text_trust_tag;
 
-use crate::approvals::ApprovalCommand;
-use crate::approvals::deployments::DeploymentCommand;
-use crate::cluster::ClusterCommand;
 use crate::command::Command;
-use crate::databases::DatabaseCommand;
+use crate::command::approvals::{ApprovalCommand, DeploymentCommand};
+use crate::command::cluster::ClusterCommand;
+use crate::command::databases::DatabaseCommand;
+use crate::command::federation::FederationCommand;
+use crate::command::fleet::FleetCommand;
+use crate::command::identity::IdentityCommand;
+use crate::command::key_rotation::KeyCommand;
+use crate::command::monitoring::MonitoringCommand;
+use crate::command::notifications::{NotificationCommand, SlackCommand};
+use crate::command::policy::PolicySetCommand;
+use crate::command::reviews::ReviewCommand;
 use crate::event::Event;
-use crate::federation::FederationCommand;
-use crate::fleet::FleetCommand;
-use crate::identity::IdentityCommand;
-use crate::key_rotation::KeyCommand;
-use crate::monitoring::MonitoringCommand;
-use crate::notifications::NotificationCommand;
-use crate::notifications::slack::SlackCommand;
-use crate::policy::PolicySetCommand;
-use crate::reviews::ReviewCommand;
 use crate::state::ControlState;
 
 /// Returns true if `command`, sent by a node or the system, may cause the guarded `event`.

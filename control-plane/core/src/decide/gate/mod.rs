@@ -3,37 +3,23 @@
 //! The check is on events, so it covers every command that has a guarded effect.
 
 mod classes;
-pub mod effects;
+mod effects;
 mod exemptions;
-pub mod options;
+pub(super) mod grants;
+pub(super) mod options;
 
 use writ_model::{BindingDigest, PrincipalId};
 
 use self::classes::{is_reviewed_reduction, needs_second_admin};
-use self::effects::ChangedValue;
-use crate::approvals::config_changes::{self, ConfigChange, Proposal};
+use super::chain::chain_events;
 use crate::command::Submission;
-use crate::decide::chain_events;
-use crate::envelope::ChainError;
-use crate::event::{ActorName, Event, EventHash};
-use crate::federation::trust::Trust;
-use crate::refusal::Refusal;
+use crate::event::{ChainError, Event};
 use crate::state::ControlState;
-
-/// A change that was refused for lack of an approval.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UnapprovedChange {
-    /// The change, still without a diff, a plan and its encrypted command.
-    pub change: ConfigChange,
-    /// The old and new values. They include connection details, which only administrators may read.
-    pub values: Vec<ChangedValue>,
-    /// True if the approvers must log in again.
-    pub step_up: bool,
-    /// The principals that may not approve it, besides its author.
-    pub excluded_voters: Vec<PrincipalId>,
-    /// The digest of its author, and of each object before and after it.
-    pub digest: BindingDigest,
-}
+use crate::types::actor::ActorName;
+use crate::types::federation::trust::Trust;
+use crate::types::gate::{ConfigChange, Proposal, UnapprovedChange};
+use crate::types::hash::EventHash;
+use crate::types::refusal::Refusal;
 
 /// Returns true if a principal needs a second administrator for `events`.
 #[must_use]
@@ -44,7 +30,7 @@ pub fn needs_approval(state: &ControlState, events: &[Event]) -> bool {
 }
 
 /// Returns `events`, with the use of their approval if they need one. Fails if they have none.
-pub(crate) fn enforce_approval(
+pub(super) fn enforce_approval(
     state: &ControlState,
     submission: &Submission,
     events: Vec<Event>,
@@ -55,12 +41,9 @@ pub(crate) fn enforce_approval(
     }
 
     match actor {
-        ActorName::Principal(_) => config_changes::consume_grant(
-            state,
-            *at,
-            describe_change(state, submission, &events)?,
-            events,
-        ),
+        ActorName::Principal(_) => {
+            grants::consume_grant(state, *at, describe_change(state, submission, &events)?, events)
+        }
         ActorName::System | ActorName::Node(_) => {
             let unlisted = events.iter().find(|event| {
                 needs_second_admin(state, event) && !exemptions::is_exempt(state, command, event)
@@ -78,7 +61,7 @@ pub(crate) fn enforce_approval(
 /// Describes the change that `events` make, including the parts that need no approval.
 ///
 /// Each event is described on the state that the earlier ones leave, so that a step cannot silently undo another.
-pub(crate) fn describe_change(
+pub(super) fn describe_change(
     state: &ControlState,
     submission: &Submission,
     events: &[Event],

@@ -1,54 +1,16 @@
-//! The options of the two-administrator rule.
+//! Decides changes to the options of the two-administrator rule.
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-use writ_model::approval::access::OBSERVE_GROUP;
-use writ_model::{GroupName, PrincipalId};
+use writ_model::GroupName;
 
-use crate::decide::require_group_member;
-use crate::event::{ActorName, Event};
-use crate::refusal::Refusal;
+use crate::GROUP_ADMINS;
+use crate::event::Event;
 use crate::state::ControlState;
-use crate::{GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA};
-
-/// The groups that have rights in Writ itself, whatever the policy says.
-pub(crate) const ALWAYS_GUARDED_GROUPS: [&str; 4] =
-    [GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA, OBSERVE_GROUP];
-
-/// The options. This is part of the log format.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RuleOptions {
-    /// The groups whose members one administrator may change. All others are guarded.
-    pub open_groups: BTreeSet<GroupName>,
-    /// True if requests for changes have `@step_up`.
-    pub step_up: bool,
-}
-
-impl Default for RuleOptions {
-    fn default() -> Self {
-        Self {
-            open_groups: ["analysts", "developers"].into_iter().flat_map(str::parse).collect(),
-            step_up: false,
-        }
-    }
-}
-
-impl ControlState {
-    /// Returns true if none of `groups` is guarded.
-    pub(crate) fn are_all_groups_unguarded<'g>(
-        &self,
-        groups: impl IntoIterator<Item = &'g GroupName>,
-    ) -> bool {
-        groups.into_iter().all(|it| self.rule_options.open_groups.contains(it))
-    }
-
-    /// Returns the permanent groups of `id`. An unknown principal has none.
-    pub(crate) fn groups_of(&self, id: &PrincipalId) -> BTreeSet<GroupName> {
-        self.principals.get(id).map(|it| it.groups.clone()).unwrap_or_default()
-    }
-}
+use crate::state::callers::require_group_member;
+use crate::types::actor::ActorName;
+use crate::types::gate::{ALWAYS_GUARDED_GROUPS, RuleOptions};
+use crate::types::refusal::Refusal;
 
 pub(crate) fn set_options(
     state: &ControlState,

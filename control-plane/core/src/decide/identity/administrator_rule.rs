@@ -3,73 +3,18 @@
 //! It turns on when a second person has logged in as an administrator. Nothing that happens to an administrator turns it
 //! off.
 
-use serde::{Deserialize, Serialize};
-use writ_model::{PrincipalId, PrincipalKind, Timestamp};
+use writ_model::PrincipalId;
 
-use super::administrators::require_human_admin;
 use crate::GROUP_ADMINS;
 use crate::command::Submission;
-use crate::decide::chain_events;
-use crate::event::{ActorName, Event};
-use crate::gate::options::RuleOptions;
-use crate::persistent_map::PersistentMap;
-use crate::refusal::Refusal;
+use crate::decide::chain::chain_events;
+use crate::event::Event;
 use crate::state::ControlState;
-
-/// The name of the first user if the installation names nobody. It stands for no person.
-pub const BOOTSTRAP_USER: &str = "admin";
-
-/// The reason for which the setting got its value. This is part of the log format.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum RuleChangeCause {
-    /// A second person became an administrator who has logged in.
-    SecondAdministrator,
-    /// An administrator's command.
-    Command,
-    /// A command on a control plane machine.
-    Recovery,
-}
-
-/// The stored setting.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AdministratorRule {
-    /// True if guarded changes need two administrators.
-    pub enabled: bool,
-    /// The users who have logged in through an identity provider. SCIM alone does not add a user here.
-    signed_in: PersistentMap<PrincipalId, ()>,
-}
-
-impl ControlState {
-    /// Returns true if the two-administrator rule is on.
-    #[must_use]
-    pub fn needs_two_administrators(&self) -> bool {
-        self.user_history.rule.enabled
-    }
-
-    /// Returns true if `id` stands for one person. Any administrator may hold the bootstrap account.
-    #[must_use]
-    pub fn is_individual_human(&self, id: &PrincipalId) -> bool {
-        id.kind() == PrincipalKind::User
-            && (id.name() != BOOTSTRAP_USER || !self.needs_two_administrators())
-    }
-
-    /// Iterates over the people in `admins` who can log in. This only informs users; the rule does not depend on it.
-    pub fn admins_able_to_log_in(&self, at: Timestamp) -> impl Iterator<Item = &PrincipalId> {
-        let can_log_in = move |id| {
-            self.credentials.federation.accounts.contains_key(id)
-                || !self.valid_login_keys(id, at).is_empty()
-        };
-        self.principals.keys().filter(move |id| {
-            self.is_individual_human(id) && self.is_member(id, &[GROUP_ADMINS]) && can_log_in(id)
-        })
-    }
-
-    /// Returns true if `id` has logged in through an identity provider.
-    pub(crate) fn has_logged_in_with_sso(&self, id: &PrincipalId) -> bool {
-        self.user_history.rule.signed_in.contains_key(id)
-    }
-}
+use crate::state::callers::require_human_admin;
+use crate::types::actor::ActorName;
+use crate::types::gate::RuleOptions;
+use crate::types::identity::administrator_rule::{BOOTSTRAP_USER, RuleChangeCause};
+use crate::types::refusal::Refusal;
 
 /// Returns true for a person who is an administrator and has logged in.
 fn is_logged_in_human_admin(state: &ControlState, id: &PrincipalId) -> bool {
@@ -142,16 +87,4 @@ pub(crate) fn auto_enable_event(
         enabled: true,
         cause: RuleChangeCause::SecondAdministrator,
     })
-}
-
-/// Applies a `TwoAdministratorRuleSet` event.
-pub(crate) fn apply_rule_set(state: &mut ControlState, enabled: bool) {
-    state.user_history.rule.enabled = enabled;
-}
-
-/// Applies a `LoggedIn` event.
-pub(crate) fn apply_logged_in(state: &mut ControlState, id: &PrincipalId) {
-    if id.kind() == PrincipalKind::User {
-        state.user_history.rule.signed_in.insert_mut(id.clone(), ());
-    }
 }

@@ -4,74 +4,19 @@
 //! that it shares with its person. The registered chain of an agent names its sponsor, and applies
 //! only to tokens without a delegation.
 
-use serde::{Deserialize, Serialize};
 use writ_model::delegation::{LIFETIME_MAX, PURPOSE_BYTES_MAX};
-use writ_model::{Delegation, DelegationId, PrincipalId, PrincipalKind, Timestamp};
+use writ_model::{Delegation, PrincipalKind, Timestamp};
 
-use super::invitation::IssuedToken;
-use super::tokens::{self, OutstandingToken};
-use crate::decide::CommandContext;
-use crate::event::{ActorName, Event};
-use crate::refusal::Refusal;
+use super::tokens;
+use crate::command::CommandContext;
+use crate::event::Event;
 use crate::state::ControlState;
+use crate::types::actor::ActorName;
+use crate::types::identity::tokens::IssuedToken;
+use crate::types::refusal::Refusal;
 
 /// The maximum number of active delegations per person.
-pub const DELEGATIONS_PER_PERSON_MAX: usize = 100;
-
-/// A delegation as the log stores it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IssuedDelegation {
-    /// The terms that the token carries.
-    #[serde(flatten)]
-    pub terms: Delegation,
-    /// The id of the person's single sign-on login. The delegation ends when that login does.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub login: Option<String>,
-}
-
-impl ControlState {
-    /// Returns the delegations that have neither expired nor been stopped, each with its token.
-    pub fn active_delegations(
-        &self,
-        at: Timestamp,
-    ) -> impl Iterator<Item = (&OutstandingToken, &IssuedDelegation)> {
-        self.credentials
-            .tokens
-            .outstanding
-            .values()
-            .filter_map(move |given| delegation_if_unexpired(given, at))
-    }
-
-    /// Returns one active delegation, with its token.
-    #[must_use]
-    pub fn find_active_delegation(
-        &self,
-        id: &DelegationId,
-        at: Timestamp,
-    ) -> Option<(&OutstandingToken, &IssuedDelegation)> {
-        delegation_if_unexpired(self.credentials.tokens.outstanding.get(&id.to_string())?, at)
-    }
-
-    /// Returns the enabled agents. The one that `person` gets by default is first, if there is one:
-    /// the only agent, or the only one that the person sponsors.
-    #[must_use]
-    pub fn enabled_agents_default_first(&self, person: &PrincipalId) -> (Vec<&PrincipalId>, bool) {
-        let is_agent = |id: &PrincipalId| id.kind() == PrincipalKind::Agent;
-        let agents = self.principals.values().filter(|it| is_agent(&it.id) && !it.disabled);
-        let (own, others): (Vec<_>, Vec<_>) =
-            agents.partition(|it| it.on_behalf_of.as_ref() == Some(person));
-        let has_default = own.len() == 1 || (own.is_empty() && others.len() == 1);
-        (own.into_iter().chain(others).map(|it| &it.id).collect(), has_default)
-    }
-}
-
-fn delegation_if_unexpired(
-    given: &OutstandingToken,
-    at: Timestamp,
-) -> Option<(&OutstandingToken, &IssuedDelegation)> {
-    let delegation = given.token.delegation.as_deref()?;
-    (given.token.expires_at > at).then_some((given, delegation))
-}
+const DELEGATIONS_PER_PERSON_MAX: usize = 100;
 
 /// Decides the start of a delegation.
 pub(super) fn start(

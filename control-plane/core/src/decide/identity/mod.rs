@@ -1,98 +1,30 @@
-//! Principals, groups and credentials.
+//! Decides the commands for principals, groups and credentials.
+
+pub(super) mod administrator_rule;
+pub(super) mod delegations;
+mod invitation;
+mod password;
+pub(super) mod principals;
+mod provisioning;
+mod review;
+mod tokens;
 
 use std::collections::BTreeSet;
 
-use writ_model::config::TokenKey;
-use writ_model::{EnvironmentName, GroupName, Principal, PrincipalId, Timestamp};
+use writ_model::GroupName;
 
-use crate::GROUP_ADMINS;
-use crate::decide::{CommandContext, require_group_member};
-use crate::event::{Event, EventHash};
-use crate::federation::memberships;
-use crate::refusal::Refusal;
-use crate::scim;
+use crate::command::CommandContext;
+use crate::command::identity::IdentityCommand;
+use crate::event::Event;
 use crate::state::ControlState;
+use crate::state::callers::{require_group_member, require_human_admin};
+use crate::types::refusal::Refusal;
+use crate::{GROUP_ADMINS, GROUP_DBA};
 
-pub mod administrator_rule;
-pub mod administrators;
-pub mod delegations;
-pub mod holders;
-pub mod invitation;
-pub mod password;
-pub mod principals;
-pub mod review;
-pub mod tokens;
+/// The groups whose members make decisions for others.
+const PRIVILEGED_GROUPS: [&str; 2] = [GROUP_ADMINS, GROUP_DBA];
 
-use invitation::IssuedToken;
-use password::{Salt, SealedKeys};
-use review::ReviewedAccount;
-
-/// A command that acts on principals or their credentials.
-#[allow(missing_docs)] // the fields carry the model's own names
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub enum IdentityCommand {
-    AddPrincipal {
-        principal: Principal,
-    },
-    DisablePrincipal {
-        id: PrincipalId,
-    },
-    EnablePrincipal {
-        id: PrincipalId,
-    },
-    SetGroups {
-        id: PrincipalId,
-        groups: BTreeSet<GroupName>,
-    },
-    /// Adds a password to a service. `keys` are encrypted, so they cannot be read from the log.
-    /// `environments` lists where the password is valid, and may be empty if there is only one
-    /// environment.
-    SetPassword {
-        id: PrincipalId,
-        salt: Salt,
-        keys: SealedKeys,
-        environments: BTreeSet<EnvironmentName>,
-    },
-    RemovePassword {
-        id: PrincipalId,
-        number: u32,
-    },
-    /// Invites a user to log in from one machine.
-    Invite {
-        hash: EventHash,
-        principal: PrincipalId,
-        expires_at: Timestamp,
-    },
-    UseInvitation {
-        hash: EventHash,
-        key: TokenKey,
-    },
-    /// Issues a token for an agent or a service that the caller is responsible for, or starts a
-    /// delegation.
-    IssueToken {
-        token: IssuedToken,
-    },
-    /// Revokes one token of a service or agent, by token id.
-    RevokeToken {
-        id: String,
-    },
-    /// Signs off an access review of the accounts as they were shown.
-    Review {
-        accounts: Vec<ReviewedAccount>,
-    },
-    /// Records that a command of the actor was refused.
-    NoteRefused {
-        command: String,
-        reason: String,
-        unnamed: u64,
-    },
-    /// Revokes all of a principal's tokens and ends its sessions.
-    EndTokens {
-        id: PrincipalId,
-    },
-}
-
-pub(crate) fn decide(
+pub(super) fn decide(
     state: &ControlState,
     by: CommandContext<'_>,
     command: &IdentityCommand,
@@ -100,8 +32,8 @@ pub(crate) fn decide(
     let (actor, at) = by;
     let administers = || require_group_member(state, actor, &[GROUP_ADMINS]).map(drop);
     // C6: a service acts for whoever holds its token, so it may not hand out credentials or the right to decide for others.
-    let in_person = || administrators::require_human_admin(state, actor).map(drop);
-    let gives_groups = |groups: &BTreeSet<GroupName>| match administrators::has_privileged_group(
+    let in_person = || require_human_admin(state, actor).map(drop);
+    let gives_groups = |groups: &BTreeSet<GroupName>| match has_privileged_group(
         groups.iter().map(GroupName::as_str),
     ) {
         true => in_person(),
@@ -115,16 +47,18 @@ pub(crate) fn decide(
         }
         IdentityCommand::DisablePrincipal { id } => {
             administers()?;
-            Ok([principals::disable(state, id)?, scim::admin_override_events(state, id)].concat())
+            Ok([principals::disable(state, id)?, provisioning::admin_override_events(state, id)]
+                .concat())
         }
         IdentityCommand::EnablePrincipal { id } => {
             administers()?;
-            Ok([principals::enable(state, id)?, scim::admin_override_events(state, id)].concat())
+            Ok([principals::enable(state, id)?, provisioning::admin_override_events(state, id)]
+                .concat())
         }
         IdentityCommand::SetGroups { id, groups } => {
             gives_groups(groups)?;
             let mut events = principals::set_groups(state, at, id, groups)?;
-            events.extend(memberships::scim_assignment_event(state, id, groups));
+            events.extend(provisioning::scim_assignment_event(state, id, groups));
             Ok(events)
         }
         IdentityCommand::SetPassword { id, salt, keys, environments } => {
@@ -156,4 +90,9 @@ pub(crate) fn decide(
         }
         IdentityCommand::EndTokens { id } => tokens::revoke_all(state, actor, id),
     }
+}
+
+/// Returns true if any of `groups` makes decisions for others.
+fn has_privileged_group<'a>(mut groups: impl Iterator<Item = &'a str>) -> bool {
+    groups.any(|group| PRIVILEGED_GROUPS.contains(&group))
 }

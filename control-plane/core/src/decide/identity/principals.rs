@@ -6,17 +6,18 @@ use writ_model::config::{TokenKey, resolve_actor};
 use writ_model::ids::PrincipalKind;
 use writ_model::{GroupName, Principal, PrincipalId, Timestamp};
 
-use super::{invitation, tokens};
-use crate::decide::check_length;
+use crate::decide::confusable_names;
 use crate::event::Event;
-use crate::refusal::Refusal;
 use crate::state::ControlState;
-use crate::{GROUP_ADMINS, INITIAL_GROUPS, confusable_names};
+use crate::types::actor::ActorName;
+use crate::types::refusal::Refusal;
+use crate::types::text::check_length;
+use crate::{GROUP_ADMINS, INITIAL_GROUPS};
 
 /// The maximum number of principals.
-pub const PRINCIPALS_MAX: usize = 100_000;
+const PRINCIPALS_MAX: usize = 100_000;
 /// The maximum number of groups per principal.
-pub const GROUPS_PER_PRINCIPAL_MAX: usize = 256;
+const GROUPS_PER_PRINCIPAL_MAX: usize = 256;
 
 pub(crate) fn bootstrap(
     state: &ControlState,
@@ -159,7 +160,7 @@ pub(crate) fn set_groups(
     events.push(Event::PrincipalGroupsSet { id: id.clone(), groups: groups.clone() });
     if state.is_member(id, &[GROUP_ADMINS]) && !groups.iter().any(|it| it.as_str() == GROUP_ADMINS)
     {
-        events.extend(tokens::revoke_admin_issued_tokens(state, at, id));
+        events.extend(revoke_admin_issued_tokens(state, at, id));
     }
     Ok(events)
 }
@@ -193,45 +194,27 @@ fn unknown_principal(id: &PrincipalId) -> Refusal {
     Refusal::NotFound { kind: "principal", name: id.to_string(), list: "writ identities list" }
 }
 
-/// Applies a `PrincipalAdded` event.
-pub(crate) fn apply_added(state: &mut ControlState, principal: &Principal) {
-    state.principals.insert_mut(principal.id.clone(), principal.clone());
-}
+/// C6: revokes the tokens that `person` could issue only as an administrator.
+fn revoke_admin_issued_tokens(
+    state: &ControlState,
+    at: Timestamp,
+    person: &PrincipalId,
+) -> Vec<Event> {
+    let issuer = ActorName::Principal(person.clone());
+    let issued = state
+        .credentials
+        .tokens
+        .outstanding
+        .values()
+        .filter(|it| it.issued_by == issuer)
+        .map(|it| &it.token);
 
-pub(crate) fn apply_disabled(state: &mut ControlState, id: &PrincipalId) {
-    invitation::remove_login_credentials(state, id);
-    // C6: outstanding tokens are revoked for good, even if the principal is re-enabled.
-    apply_all_tokens_revoked(state, id);
-    if let Some(principal) = state.principals.get_mut(id) {
-        principal.disabled = true;
-        principal.temporary.clear();
-    }
-}
-
-pub(crate) fn apply_enabled(state: &mut ControlState, id: &PrincipalId) {
-    if let Some(principal) = state.principals.get_mut(id) {
-        principal.disabled = false;
-    }
-}
-
-pub(crate) fn apply_groups_set(
-    state: &mut ControlState,
-    id: &PrincipalId,
-    groups: &BTreeSet<GroupName>,
-) {
-    if let Some(principal) = state.principals.get_mut(id) {
-        principal.groups.clone_from(groups);
-    }
-}
-
-pub(crate) fn apply_all_tokens_revoked(state: &mut ControlState, id: &PrincipalId) {
-    tokens::remove_outstanding_tokens_of(state, id);
-    if let Some(principal) = state.principals.get_mut(id) {
-        principal.token_generation = principal.token_generation.saturating_add(1);
-    }
-}
-
-pub(crate) fn apply_token_key_added(state: &mut ControlState, key: &TokenKey) {
-    state.token_keys.retain(|known| known.id != key.id);
-    state.token_keys.push(key.clone());
+    issued
+        .filter(|it| {
+            at < it.expires_at
+                && it.delegation.is_none()
+                && !state.is_or_acts_for(&it.principal, person)
+        })
+        .map(|it| Event::TokenRevoked { id: it.id.clone(), expires_at: it.expires_at })
+        .collect()
 }

@@ -3,44 +3,23 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-use writ_model::{GroupName, PrincipalId};
-
 use super::principals;
 use crate::GROUP_ADMINS;
-use crate::decide::{CommandContext, check_length};
+use crate::command::CommandContext;
 use crate::event::Event;
-use crate::refusal::Refusal;
 use crate::state::ControlState;
-
-/// The maximum number of accounts in one review. A longer list is split into several reviews.
-pub const ACCOUNTS_PER_REVIEW_MAX: usize = 1_000;
-
-/// An account as it was shown to the reviewer, with the reviewer's decision.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ReviewedAccount {
-    /// The account's principal.
-    pub id: PrincipalId,
-    /// Its groups.
-    pub groups: BTreeSet<GroupName>,
-    /// The principal that it acts for.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub on_behalf_of: Option<PrincipalId>,
-    /// True to keep the account, false to disable it.
-    pub keep: bool,
-    /// The reviewer's note.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub note: String,
-}
+use crate::state::callers::require_human_admin;
+use crate::types::identity::review::{ACCOUNTS_PER_REVIEW_MAX, ReviewedAccount};
+use crate::types::refusal::Refusal;
+use crate::types::text::check_length;
 
 /// Records a review, and disables the accounts that are not kept.
-pub(crate) fn decide_access_review(
+pub(super) fn decide_access_review(
     state: &ControlState,
     (actor, _): CommandContext<'_>,
     accounts: &[ReviewedAccount],
 ) -> Result<Vec<Event>, Refusal> {
-    let reviewer = super::administrators::require_human_admin(state, actor)?;
+    let reviewer = require_human_admin(state, actor)?;
     let signs = state.resolve_actor_chain(reviewer)?;
     if accounts.is_empty() || accounts.len() > ACCOUNTS_PER_REVIEW_MAX {
         let count = accounts.len();

@@ -3,71 +3,24 @@
 //! Users' own tokens end with their sessions. `tokens_ended` revokes all of a principal's tokens at
 //! once.
 
-use serde::{Deserialize, Serialize};
 use writ_model::ids::PrincipalKind;
-use writ_model::principal::DELEGATION_DEPTH_MAX;
 use writ_model::{PrincipalId, Timestamp};
 
-use super::invitation::IssuedToken;
 use super::principals;
 use crate::GROUP_ADMINS;
-use crate::decide::{CommandContext, require_group_member};
-use crate::envelope::EventEnvelope;
-use crate::event::{ActorName, Event};
-use crate::persistent_map::{PersistentMap, PersistentMapExt};
-use crate::refusal::Refusal;
+use crate::command::CommandContext;
+use crate::event::Event;
 use crate::state::ControlState;
-
-/// The maximum number of outstanding tokens. Each stays listed until it ends, because evicting a
-/// token would hide it.
-pub const OUTSTANDING_TOKENS_MAX: usize = 100_000;
-/// The maximum number of outstanding tokens that one principal may have issued.
-pub const TOKENS_PER_ISSUER_MAX: usize = 5_000;
-
-/// A token issued to a service or agent, with its issuer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OutstandingToken {
-    /// The token.
-    pub token: IssuedToken,
-    /// The issuer.
-    pub issued_by: ActorName,
-    /// The time of issue.
-    pub at: Timestamp,
-}
-
-/// The outstanding and revoked tokens, by id.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TokenRegistry {
-    /// The outstanding tokens.
-    pub outstanding: PersistentMap<String, OutstandingToken>,
-    /// The revoked tokens, with their original expiry times.
-    pub revoked: PersistentMap<String, Timestamp>,
-}
-
-impl ControlState {
-    /// Returns true if `id` may list and revoke the token: it is the issuer, the token's principal,
-    /// or a principal that the latter acts for.
-    #[must_use]
-    pub fn can_manage_token(&self, id: &PrincipalId, given: &OutstandingToken) -> bool {
-        let acts_for = match given.token.delegation {
-            // The agent's sponsor has no part in another person's delegation.
-            Some(_) => given.token.principal == *id,
-            None => self.is_or_acts_for(&given.token.principal, id),
-        };
-        given.issued_by == ActorName::Principal(id.clone()) || acts_for
-    }
-
-    /// Returns true if `id` is `behind` or acts for it, even if either is disabled.
-    fn is_or_acts_for(&self, id: &PrincipalId, behind: &PrincipalId) -> bool {
-        let next = |id: &&PrincipalId| self.principals.get(id)?.on_behalf_of.as_ref();
-        let chain = std::iter::successors(Some(id), next).take(DELEGATION_DEPTH_MAX + 1);
-        chain.into_iter().any(|one| one == behind)
-    }
-}
+use crate::state::callers::require_group_member;
+use crate::types::actor::ActorName;
+use crate::types::identity::tokens::{
+    OUTSTANDING_TOKENS_MAX, TOKENS_PER_ISSUER_MAX, TokenRegistry,
+};
+use crate::types::refusal::Refusal;
 
 /// Revokes all tokens of `id`. If an administrator does this to another user, the user's login keys
 /// are removed too.
-pub(crate) fn revoke_all(
+pub(super) fn revoke_all(
     state: &ControlState,
     actor: &ActorName,
     id: &PrincipalId,
@@ -87,7 +40,7 @@ pub(crate) fn revoke_all(
     Ok(events)
 }
 
-pub(crate) fn revoke(
+pub(super) fn revoke(
     state: &ControlState,
     actor: &ActorName,
     at: Timestamp,
@@ -107,31 +60,6 @@ pub(crate) fn revoke(
     }
     let expires_at = known.ok_or_else(unknown)?.token.expires_at;
     Ok(vec![Event::TokenRevoked { id, expires_at }])
-}
-
-/// C6: revokes the tokens that `person` could issue only as an administrator.
-pub(super) fn revoke_admin_issued_tokens(
-    state: &ControlState,
-    at: Timestamp,
-    person: &PrincipalId,
-) -> Vec<Event> {
-    let issuer = ActorName::Principal(person.clone());
-    let issued = state
-        .credentials
-        .tokens
-        .outstanding
-        .values()
-        .filter(|it| it.issued_by == issuer)
-        .map(|it| &it.token);
-
-    issued
-        .filter(|it| {
-            at < it.expires_at
-                && it.delegation.is_none()
-                && !state.is_or_acts_for(&it.principal, person)
-        })
-        .map(|it| Event::TokenRevoked { id: it.id.clone(), expires_at: it.expires_at })
-        .collect()
 }
 
 /// Checks that `by` may issue another token within the limits.
@@ -161,44 +89,4 @@ pub(super) fn check_token_limits(
     }
 
     Ok(())
-}
-
-/// Applies a `TokenIssued` event.
-pub(crate) fn apply_issued(
-    state: &mut ControlState,
-    envelope: &EventEnvelope,
-    token: &IssuedToken,
-) {
-    let at = envelope.at;
-    let issued_by = envelope.actor.clone();
-    let given = &mut state.credentials.tokens.outstanding;
-    given.retain(|_, known| known.token.expires_at > at);
-    if given.size() >= OUTSTANDING_TOKENS_MAX {
-        given.remove_first();
-    }
-    given.insert_mut(token.id.clone(), OutstandingToken { token: token.clone(), issued_by, at });
-}
-
-/// Applies a `TokenRevoked` event.
-pub(crate) fn apply_revoked(
-    state: &mut ControlState,
-    at: Timestamp,
-    id: &str,
-    expires_at: Timestamp,
-) {
-    let TokenRegistry { outstanding, revoked } = &mut state.credentials.tokens;
-    outstanding.remove_mut(id);
-    revoked.retain(|_, expires_at| *expires_at > at);
-    revoked.insert_mut(id.to_owned(), expires_at);
-}
-
-/// Unlists all tokens that `id` is responsible for. Call this before the event changes the
-/// principals.
-pub(crate) fn remove_outstanding_tokens_of(state: &mut ControlState, id: &PrincipalId) {
-    let tokens = state.credentials.tokens.outstanding.iter();
-    let over = tokens.filter(|(_, known)| state.can_manage_token(id, known));
-    let over: Vec<String> = over.map(|(token, _)| token.clone()).collect();
-    for token in over {
-        state.credentials.tokens.outstanding.remove_mut(&token);
-    }
 }

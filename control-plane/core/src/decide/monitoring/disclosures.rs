@@ -1,54 +1,26 @@
 //! The settings of the disclosure index, and the searches in it.
 
-use serde::{Deserialize, Serialize};
+use writ_model::PrincipalKind;
 use writ_model::disclosure::DisclosureSettings;
 use writ_model::principal::lake_reach::ENVIRONMENT_READER_PREFIX;
-use writ_model::{DurationMs, EnvironmentName, PrincipalId, PrincipalKind, Timestamp};
 
-use super::MonitoringState;
 use crate::GROUP_AUDITORS;
-use crate::databases::classifications::check_tag_typo;
-use crate::decide::{CommandContext, check_length};
-use crate::envelope::EventEnvelope;
-use crate::event::{ActorName, Event};
-use crate::refusal::Refusal;
+use crate::command::CommandContext;
+use crate::decide::databases::classifications::check_tag_typo;
+use crate::event::Event;
 use crate::state::ControlState;
+use crate::state::monitoring::current_hour;
+use crate::types::actor::ActorName;
+use crate::types::monitoring::disclosures::DisclosureSearch;
+use crate::types::refusal::Refusal;
+use crate::types::text::check_length;
 
 /// The most values in one search, and the most searches of one auditor in an hour. Without limits, an auditor could find the
 /// value behind a digest by trying all national IDs.
 const SEARCH_VALUES_MAX: usize = 10;
 const SEARCHES_PER_HOUR_MAX: u32 = 100;
-const HOUR: DurationMs = DurationMs::from_seconds(60 * 60);
 /// The most tags, and the most services, in the settings.
 const SELECTED_MAX: usize = 1_000;
-
-/// A search in the disclosure index. This is part of the log format.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", tag = "question", deny_unknown_fields)]
-pub enum DisclosureSearch {
-    /// Who saw these values? The log has only their number.
-    Disclosed {
-        /// The number of values.
-        value_count: usize,
-    },
-    /// Whose data did this principal see?
-    Exposure {
-        /// The principal.
-        principal: PrincipalId,
-    },
-}
-
-impl ControlState {
-    /// Returns the environments in whose disclosures `id` may search. Being an administrator is not enough.
-    pub fn searchable_environments<'s>(
-        &'s self,
-        id: &'s PrincipalId,
-    ) -> impl Iterator<Item = &'s EnvironmentName> {
-        self.environments.keys().filter(move |name| {
-            self.is_member(id, &[GROUP_AUDITORS, &format!("{ENVIRONMENT_READER_PREFIX}{name}")])
-        })
-    }
-}
 
 pub(super) fn decide_settings(
     state: &ControlState,
@@ -114,17 +86,4 @@ pub(super) fn decide_search(
     }
 
     Ok(vec![Event::DisclosuresSearched { search: search.clone(), reason: reason.to_owned() }])
-}
-
-/// Returns the start of an auditor's hour of searches at `at`, and the number of searches in it.
-fn current_hour(state: &MonitoringState, auditor: &PrincipalId, at: Timestamp) -> (Timestamp, u32) {
-    let known = state.searches.get(auditor).copied();
-    known.filter(|(start, _)| at < start.plus(HOUR)).unwrap_or((at, 0))
-}
-
-pub(super) fn apply_searched(state: &mut MonitoringState, envelope: &EventEnvelope) {
-    if let ActorName::Principal(auditor) = &envelope.actor {
-        let (start, count) = current_hour(state, auditor, envelope.at);
-        state.searches.insert_mut(auditor.clone(), (start, count.saturating_add(1)));
-    }
 }

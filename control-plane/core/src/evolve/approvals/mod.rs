@@ -1,21 +1,27 @@
 //! Applies approval events to the state. The functions are total, and depend only on the log (C1, C2).
 
+pub(super) mod access;
+pub(super) mod deployments;
+pub(super) mod scripts;
+
 use writ_model::{ApprovalId, Timestamp};
 
-use super::approval::{Approval, ApprovalStatus, RequestSubject, Vote};
-use super::waiters::{Waiter, WaiterList, WaitingSession};
-use super::{scripts, templates};
-use crate::envelope::EventEnvelope;
-use crate::event::{ActorName, Event};
+use crate::event::{Event, EventEnvelope};
 use crate::state::ControlState;
+use crate::types::actor::ActorName;
+use crate::types::approvals::request::{ApprovalStatus, RequestSubject};
+use crate::types::approvals::waiters::{
+    Waiter, WaiterList, WaitingSession, is_recent_or_unfinished_run,
+};
+use crate::types::approvals::{Approval, Vote};
 
 /// The number of ended approvals kept for listing. The same number of used approvals is kept. Older
 /// ones remain only in the log.
 pub const ENDED_APPROVALS_KEPT_MAX: usize = 1_000;
 /// The maximum total number of sessions in the retained approvals of each kind (ended or used).
-pub const ENDED_WAITERS_KEPT_MAX: usize = 20_000;
+const ENDED_WAITERS_KEPT_MAX: usize = 20_000;
 
-pub(crate) fn apply_requested(state: &mut ControlState, envelope: &EventEnvelope) {
+pub(super) fn apply_requested(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::ApprovalRequested { id, edge, request, excluded_voters, expires_at } =
         &envelope.event
     else {
@@ -52,7 +58,7 @@ pub(crate) fn apply_requested(state: &mut ControlState, envelope: &EventEnvelope
 
 /// Moves the sessions that a voter did not see to the follow-up request `to`. They keep their
 /// original request times.
-pub(crate) fn apply_sessions_moved(
+pub(super) fn apply_sessions_moved(
     state: &mut ControlState,
     id: &ApprovalId,
     to: &ApprovalId,
@@ -74,7 +80,7 @@ fn approval_mut<'s>(state: &'s mut ControlState, id: &ApprovalId) -> Option<&'s 
     state.approvals.get_mut(id)
 }
 
-pub(crate) fn apply_session_joined(
+pub(super) fn apply_session_joined(
     state: &mut ControlState,
     at: Timestamp,
     id: &ApprovalId,
@@ -88,25 +94,25 @@ pub(crate) fn apply_session_joined(
     if approval.request.template().is_some() {
         approval
             .waiters
-            .retain(|old| !old.session.is_claim || templates::is_recent_or_unfinished_run(old, at));
+            .retain(|old| !old.session.is_claim || is_recent_or_unfinished_run(old, at));
     }
     approval.waiters.push(seat);
 }
 
-pub(crate) fn apply_session_left(state: &mut ControlState, envelope: &EventEnvelope) {
+pub(super) fn apply_session_left(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::ApprovalLeft { id, edge, key, reason } = &envelope.event else { return };
     let Some(approval) = approval_mut(state, id) else { return };
     approval.waiters.cancel_session(edge, key, reason);
     mark_used_if_done(approval);
 }
 
-pub(crate) fn apply_voted(state: &mut ControlState, id: &ApprovalId, vote: &Vote) {
+pub(super) fn apply_voted(state: &mut ControlState, id: &ApprovalId, vote: &Vote) {
     if let Some(approval) = approval_mut(state, id) {
         approval.votes.push(vote.clone());
     }
 }
 
-pub(crate) fn apply_granted(state: &mut ControlState, id: &ApprovalId, usable_until: Timestamp) {
+pub(super) fn apply_granted(state: &mut ControlState, id: &ApprovalId, usable_until: Timestamp) {
     let Some(approval) = approval_mut(state, id) else { return };
     // Access has no session that would use its grant.
     let is_access = approval.request.access().is_some();
@@ -115,7 +121,7 @@ pub(crate) fn apply_granted(state: &mut ControlState, id: &ApprovalId, usable_un
     approval.waiters.grant_all();
 }
 
-pub(crate) fn apply_step_advanced(
+pub(super) fn apply_step_advanced(
     state: &mut ControlState,
     id: &ApprovalId,
     expires_at: Timestamp,
@@ -125,7 +131,7 @@ pub(crate) fn apply_step_advanced(
     }
 }
 
-pub(crate) fn apply_grant_used(state: &mut ControlState, envelope: &EventEnvelope) {
+pub(super) fn apply_grant_used(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::ApprovalUsed { id, key, .. } = &envelope.event else { return };
     let Some(approval) = approval_mut(state, id) else { return };
     if let ActorName::Node(edge) = &envelope.actor
@@ -152,7 +158,7 @@ pub(crate) fn apply_grant_used(state: &mut ControlState, envelope: &EventEnvelop
     mark_used_if_done(approval);
 }
 
-pub(crate) fn apply_statement_finished(
+pub(super) fn apply_statement_finished(
     state: &mut ControlState,
     actor: &ActorName,
     id: &ApprovalId,
@@ -166,7 +172,7 @@ pub(crate) fn apply_statement_finished(
     }
 }
 
-pub(crate) fn apply_expired(state: &mut ControlState, id: &ApprovalId) {
+pub(super) fn apply_expired(state: &mut ControlState, id: &ApprovalId) {
     let is_template = approval_mut(state, id).is_some_and(|it| it.request.template().is_some());
     let reason = match approval_mut(state, id).map(|approval| approval.status) {
         Some(ApprovalStatus::Granted) if is_template => "the template has expired",
@@ -176,7 +182,7 @@ pub(crate) fn apply_expired(state: &mut ControlState, id: &ApprovalId) {
     apply_ended(state, id, ApprovalStatus::Expired, reason);
 }
 
-pub(crate) fn apply_ended(
+pub(super) fn apply_ended(
     state: &mut ControlState,
     id: &ApprovalId,
     status: ApprovalStatus,
@@ -250,5 +256,19 @@ fn evict_oldest_over_limit(
         state.approvals.remove_mut(&id);
         count = count.saturating_sub(1);
         seats = seats.saturating_sub(of_it);
+    }
+}
+
+/// Applies an `ApprovalConfirmed` event.
+pub(super) fn apply_confirmed(
+    state: &mut ControlState,
+    at: Timestamp,
+    id: &ApprovalId,
+    expires_at: Timestamp,
+) {
+    let pending = state.approvals.get_mut(id).filter(|it| it.status == ApprovalStatus::Pending);
+    if let Some(approval) = pending {
+        approval.confirmed_at = Some(at);
+        approval.expires_at = expires_at;
     }
 }

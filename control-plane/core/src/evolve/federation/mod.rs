@@ -1,20 +1,24 @@
 //! Applies federation events to the state.
 
+pub(super) mod scim;
+
 use std::collections::BTreeSet;
 
 use writ_model::{PrincipalId, ProviderName};
 
-use super::trust::{Trust, TrustRemoval};
-use super::{ExternalAccount, Federation, IdentityProvider, account_key};
-use crate::envelope::EventEnvelope;
-use crate::event::{Event, EventHash};
-use crate::identity::invitation;
+use super::identity::invitation;
+use crate::event::{Event, EventEnvelope};
 use crate::persistent_map::PersistentMapExt;
-use crate::scim::ScimDirectory;
 use crate::state::ControlState;
+use crate::types::actor::ActorName;
+use crate::types::federation::provider::IdentityProvider;
+use crate::types::federation::scim::ScimDirectory;
+use crate::types::federation::trust::{Trust, TrustRemoval};
+use crate::types::federation::{ExternalAccount, Federation, account_key};
+use crate::types::hash::EventHash;
 
 /// Applies a `TrustAdded` event.
-pub(crate) fn apply_trust_added(state: &mut ControlState, trust: &Trust) {
+pub(super) fn apply_trust_added(state: &mut ControlState, trust: &Trust) {
     let federation = &mut state.credentials.federation;
     match trust.clone() {
         Trust::Provider { name, settings } => match federation.providers.get_mut(&name) {
@@ -52,7 +56,7 @@ pub(crate) fn apply_trust_added(state: &mut ControlState, trust: &Trust) {
 }
 
 /// Applies a `TrustRemoved` event.
-pub(crate) fn apply_trust_removed(state: &mut ControlState, removal: &TrustRemoval) {
+pub(super) fn apply_trust_removed(state: &mut ControlState, removal: &TrustRemoval) {
     let federation = &mut state.credentials.federation;
     match removal {
         TrustRemoval::Provider { name } => _ = federation.providers.remove_mut(name),
@@ -73,7 +77,7 @@ fn set_scim_token(federation: &mut Federation, provider: &ProviderName, hash: Op
 }
 
 /// Applies a `FirstAdministratorNamed` event.
-pub(crate) fn apply_first_admin_named(
+pub(super) fn apply_first_admin_named(
     state: &mut ControlState,
     provider: &ProviderName,
     id: &PrincipalId,
@@ -84,10 +88,9 @@ pub(crate) fn apply_first_admin_named(
 }
 
 /// Applies an `ExternalAccountSet` event.
-pub(crate) fn apply_account_set(state: &mut ControlState, envelope: &EventEnvelope) {
+pub(super) fn apply_account_set(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::ExternalAccountSet { id, account } = &envelope.event else { return };
-    let is_unapproved =
-        envelope.actor == crate::ActorName::System && state.needs_two_administrators();
+    let is_unapproved = envelope.actor == ActorName::System && state.needs_two_administrators();
     let old = state.credentials.federation.accounts.get(id);
     let gained =
         account.granted.iter().filter(|it| old.is_none_or(|old| !old.granted.contains(it)));

@@ -2,10 +2,11 @@
 
 use writ_model::{Actor, ApprovalStep, PrincipalId, PrincipalKind, Timestamp};
 
-use super::approval::{Approval, ApprovalRequest, Vote};
-use crate::event::ActorName;
-use crate::refusal::Refusal;
 use crate::state::ControlState;
+use crate::types::actor::ActorName;
+use crate::types::approvals::request::ApprovalRequest;
+use crate::types::approvals::{Approval, Vote};
+use crate::types::refusal::Refusal;
 
 impl ControlState {
     /// Returns the distinct users who voted to approve and are still eligible to, in order (C4).
@@ -76,7 +77,7 @@ pub(crate) fn token_generation(state: &ControlState, id: &PrincipalId) -> u32 {
 }
 
 /// Returns the voter, or an error if `actor` is not an eligible approver or has already voted.
-pub(super) fn require_eligible_voter<'a>(
+pub(crate) fn require_eligible_voter<'a>(
     state: &ControlState,
     actor: &'a ActorName,
     at: Timestamp,

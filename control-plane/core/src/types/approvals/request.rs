@@ -1,19 +1,24 @@
-//! Data types for approvals: the request, its votes and its status (C4).
+//! An approval request, its subject and the statuses that it can have (C4).
 
 use serde::{Deserialize, Serialize};
-use writ_model::approval::access::RequestedAccess;
-use writ_model::approval::deployment::{DeploymentRun, RequestedDeployment};
+use writ_model::approval::access::{OBSERVE_GROUP, RequestedAccess};
+use writ_model::approval::deployment::RequestedDeployment;
 use writ_model::approval::impact::Impact;
-use writ_model::approval::script::{Script, ScriptRun};
+use writ_model::approval::script::Script;
 use writ_model::approval::template::Template;
+use writ_model::approval::{HIDDEN_VALUES_NOTE, OMITTED_SETTINGS_NOTE};
+use writ_model::text::is_invisible_char;
 use writ_model::{
-    ApprovalId, ApprovalStep, BindingDigest, DatabaseName, DelegationId, DurationMs,
-    EnvironmentName, Epoch, GroupName, JointDigest, PrincipalId, RuleId, SessionId, Timestamp,
+    ApprovalStep, BindingDigest, DatabaseName, DelegationId, DurationMs, EnvironmentName, Epoch,
+    GroupName, JointDigest, PrincipalId, PrincipalKind, RuleId, SessionId,
 };
 
-use super::config_changes::ConfigChange;
-use super::waiters::{Waiter, WaiterList};
-use crate::notifications::slack::{SlackAccount, SlackMessage};
+use crate::types::gate::ConfigChange;
+
+/// The most characters of SQL and bind values that a message shows. Slack's limit for one text is 3,000.
+const SHOWN_CHARS_MAX: usize = 2_000;
+/// The most lines of SQL and bind values that a message shows, so that no part is far from the buttons.
+const SHOWN_LINES_MAX: usize = 30;
 
 /// A column that the held statement reads or writes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -208,6 +213,50 @@ impl ApprovalRequest {
         let earlier = self.earlier_steps.iter().flat_map(|step| &step.approvers);
         earlier.chain(&self.approvers).map(GroupName::as_str).collect()
     }
+
+    /// Returns the principal at the end of the requester's chain, if the request needs confirmation.
+    #[must_use]
+    pub fn confirmer(&self) -> Option<&PrincipalId> {
+        self.confirm.then(|| self.on_behalf_of.last().unwrap_or(&self.principal))
+    }
+
+    /// Returns true if this is a request for observe mode.
+    #[must_use]
+    pub fn is_for_observe_mode(&self) -> bool {
+        self.principal.kind() == PrincipalKind::Service
+            && self.access().is_some_and(|it| it.group.as_str() == OBSERVE_GROUP)
+    }
+
+    /// Returns the reason why the request cannot be approved in Slack, or `None` if it can.
+    ///
+    /// A message has the request's SQL only if this is `None`.
+    #[must_use]
+    pub fn slack_approval_obstacle(&self) -> Option<&'static str> {
+        match self.access() {
+            _ if self.step_up => Some("its rule requires a fresh login"),
+            _ if self.config().is_some() || self.is_for_observe_mode() => {
+                Some("it changes the configuration")
+            }
+            _ if self.deployment().is_some() => Some("it gives a migration the owner's access"),
+            _ if self.template().is_some() => Some("it adds a template"),
+            Some(access) if access.emergency => Some("a review needs the requester's activity"),
+            Some(_) => None,
+            None if !self.approve_in_slack => Some("its rules do not allow its SQL in Slack"),
+            None => self.slack_display_obstacle(),
+        }
+    }
+
+    fn slack_display_obstacle(&self) -> Option<&'static str> {
+        let text = format!("{}\n{}", self.statement_text, self.bind_summary).replace("\r\n", "\n");
+        if text.chars().count() > SHOWN_CHARS_MAX || text.lines().count() > SHOWN_LINES_MAX {
+            return Some("its SQL is too long to show in Slack");
+        }
+        if [HIDDEN_VALUES_NOTE, OMITTED_SETTINGS_NOTE].iter().any(|it| text.contains(it)) {
+            return Some("some of its values or settings are not shown");
+        }
+        text.contains(is_invisible_char)
+            .then_some("its SQL has characters that Slack would not show")
+    }
 }
 
 /// The delegation of a request, as approvers see it.
@@ -217,35 +266,6 @@ pub struct RequestDelegation {
     pub id: DelegationId,
     /// Its purpose.
     pub purpose: String,
-}
-
-/// One person's vote.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Vote {
-    /// The voter.
-    pub approver: PrincipalId,
-    /// True to approve, false to deny.
-    pub approve: bool,
-    /// The reason that the voter gave.
-    pub reason: String,
-    /// The time of the vote.
-    pub at: Timestamp,
-    /// The number of waiting sessions that an approving vote covers. `None` for a denial.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sessions: Option<u32>,
-    /// The voter's token generation at the time of the vote. The vote stops counting when all of
-    /// the voter's tokens are revoked.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub generation: u32,
-    /// The voter's Slack account, if the vote was cast in Slack.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub slack: Option<SlackAccount>,
-}
-
-// serde passes a reference.
-#[allow(clippy::trivially_copy_pass_by_ref)]
-fn is_zero(number: &u32) -> bool {
-    *number == 0
 }
 
 /// The status of an approval, or of one session in it.
@@ -293,55 +313,5 @@ impl ApprovalStatus {
             Self::Used => "used",
             Self::Revoked => "revoked",
         }
-    }
-}
-
-/// An approval request with its sessions, votes and status.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Approval {
-    /// The approval's id.
-    pub id: ApprovalId,
-    /// The request as the first session made it.
-    pub request: ApprovalRequest,
-    /// The sessions that wait or waited for this approval, in request order. Only a session's own
-    /// edge may use or cancel its grant.
-    pub waiters: WaiterList,
-    /// The follow-up request that took over the sessions which a voter had not seen.
-    pub follow_up: Option<ApprovalId>,
-    /// The principals that the requester acts for, according to the control plane or the edge. None
-    /// of them may vote (C4).
-    pub excluded_voters: Vec<PrincipalId>,
-    /// The current status.
-    pub status: ApprovalStatus,
-    /// Votes in order.
-    pub votes: Vec<Vote>,
-    /// The time of the request.
-    pub requested_at: Timestamp,
-    /// The time at which the approval expires. Once granted, the deadline for using the grant.
-    pub expires_at: Timestamp,
-    /// The reason why the approval ended, for display. Empty while it is active.
-    pub ended_reason: String,
-    /// The time at which the person behind the requester confirmed the statement.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub confirmed_at: Option<Timestamp>,
-    /// The run of a deployment that has started.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub run: Option<Box<DeploymentRun>>,
-    /// The run of a script that has started.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub script_run: Option<Box<ScriptRun>>,
-    /// The first event and the epoch of a configuration change that was made.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub applied: Option<(writ_model::EventSeq, Epoch)>,
-    /// The Slack messages that show the request, oldest first.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub slack_messages: Vec<SlackMessage>,
-}
-
-impl Approval {
-    /// Returns the sessions whose statements are still running under this approval, as reported by
-    /// their edges.
-    pub fn running_sessions(&self) -> impl Iterator<Item = &Waiter> {
-        self.waiters.iter().filter(|seat| seat.runs)
     }
 }

@@ -4,9 +4,11 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use writ_model::{BindingDigest, EdgeId, SessionId, Timestamp};
+use writ_model::{BindingDigest, DurationMs, EdgeId, SessionId, Timestamp};
 
-use super::approval::{ApprovalRequest, ApprovalStatus};
+use super::request::{ApprovalRequest, ApprovalStatus};
+
+const HOUR: DurationMs = DurationMs::from_seconds(60 * 60);
 
 /// The per-session part of an approval request. This is part of the log format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -218,4 +220,9 @@ impl WaiterList {
             seat.runs = false;
         }
     }
+}
+
+/// Returns true if `seat` is a run that still counts towards the rate, or has not finished.
+pub(crate) fn is_recent_or_unfinished_run(seat: &Waiter, at: Timestamp) -> bool {
+    seat.runs || at < seat.requested_at.plus(HOUR)
 }

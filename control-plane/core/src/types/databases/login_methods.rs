@@ -3,36 +3,14 @@
 //! The holder of a trusted client CA's key can log in as anyone, and the OAuth issuer receives
 //! users' logins (C6). The shell has already checked that the certificates parse.
 
-use writ_model::EnvironmentName;
-use writ_model::config::Environment;
 use writ_model::login::{CertificateLogin, LoginOptions, OauthIssuer};
 
-use crate::confusable_names;
-use crate::event::Event;
-use crate::refusal::Refusal;
-use crate::state::ControlState;
+use crate::types::refusal::Refusal;
 
 /// The maximum size of an environment's client CA certificates, in bytes of PEM.
 pub const CLIENT_CA_BYTES_MAX: usize = 64 * 1024;
 /// The maximum length of an issuer URL, and of a scope, in bytes.
 pub const ISSUER_BYTES_MAX: usize = 1_024;
-
-pub(crate) fn decide_set_environment(
-    state: &ControlState,
-    new: &Environment,
-) -> Result<Vec<Event>, Refusal> {
-    check_login_options(&new.logins)?;
-    let known = state.environments.get(&new.name);
-    if known.is_none() {
-        let all = state.environments.keys().map(EnvironmentName::as_str);
-        confusable_names::check_not_confusable(new.name.as_str(), all)?;
-    }
-
-    if known == Some(new) {
-        return Ok(Vec::new());
-    }
-    Ok(vec![Event::EnvironmentSet { environment: new.clone() }])
-}
 
 /// Checks the size of the client CA bundle, and the URL and scope of the OAuth issuer.
 pub fn check_login_options(logins: &LoginOptions) -> Result<(), Refusal> {

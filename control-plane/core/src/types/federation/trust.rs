@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use writ_model::{GroupName, PrincipalId, ProviderName, WorkloadName};
 
-use super::claims::ClaimConditions;
-use crate::databases::login_methods::{CLIENT_CA_BYTES_MAX, ISSUER_BYTES_MAX};
-use crate::decide::check_length;
-use crate::event::EventHash;
-use crate::refusal::Refusal;
+use super::claims::{ClaimConditions, Claims};
+use crate::types::databases::login_methods::{CLIENT_CA_BYTES_MAX, ISSUER_BYTES_MAX};
+use crate::types::hash::EventHash;
+use crate::types::refusal::Refusal;
+use crate::types::text::{check_length, check_text};
 
 /// The hosts that may be reached without TLS.
 const LOOPBACK_HOSTS: [&str; 2] = ["localhost", "127.0.0.1"];
@@ -121,14 +121,6 @@ pub fn is_loopback_url(url: &str) -> bool {
     })
 }
 
-/// Checks that a setting is neither empty nor too long.
-pub(super) fn check_text(what: &str, text: &str) -> Result<(), Refusal> {
-    if text.is_empty() {
-        return Err(Refusal::Invalid(format!("{what} must not be empty")));
-    }
-    check_length(what, text)
-}
-
 impl TokenIssuer {
     /// Checks the form of the URL and the size of the certificates.
     pub fn validate(&self) -> Result<(), Refusal> {
@@ -223,4 +215,20 @@ impl WorkloadRule {
         }
         self.claims.validate()
     }
+
+    pub(crate) fn matches(&self, claims: &Claims) -> bool {
+        claims.string_claim("iss") == Some(&self.issuer.url)
+            && claims.claim_as_strings("aud").contains(&self.audience)
+            && self.claims.first_unmet(claims).is_none()
+    }
+}
+
+/// Returns the ID that a mapping refers to: a UUID, or the text after `id:`. Any other value is a group's name.
+pub(super) fn group_id_from_mapping(value: &str) -> Option<&str> {
+    value.strip_prefix("id:").or(is_uuid(value).then_some(value))
+}
+
+fn is_uuid(text: &str) -> bool {
+    text.split('-').map(str::len).eq([8, 4, 4, 4, 12])
+        && text.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
 }

@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use crate::refusal::Refusal;
+use crate::types::refusal::Refusal;
 
 /// The maximum number of host names in a node's certificate.
 pub const HOST_NAMES_MAX: usize = 32;

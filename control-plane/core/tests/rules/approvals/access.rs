@@ -1,7 +1,6 @@
 //! Tests of temporary access and break-glass.
 
-use writ_control_core::approvals::ApprovalCommand;
-use writ_control_core::approvals::access::PermittedAccess;
+use writ_control_core::approvals::{ApprovalCommand, PermittedAccess};
 use writ_control_core::{ApprovalStatus, Command, identity};
 use writ_model::approval::access::RequestedAccess;
 use writ_model::{ApprovalId, DurationMs, HoldTerms, PrincipalId};

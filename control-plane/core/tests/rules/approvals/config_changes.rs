@@ -1,6 +1,6 @@
 //! Tests of configuration changes that need a second administrator (C7).
 
-use writ_control_core::approvals::decide::APPROVAL_TIMEOUT_MAX;
+use writ_control_core::approvals::APPROVAL_TIMEOUT_MAX;
 use writ_control_core::databases::DatabaseCommand;
 use writ_control_core::identity::IdentityCommand;
 use writ_control_core::policy::PolicySetCommand;

@@ -1,7 +1,6 @@
 //! Tests of the grant of a deployment.
 
-use writ_control_core::approvals::ApprovalCommand;
-use writ_control_core::approvals::deployments::{DeploymentCommand, PermittedDeployment};
+use writ_control_core::approvals::{ApprovalCommand, DeploymentCommand, PermittedDeployment};
 use writ_control_core::{ActorName, Command, Event, Refusal};
 use writ_model::approval::deployment::{DeploymentReport, RequestedDeployment};
 use writ_model::{ColumnRef, DurationMs, HoldTerms};

@@ -1,9 +1,9 @@
 //! Tests of links to Slack accounts, and of votes in Slack.
 
-use writ_control_core::approvals::ApprovalCommand;
-use writ_control_core::approvals::slack_votes::SlackVote;
+use writ_control_core::approvals::{ApprovalCommand, SlackVote};
 use writ_control_core::identity::IdentityCommand;
-use writ_control_core::notifications::slack::{SlackAccount, SlackCommand};
+use writ_control_core::notifications::SlackCommand;
+use writ_control_core::notifications::slack::SlackAccount;
 use writ_control_core::{
     ApprovalRequest, ApprovalStatus, Command, Event, Submission, chain_events,
 };

@@ -5,17 +5,19 @@ use std::collections::BTreeSet;
 use scim_v2::filter::ValFilter;
 use serde_json::{Value, json};
 
-use super::filter::{as_equality, element_matches};
+use super::context::WriteContext;
 use super::patch::{self, PatchAction, PatchOperation};
-use super::schema::ResourceKind::Group;
-use super::schema::{get_field_ignore_case, value_as_slice};
-use super::{
-    Members, ScimGroup, ScimResource, ScimWrite, WriteContext, resource_not_found, scim_refusal,
-};
+use crate::command::federation::ScimWrite;
+use crate::decide::federation::memberships;
 use crate::event::Event;
-use crate::federation::memberships;
 use crate::persistent_map::PersistentMapExt;
-use crate::refusal::Refusal;
+use crate::types::federation::scim::filter::{as_equality, element_matches};
+use crate::types::federation::scim::schema::ResourceKind::Group;
+use crate::types::federation::scim::schema::{
+    get_field_ignore_case, resource_not_found, scim_refusal, value_as_slice,
+};
+use crate::types::federation::scim::{Members, ScimGroup, ScimResource};
+use crate::types::refusal::Refusal;
 
 /// The maximum number of members of a group. One request can change all of them, and its events
 /// must fit into one entry of the replicated log.

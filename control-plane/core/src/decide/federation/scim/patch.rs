@@ -4,12 +4,12 @@
 use scim_v2::filter::{PatchPath, ValFilter};
 use serde_json::{Value, json};
 
-use super::filter::{as_equality, element_matches};
-use super::schema::{
-    AttributeType, ResourceKind, get_field_ignore_case, normalize_value, value_as_slice,
+use crate::types::federation::scim::filter::{as_equality, element_matches};
+use crate::types::federation::scim::schema::{
+    AttributeType, Attributes, ResourceKind, get_field_ignore_case, normalize_value, scim_refusal,
+    value_as_slice,
 };
-use super::{Attributes, scim_refusal};
-use crate::refusal::Refusal;
+use crate::types::refusal::Refusal;
 
 /// The maximum number of operations in a request.
 const OPERATIONS_MAX: usize = 10_000;

@@ -5,15 +5,18 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use writ_model::{Principal, PrincipalId};
 
-use super::schema::ResourceKind::User;
-use super::{
-    ScimResource, ScimUser, ScimWrite, WriteContext, patch, resource_not_found, scim_refusal,
-};
+use super::context::WriteContext;
+use super::patch;
+use crate::command::federation::ScimWrite;
+use crate::decide::federation::memberships;
+use crate::decide::identity::principals;
 use crate::event::Event;
-use crate::federation::claims::user_id_from_name;
-use crate::federation::{ExternalAccount, memberships};
-use crate::identity::principals;
-use crate::refusal::Refusal;
+use crate::types::federation::ExternalAccount;
+use crate::types::federation::provider::user_id_from_name;
+use crate::types::federation::scim::schema::ResourceKind::User;
+use crate::types::federation::scim::schema::{resource_not_found, scim_refusal};
+use crate::types::federation::scim::{ScimResource, ScimUser};
+use crate::types::refusal::Refusal;
 
 pub(super) fn decide(
     context: WriteContext<'_>,
@@ -82,31 +85,6 @@ pub(super) fn decide(
         events.push(Event::ScimUserSet { provider: context.name.clone(), id: id.clone(), user });
     }
     Ok(events)
-}
-
-impl WriteContext<'_> {
-    /// Returns true if `user` has an account at this provider. Administrators may since have linked
-    /// a provisioned user to another provider.
-    pub(super) fn has_account_for(&self, user: &PrincipalId) -> bool {
-        let account = self.state.credentials.federation.accounts.get(user);
-        account.is_some_and(|account| account.issuer == self.provider.settings.issuer.url)
-    }
-
-    /// Disables the user who logs in with the resource's `externalId`, unless that is `principal`.
-    /// They differ if the provider first sent a wrong `externalId` and later corrected it.
-    fn disable_account_owner(
-        &self,
-        resource: &ScimResource,
-        principal: &PrincipalId,
-    ) -> Result<Vec<Event>, Refusal> {
-        let federation = &self.state.credentials.federation;
-        let issuer = &self.provider.settings.issuer.url;
-        let owner = resource
-            .text_attribute("externalId")
-            .and_then(|id| federation.user_for_account(issuer, id));
-        let other = owner.filter(|owner| *owner != principal);
-        other.map_or(Ok(Vec::new()), |owner| principals::disable(self.state, owner))
-    }
 }
 
 /// Returns the principal for a new SCIM user, and the events that create it if it is new.

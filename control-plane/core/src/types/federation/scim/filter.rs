@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::schema::{get_field_ignore_case, value_as_slice};
 
 /// Returns true if `resource` matches `filter`.
-pub(super) fn matches(filter: &Filter, resource: &Value) -> bool {
+pub(crate) fn matches(filter: &Filter, resource: &Value) -> bool {
     match filter {
         Filter::Attr(test) => attribute_matches(test, resource),
         Filter::ValuePath(path) => {
@@ -21,7 +21,7 @@ pub(super) fn matches(filter: &Filter, resource: &Value) -> bool {
 }
 
 /// Returns true if one element of a multi-valued attribute matches the filter in brackets.
-pub(super) fn element_matches(filter: &ValFilter, element: &Value) -> bool {
+pub(crate) fn element_matches(filter: &ValFilter, element: &Value) -> bool {
     match filter {
         ValFilter::Attr(test) => attribute_matches(test, element),
         ValFilter::Not(inner) => !element_matches(inner, element),
@@ -31,7 +31,7 @@ pub(super) fn element_matches(filter: &ValFilter, element: &Value) -> bool {
 }
 
 /// Returns the attribute and the text of a test of the form `attribute eq "text"`.
-pub(super) fn as_equality(test: &AttrExp) -> Option<(&str, &str)> {
+pub(crate) fn as_equality(test: &AttrExp) -> Option<(&str, &str)> {
     match test {
         AttrExp::Comparison(path, CompareOp::Eq, CompValue::Str(text))
             if path.sub_attr.is_none() =>

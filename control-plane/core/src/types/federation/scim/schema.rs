@@ -1,10 +1,12 @@
 //! The attributes that Writ keeps for users and groups. Other attributes are dropped, because the
 //! log is never erased and must not collect passwords or other personal data.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Map, Value, json};
 
-use super::{Attributes, scim_refusal};
-use crate::refusal::Refusal;
+use self::AttributeType::{Flag, List, Object, Text};
+use crate::types::refusal::Refusal;
 
 /// The maximum length of a string attribute, in bytes.
 const TEXT_BYTES_MAX: usize = 1_024;
@@ -20,17 +22,15 @@ pub enum ResourceKind {
 }
 
 /// An attribute's name and type.
-pub(super) type AttributeDefinition = (&'static str, AttributeType);
+pub(crate) type AttributeDefinition = (&'static str, AttributeType);
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum AttributeType {
+pub(crate) enum AttributeType {
     Text,
     Flag,
     Object(&'static [AttributeDefinition]),
     List(&'static [AttributeDefinition]),
 }
-
-use AttributeType::{Flag, List, Object, Text};
 
 // Names are in alphabetical order, so that objects serialize identically whether or not
 // `serde_json` preserves insertion order (C1).
@@ -57,7 +57,7 @@ impl ResourceKind {
         }
     }
 
-    pub(super) fn list_method_and_path(self) -> &'static str {
+    fn list_method_and_path(self) -> &'static str {
         match self {
             Self::User => "GET /Users",
             Self::Group => "GET /Groups",
@@ -70,7 +70,7 @@ impl ResourceKind {
         format!("urn:ietf:params:scim:schemas:core:2.0:{}", self.name())
     }
 
-    pub(super) fn attributes(self) -> &'static [AttributeDefinition] {
+    pub(crate) fn attributes(self) -> &'static [AttributeDefinition] {
         match self {
             Self::User => USER_ATTRIBUTES,
             Self::Group => GROUP_ATTRIBUTES,
@@ -78,7 +78,7 @@ impl ResourceKind {
     }
 
     /// Returns the attribute that is required and unique.
-    pub(super) fn unique_attribute_name(self) -> &'static str {
+    pub(crate) fn unique_attribute_name(self) -> &'static str {
         match self {
             Self::User => "userName",
             Self::Group => "displayName",
@@ -86,7 +86,7 @@ impl ResourceKind {
     }
 
     /// Returns the known attributes of a request body, with canonical names and types.
-    pub(super) fn normalize(self, body: &Value) -> Result<Attributes, Refusal> {
+    pub(crate) fn normalize(self, body: &Value) -> Result<Attributes, Refusal> {
         let attributes = normalize_object(self.attributes(), body)?;
         if !attributes.contains_key(self.unique_attribute_name()) {
             return Err(scim_refusal(
@@ -119,6 +119,9 @@ impl ResourceKind {
     }
 }
 
+/// A resource's attributes, with the names and types of its schema.
+pub type Attributes = BTreeMap<String, Value>;
+
 fn describe_attribute((name, kind): &AttributeDefinition) -> Value {
     let mut described = json!({
         "name": name, "type": "string", "multiValued": matches!(kind, List(_)), "required": false,
@@ -143,7 +146,7 @@ pub fn get_field_ignore_case<'a>(object: &'a Value, name: &str) -> Option<&'a Va
 }
 
 /// Returns the elements of a list, or a single value by itself.
-pub(super) fn value_as_slice(value: &Value) -> &[Value] {
+pub(crate) fn value_as_slice(value: &Value) -> &[Value] {
     value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
@@ -167,7 +170,7 @@ fn normalize_object(
 }
 
 /// Converts a value to an attribute's type.
-pub(super) fn normalize_value(
+pub(crate) fn normalize_value(
     (name, kind): AttributeDefinition,
     value: &Value,
 ) -> Result<Value, Refusal> {
@@ -187,4 +190,13 @@ pub(super) fn normalize_value(
             .collect(),
         _ => Err(invalid()),
     }
+}
+
+/// Returns a refusal with one of the `scimType` values of RFC 7644, section 3.12.
+pub fn scim_refusal(scim_type: &'static str, detail: impl Into<String>) -> Refusal {
+    Refusal::Scim { scim_type, detail: detail.into() }
+}
+
+pub(crate) fn resource_not_found(kind: ResourceKind, id: &str) -> Refusal {
+    Refusal::NotFound { kind: kind.name(), name: id.to_owned(), list: kind.list_method_and_path() }
 }

@@ -12,7 +12,9 @@ use writ_control_core::cluster::ClusterCommand;
 use writ_control_core::federation::FederationCommand;
 use writ_control_core::federation::trust::{Trust, TrustRemoval};
 use writ_control_core::identity::IdentityCommand;
-use writ_control_core::{ActorName, Command, Refusal, Submission, batch, chain_events};
+use writ_control_core::{
+    ActorName, Command, Refusal, Submission, chain_events, decide_commands_in_order,
+};
 use writ_model::role::{RoleRule, resolve_role};
 
 use self::probes::{Probes, RESTRICTIONS};
@@ -162,7 +164,7 @@ fn try_self_approval(world: &mut World, author: &ActorName, command: Command) {
 }
 
 fn run_without_gate(world: &mut World, actor: ActorName, command: Command) {
-    let decided = batch::decide_commands_in_order(
+    let decided = decide_commands_in_order(
         &world.state,
         (&actor, world.now),
         std::slice::from_ref(&command),

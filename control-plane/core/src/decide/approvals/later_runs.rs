@@ -1,0 +1,88 @@
+//! Approvals for SQL that runs after its request: a statement that could not wait, a script or a template (C4).
+//!
+//! Each run claims a single-use grant under the earlier approval. The control plane decides the claim, so an approval
+//! is used at most once on all edges.
+
+use writ_model::{ApprovalId, EdgeId, Timestamp};
+
+use super::join::SESSIONS_JOINED_MAX;
+use super::{scripts, templates};
+use crate::event::Event;
+use crate::state::ControlState;
+use crate::state::approvals::later_runs::{find_unmet_term, is_same_sql, is_usable};
+use crate::types::approvals::Approval;
+use crate::types::approvals::request::{ApprovalRequest, RequestSubject};
+use crate::types::approvals::waiters::WaitingSession;
+use crate::types::refusal::Refusal;
+
+/// Returns the event that gives a statement its grant, if the identical statement could not wait and has since been approved.
+pub(super) fn claim_approved_retry(
+    state: &ControlState,
+    at: Timestamp,
+    edge: &EdgeId,
+    request: &ApprovalRequest,
+) -> Option<Event> {
+    if request.merge_digest.is_none()
+        || !matches!(request.subject, RequestSubject::Statement { .. })
+    {
+        return None;
+    }
+
+    let approval = state.approvals.values().find(|approval| {
+        let known = &approval.request;
+        known.subject == RequestSubject::RETRIED_STATEMENT
+            && is_usable(approval, at)
+            && is_same_sql(known, request)
+            && known.delegation == request.delegation
+            && approval.waiters.joined_count() < SESSIONS_JOINED_MAX
+            && find_unmet_term(state, at, approval, request).is_none()
+    })?;
+    Some(claim_event(approval, edge, request))
+}
+
+/// Gives `request` its own grant under the template or script `id`. A refusal says why that does not cover it.
+pub(super) fn claim_grant(
+    state: &ControlState,
+    at: Timestamp,
+    edge: &EdgeId,
+    id: &ApprovalId,
+    request: &ApprovalRequest,
+) -> Result<Vec<Event>, Refusal> {
+    let refuse = |reason| Err(Refusal::NotCovered(id.to_string(), reason));
+    let Some(approval) = state.approvals.get(id) else { return refuse("the approval has ended") };
+
+    if let Some((_, waiter)) = state.find_waiter(edge, &request.idempotency_key, None) {
+        if waiter.session.is_claim && waiter.session.binding_digest == request.binding_digest {
+            return Ok(Vec::new());
+        }
+        return refuse("a different request was already made with the same statement id");
+    }
+
+    let known = &approval.request;
+    if known.database != request.database || known.environment != request.environment {
+        return refuse("the approval is for another database");
+    }
+
+    let obstacle = match &known.subject {
+        RequestSubject::Template(_) if !is_usable(approval, at) => {
+            Some("the template is not granted or has expired")
+        }
+        RequestSubject::Template(template) => {
+            templates::template_run_refusal_reason(state, at, approval, template, request)?
+        }
+        RequestSubject::Script(_) => scripts::find_claim_obstacle(approval, at, edge, request),
+        RequestSubject::Statement { .. }
+        | RequestSubject::Deployment(_)
+        | RequestSubject::Access(_)
+        | RequestSubject::Config(_) => Some("the approval is not for a template or a script"),
+    };
+    match obstacle.or_else(|| find_unmet_term(state, at, approval, request)) {
+        Some(reason) => refuse(reason),
+        None => Ok(vec![claim_event(approval, edge, request)]),
+    }
+}
+
+fn claim_event(approval: &Approval, edge: &EdgeId, request: &ApprovalRequest) -> Event {
+    let session = WaitingSession { is_claim: true, ..WaitingSession::from_request(edge, request) };
+    Event::ApprovalJoined { id: approval.id.clone(), session: Box::new(session) }
+}

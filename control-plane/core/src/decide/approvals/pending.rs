@@ -1,0 +1,112 @@
+//! Finds an approval request, and checks the status and the number of pending ones.
+
+use writ_model::{Actor, ApprovalId, DurationMs, EdgeId, EnvironmentName, Timestamp};
+
+use crate::state::ControlState;
+use crate::types::approvals::Approval;
+use crate::types::approvals::request::ApprovalStatus;
+use crate::types::refusal::Refusal;
+
+/// The longest time that a request may wait for votes.
+pub const APPROVAL_TIMEOUT_MAX: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
+/// The maximum number of pending requests.
+const PENDING_APPROVALS_MAX: usize = 1_000;
+/// The maximum number of pending requests per user and environment, including those of the user's
+/// agents. Sessions that join an existing request do not count.
+pub const PENDING_PER_USER_MAX: usize = 100;
+/// The maximum number of pending requests per edge, so that one edge cannot starve the others.
+pub const PENDING_PER_EDGE_MAX: usize = 900;
+
+/// Checks the limits on pending requests, so that no user or edge can fill the queue for everyone
+/// else.
+pub(super) fn check_pending_limits(
+    state: &ControlState,
+    edge: &EdgeId,
+    environment: &EnvironmentName,
+    requester: &Actor,
+) -> Result<(), Refusal> {
+    let person = requester.chain_ids().last().unwrap_or(&requester.principal.id);
+    let mut all = 0;
+    let mut own = 0;
+    let mut here = 0;
+    for approval in state.approvals.values().filter(|a| a.status == ApprovalStatus::Pending) {
+        all += 1;
+        let theirs =
+            approval.request.principal == *person || approval.excluded_voters.contains(person);
+        // Count per environment: a compromised edge could file requests in any user's name.
+        own += usize::from(theirs && approval.request.environment == *environment);
+        here += usize::from(
+            approval.waiters.iter().next().is_some_and(|seat| seat.session.edge == *edge),
+        );
+    }
+
+    if own >= PENDING_PER_USER_MAX {
+        return Err(Refusal::Conflict(format!(
+            "{person} and their agents have {own} pending requests, the limit per user; cancel some, or wait for the approvers"
+        )));
+    }
+    if here >= PENDING_PER_EDGE_MAX {
+        return Err(Refusal::Conflict(format!(
+            "{edge} has {here} pending requests, the limit per edge; try again later, or use another edge"
+        )));
+    }
+    if all >= PENDING_APPROVALS_MAX {
+        return Err(Refusal::Conflict(format!(
+            "the limit of {PENDING_APPROVALS_MAX} pending requests is reached; try again later"
+        )));
+    }
+    Ok(())
+}
+
+pub(super) fn check_pending(approval: &Approval, at: Timestamp) -> Result<(), Refusal> {
+    // C4: an overdue request takes no votes, even before its expiry is logged.
+    if approval.status == ApprovalStatus::Pending && approval.expires_at <= at {
+        return Err(wrong_status_refusal(approval, ApprovalStatus::Expired));
+    }
+    if approval.status != ApprovalStatus::Pending {
+        return Err(wrong_status_refusal(approval, approval.status));
+    }
+    Ok(())
+}
+
+pub(super) fn find_approval<'s>(
+    state: &'s ControlState,
+    id: &ApprovalId,
+) -> Result<&'s Approval, Refusal> {
+    state.approvals.get(id).ok_or_else(|| Refusal::NotFound {
+        kind: "approval",
+        name: id.to_string(),
+        list: "writ approvals list --all",
+    })
+}
+
+pub(super) fn wrong_status_refusal(approval: &Approval, status: ApprovalStatus) -> Refusal {
+    let next = match status {
+        _ if approval.request.deployment().is_some() || approval.request.script().is_some() => {
+            "`writ approvals show` has the details"
+        }
+        ApprovalStatus::Used if approval.request.config().is_some() => "the change was made",
+        _ if approval.request.config().is_some() => "its author must run the command again",
+        ApprovalStatus::Pending => "it needs more votes first",
+        ApprovalStatus::Granted => {
+            "the edge is about to use it; revoke it with `writ approvals revoke`"
+        }
+        // An edge that cancels a request because something changed makes a new one automatically.
+        ApprovalStatus::Cancelled => {
+            "`writ approvals list` shows whether a new request is pending; if not, run the statement again"
+        }
+        _ => "run the statement again to request a new one",
+    };
+
+    let why = match approval.ended_reason.as_str() {
+        "" => String::new(),
+        reason => format!(" ({reason})"),
+    };
+
+    Refusal::ApprovalState {
+        id: approval.id.to_string(),
+        status: status.as_str(),
+        reason: why,
+        next,
+    }
+}

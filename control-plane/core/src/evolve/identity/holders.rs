@@ -1,0 +1,65 @@
+//! Records who has held a credential that is not their own (C4, C7).
+
+use crate::event::{Event, EventEnvelope};
+use crate::state::ControlState;
+use crate::types::federation::trust::{Trust, TrustRemoval};
+use crate::types::identity::CredentialRegistry;
+use crate::types::identity::holders::Credential;
+
+/// Updates the record. Call this before the event changes the rest of the state.
+pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
+    use Credential::{LoginKey, Password, ScimToken, Token, WorkloadRule};
+    let CredentialRegistry { holders, invitations, federation, .. } = &mut state.credentials;
+    let by = &envelope.actor;
+    let at = envelope.at;
+
+    match &envelope.event {
+        // A delegation's requests name its person, so its token is no way to act in another's name.
+        Event::TokenIssued { token } if token.delegation.is_none() => {
+            holders.add(&token.principal, by, Token, Some(token.expires_at))
+        }
+        Event::PasswordSet { id, number, .. } => holders.add(id, by, Password(*number), None),
+        Event::PasswordRemoved { id, number } => holders.set_end_time(id, &Password(*number), at),
+        Event::InvitationUsed { hash, expires_at, confirmed: false, .. } => {
+            if let Some(it) = invitations.get(hash) {
+                holders.add(&it.principal, &it.issued_by, LoginKey(*hash), Some(*expires_at));
+            }
+        }
+        // This ends the user's keys, sessions and requests.
+        Event::PrincipalDisabled { id } => holders.remove_where(id, |it| matches!(it, LoginKey(_))),
+        Event::LoginNameDiffered { id, name } => {
+            holders.login_names.insert_mut(id.clone(), name.clone())
+        }
+        Event::TrustAdded { trust } => {
+            match &**trust {
+                Trust::Workload { name, rule } => {
+                    if let Some(old) =
+                        federation.workloads.get(name).filter(|it| it.service != rule.service)
+                    {
+                        holders.set_end_time(&old.service, &WorkloadRule(name.clone()), at);
+                    }
+                    holders.add(&rule.service, by, WorkloadRule(name.clone()), None);
+                }
+                Trust::ScimToken { provider, .. } => {
+                    holders.set_end_time(provider, &ScimToken, at);
+                    holders.add(provider, by, ScimToken, None);
+                }
+                // A link replaces every other way to log in as the user.
+                Trust::Link { user, .. } => {
+                    holders.remove_where(user, |_| true);
+                    holders.login_names.remove_mut(user);
+                }
+                Trust::Provider { .. } | Trust::Mapping { .. } => {}
+            }
+        }
+        Event::TrustRemoved { removal: TrustRemoval::Workload { name } } => {
+            if let Some(old) = federation.workloads.get(name) {
+                holders.set_end_time(&old.service, &WorkloadRule(name.clone()), at);
+            }
+        }
+        Event::TrustRemoved {
+            removal: TrustRemoval::Provider { name } | TrustRemoval::ScimToken { provider: name },
+        } => holders.set_end_time(name, &ScimToken, at),
+        _ => {}
+    }
+}

@@ -1,0 +1,60 @@
+//! Applies the events of invitations and login keys.
+
+use writ_model::PrincipalId;
+
+use crate::event::{Event, EventEnvelope};
+use crate::persistent_map::PersistentMapExt;
+use crate::state::ControlState;
+use crate::types::identity::invitation::{Invitation, LoginKey};
+
+/// The maximum number of login keys (machines) per user. The oldest is evicted first.
+const LOGIN_KEYS_MAX: usize = 8;
+
+/// Applies an `InvitationIssued` event.
+pub(crate) fn apply_issued(state: &mut ControlState, envelope: &EventEnvelope) {
+    let Event::InvitationIssued { hash, principal, expires_at } = &envelope.event else {
+        return;
+    };
+    // The gate admits no other invitation while the rule is on.
+    let approved = state.needs_two_administrators();
+    let invitations = &mut state.credentials.invitations;
+    invitations.retain(|_, known| known.expires_at > envelope.at);
+    let principal = principal.clone();
+    let issued_by = envelope.actor.clone();
+    let expires_at = *expires_at;
+    let known = Invitation { principal, issued_by, expires_at, approved };
+    invitations.insert_mut(*hash, known);
+}
+
+/// Applies an `InvitationUsed` event: replaces the invitation with a login key.
+pub(crate) fn apply_used(state: &mut ControlState, envelope: &EventEnvelope) {
+    let Event::InvitationUsed { hash, key, expires_at, .. } = &envelope.event else {
+        return;
+    };
+    let at = envelope.at;
+    let Some(Invitation { principal, .. }) = state.credentials.invitations.get(hash).cloned()
+    else {
+        return;
+    };
+    state.credentials.invitations.remove_mut(hash);
+    let key = key.clone();
+    let expires_at = *expires_at;
+    state.credentials.keys.update(&principal, |own| {
+        own.retain(|known| known.expires_at > at);
+        if own.len() >= LOGIN_KEYS_MAX {
+            own.remove(0);
+        }
+        own.push(LoginKey { key, invitation: *hash, expires_at });
+    });
+}
+
+/// Removes the login keys and invitations of a disabled user, who needs a new invitation to return
+/// (C6).
+pub(crate) fn remove_login_credentials(state: &mut ControlState, id: &PrincipalId) {
+    if state.has_ever_logged_in(id) {
+        state.user_history.people.insert_mut(id.clone(), ());
+    }
+
+    state.credentials.keys.remove_mut(id);
+    state.credentials.invitations.retain(|_, known| known.principal != *id);
+}

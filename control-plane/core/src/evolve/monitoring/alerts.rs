@@ -1,0 +1,39 @@
+//! Applies the events that raise, repeat and close alerts.
+
+use crate::event::{Event, EventEnvelope};
+use crate::types::monitoring::MonitoringState;
+use crate::types::monitoring::alerts::{Alert, AlertClosure};
+
+/// The number of closed alerts that the state keeps. The log has all of them.
+const CLOSED_KEPT_MAX: usize = 500;
+
+pub(super) fn evolve(state: &mut MonitoringState, envelope: &EventEnvelope) {
+    let by = envelope.actor.clone();
+    let at = envelope.at;
+
+    match envelope.event.clone() {
+        Event::AlertRaised { number, source, finding } => {
+            let alert = Alert { number, source, finding: *finding, raised_at: at, closed: None };
+            state.alerts.insert_mut(number, alert);
+            state.last_alert = number;
+        }
+        Event::AlertRepeated { number, finding } => {
+            state.alerts.get_mut(&number).into_iter().for_each(|it| it.finding.merge(&finding));
+        }
+        Event::AlertClosed { number, reason } => {
+            if let Some(alert) = state.alerts.get_mut(&number) {
+                alert.closed = Some(AlertClosure { by, at, reason });
+            }
+
+            let closed =
+                state.alerts.values().filter_map(|it| Some((it.closed.as_ref()?.at, it.number)));
+            let closed: Vec<_> = closed.collect();
+            if closed.len() > CLOSED_KEPT_MAX
+                && let Some((_, oldest)) = closed.iter().min()
+            {
+                state.alerts.remove_mut(oldest);
+            }
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,62 @@
+//! Gives the status of a review item, and checks who may decide it.
+
+use writ_model::{GroupName, PrincipalId, Timestamp};
+
+use super::ControlState;
+use super::callers::require_group_member;
+use crate::GROUP_ADMINS;
+use crate::types::actor::ActorName;
+use crate::types::refusal::Refusal;
+use crate::types::reviews::{ItemStatus, ReviewItem};
+
+impl ControlState {
+    /// Returns the progress of an item of `member`.
+    #[must_use]
+    pub fn review_status(&self, member: &PrincipalId, item: &ReviewItem) -> ItemStatus {
+        let is_disabled = self.principals.get(member).is_none_or(|it| it.disabled);
+        match (item.decision.as_ref().map(|it| it.keep), item.has_ended) {
+            (Some(true), _) => ItemStatus::Kept,
+            (Some(false), true) => ItemStatus::Removed,
+            (None, true) => ItemStatus::Ended,
+            (_, false) if is_disabled => ItemStatus::Disabled,
+            (Some(false), false) => ItemStatus::AwaitingProvider,
+            (None, false) => ItemStatus::Waiting,
+        }
+    }
+
+    /// Fails unless `actor` may decide on the membership of `member` in `group`. Administrators can stand in for any reviewer.
+    pub fn check_may_review(
+        &self,
+        actor: &ActorName,
+        at: Timestamp,
+        member: &PrincipalId,
+        group: &GroupName,
+    ) -> Result<(), Refusal> {
+        let mut groups = vec![self.log.reviews.settings.reviewer_of(group), GROUP_ADMINS];
+        groups.dedup();
+        let id = require_group_member(self, actor, &groups)?;
+        let refused = |why: String| Err(Refusal::NotAReviewer(id.to_string(), why));
+        if !self.is_individual_human(id) {
+            return refused(
+                "only a person can review access; log in under your own name".to_owned(),
+            );
+        }
+
+        let behind = |it: &&PrincipalId| self.principals.get(it)?.on_behalf_of.as_ref();
+        let tokens = self.credentials.tokens.outstanding.values().map(|it| &it.token);
+        let own_tokens = tokens.filter(|it| it.principal == *member && at < it.expires_at);
+        let delegators = own_tokens.filter_map(|it| Some(&it.delegation.as_ref()?.terms.person));
+        let sponsors = std::iter::successors(Some(member), behind).take(self.principals.size());
+        let mut chain = sponsors.chain(delegators);
+
+        match chain.find(|it| self.may_be_one_person(id, it, at)) {
+            None => Ok(()),
+            Some(_) if member == id => {
+                refused("nobody reviews their own access; ask another reviewer".to_owned())
+            }
+            Some(_) => refused(format!(
+                "{member} acts for you, or one person has held the credentials of you both; ask another reviewer"
+            )),
+        }
+    }
+}

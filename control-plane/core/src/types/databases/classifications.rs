@@ -1,0 +1,56 @@
+//! Column classifications: those that edges detect, and manual overrides.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use writ_model::ColumnRef;
+use writ_model::config::ColumnClassification;
+use writ_model::delegation::untrusted_text::{is_text_trust_tag, is_untrusted_text_column};
+
+use crate::persistent_map::CopyOnWrite;
+
+/// The classifications of one database's columns. Overrides survive repeated detection.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClassifiedColumns {
+    /// The edge's latest report, sorted by column.
+    pub detected: CopyOnWrite<Vec<ColumnClassification>>,
+    /// Manual overrides, sorted by column. They take precedence over `detected`.
+    pub overrides: CopyOnWrite<Vec<ColumnClassification>>,
+}
+
+impl ClassifiedColumns {
+    /// Replaces the detected columns, or appends to them if the report is `continued` from the
+    /// previous event.
+    pub(crate) fn set_detected(&mut self, columns: &[ColumnClassification], continued: bool) {
+        match continued {
+            true => self.detected.extend_from_slice(columns),
+            false => self.detected = columns.to_vec().into(),
+        }
+    }
+
+    /// Returns one classification per column, preferring overrides.
+    #[must_use]
+    pub fn effective_classifications(&self) -> Vec<ColumnClassification> {
+        let both = self.detected.iter().chain(self.overrides.iter());
+        let by_column: BTreeMap<&ColumnRef, &ColumnClassification> =
+            both.map(|c| (&c.column, c)).collect();
+        by_column.into_values().cloned().collect()
+    }
+
+    /// Returns each column's sensitivity, and whether outsiders write it. As at an edge, an override
+    /// that only marks a column leaves its detected sensitivity in effect.
+    #[must_use]
+    pub fn with_untrusted_flags(&self) -> Vec<(ColumnClassification, bool)> {
+        let split = |entry: ColumnClassification| {
+            let ColumnRef { relation, column, .. } = &entry.column;
+            let untrusted = is_untrusted_text_column(relation, column, entry.tag.as_ref());
+            if !entry.tag.as_ref().is_some_and(is_text_trust_tag) {
+                return (entry, untrusted);
+            }
+            let place = self.detected.binary_search_by(|it| it.column.cmp(&entry.column));
+            let detected = place.ok().and_then(|place| self.detected.get(place)).cloned();
+            (detected.unwrap_or(ColumnClassification { tag: None, ..entry }), untrusted)
+        };
+        self.effective_classifications().into_iter().map(split).collect()
+    }
+}

@@ -1,0 +1,43 @@
+//! Invitations and login keys (C6).
+
+use serde::{Deserialize, Serialize};
+use writ_model::config::TokenKey;
+use writ_model::{DurationMs, PrincipalId, Timestamp};
+
+use crate::types::actor::ActorName;
+use crate::types::hash::EventHash;
+
+/// The maximum lifetime of an invitation.
+pub const INVITATION_LIFETIME_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
+/// The lifetime of a login key.
+pub const LOGIN_KEY_LIFETIME: DurationMs = DurationMs::from_seconds(90 * 24 * 60 * 60);
+
+/// An outstanding invitation. Only its hash is stored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Invitation {
+    /// The invited user.
+    pub principal: PrincipalId,
+    /// The issuer.
+    pub issued_by: ActorName,
+    /// The expiry time.
+    pub expires_at: Timestamp,
+    /// True if a second administrator approved it.
+    pub approved: bool,
+}
+
+/// A key that logs a user in from one machine. The private key never leaves that machine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoginKey {
+    /// The public key.
+    pub key: TokenKey,
+    /// The hash of the invitation that registered the key.
+    pub invitation: EventHash,
+    /// The expiry time.
+    pub expires_at: Timestamp,
+}
+
+/// Returns an invitation's display name, which reveals nothing about the secret.
+#[must_use]
+pub fn invitation_name(hash: &EventHash) -> String {
+    format!("inv-{}", hex::encode(&hash.0[..8]))
+}

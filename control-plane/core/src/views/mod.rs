@@ -1,0 +1,6 @@
+//! What is derived from the state for others: configurations, summaries, notifications and SCIM resources.
+
+pub mod approvals;
+mod config;
+pub mod notifications;
+pub mod scim;
