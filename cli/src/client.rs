@@ -204,11 +204,6 @@ pub(crate) async fn has_edge_port(
     Ok(!admin.find_edges(request).await?.into_inner().addresses.is_empty())
 }
 
-/// Returns the way to give a MySQL database a port on an edge.
-pub(crate) fn mysql_port_hint(name: &str) -> String {
-    format!("Add `mysql_listen = [\"{name}=0.0.0.0:3306\"]` to edge.toml, and restart the edge.")
-}
-
 /// Submits one command. See [`submit_with_approval`] for a command that needs a second administrator.
 pub(crate) async fn submit(
     admin: &mut AdminClient,

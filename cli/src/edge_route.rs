@@ -8,9 +8,10 @@ use tokio::net::TcpStream;
 use writ_model::config::DatabaseEngine;
 use writ_proto::v1;
 
-use crate::commands::auth::split_edge_address;
 use crate::failure::{Failure, Result};
+use crate::pg_client::PgTarget;
 use crate::settings::{ClientSettings, UnverifiedClaims, decode_claims};
+use crate::token_exchange::ServiceCredentials;
 use crate::{client, token_exchange};
 
 /// The timeout for connecting to an edge.
@@ -23,13 +24,13 @@ const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// The edge and the credentials for one database.
-pub(super) struct EdgeRoute {
-    pub(super) settings: ClientSettings,
+pub(crate) struct EdgeRoute {
+    pub(crate) settings: ClientSettings,
     /// The database as the user named it, possibly with its environment.
-    pub(super) reference: String,
-    pub(super) database: String,
-    pub(super) engine: DatabaseEngine,
-    pub(super) principal: String,
+    pub(crate) reference: String,
+    pub(crate) database: String,
+    pub(crate) engine: DatabaseEngine,
+    pub(crate) principal: String,
     /// True if the user chose the edge. Otherwise another one is found when it fails.
     is_pinned: bool,
     renews_token: bool,
@@ -45,8 +46,8 @@ fn store_in_mutex(cell: &Mutex<String>, value: &str) {
     value.clone_into(&mut cell.lock().unwrap_or_else(PoisonError::into_inner));
 }
 
-/// Returns the edge that the user chose, unless it comes from `WRIT_EDGE`, which names a PostgreSQL port.
-pub(super) fn edge_for_engine(edge: Option<&str>, engine: DatabaseEngine) -> Option<&str> {
+/// Returns the edge that the user chose, unless it comes from `WRIT_EDGE`, which names the edge's main port.
+pub(crate) fn edge_for_engine(edge: Option<&str>, engine: DatabaseEngine) -> Option<&str> {
     edge.filter(|it| {
         engine.properties().uses_main_port
             || !std::env::var("WRIT_EDGE").is_ok_and(|own| own == *it)
@@ -56,7 +57,7 @@ pub(super) fn edge_for_engine(edge: Option<&str>, engine: DatabaseEngine) -> Opt
 impl EdgeRoute {
     /// Gets a token for `database`, and asks the control plane for an edge unless one is given. `engine`
     /// applies if the user has only an edge's token, with which the control plane cannot be asked.
-    pub(super) async fn find(
+    pub(crate) async fn find(
         settings: &ClientSettings,
         database: &str,
         engine: DatabaseEngine,
@@ -86,7 +87,7 @@ impl EdgeRoute {
     }
 
     /// Makes the route use a deployment's token, which is never replaced by one of the user's own.
-    pub(super) async fn for_deployment(
+    pub(crate) async fn for_deployment(
         settings: &ClientSettings,
         database: &str,
         engine: DatabaseEngine,
@@ -108,12 +109,12 @@ impl EdgeRoute {
     }
 
     /// Returns the current edge's `host:port`.
-    pub(super) fn current_edge(&self) -> String {
+    pub(crate) fn current_edge(&self) -> String {
         clone_from_mutex(&self.edge)
     }
 
     /// Connects to the current edge, or to another one if that fails. Also returns its address.
-    pub(super) async fn connect(&self) -> Result<(String, TcpStream)> {
+    pub(crate) async fn connect(&self) -> Result<(String, TcpStream)> {
         match connect_tcp(self.current_edge()).await {
             Err(_) if !self.is_pinned => {
                 store_in_mutex(
@@ -127,7 +128,7 @@ impl EdgeRoute {
     }
 
     /// Returns a valid token. It contacts the control plane only if the current one has expired.
-    pub(super) async fn valid_token(&self) -> Result<String> {
+    pub(crate) async fn valid_token(&self) -> Result<String> {
         self.renew_token_unless(UnverifiedClaims::is_unexpired).await
     }
 
@@ -143,7 +144,7 @@ impl EdgeRoute {
 
     /// Renews the token in the background for ever. Errors are shown to the next client that needs
     /// a token.
-    pub(super) async fn keep_token_fresh(&self) {
+    pub(crate) async fn keep_token_fresh(&self) {
         loop {
             let renewed = self.renew_token_unless(UnverifiedClaims::is_before_half_lifetime).await;
             let is_fresh = renewed.is_ok_and(|token| {
@@ -154,7 +155,7 @@ impl EdgeRoute {
     }
 }
 
-pub(super) async fn connect_tcp(edge: String) -> Result<(String, TcpStream)> {
+pub(crate) async fn connect_tcp(edge: String) -> Result<(String, TcpStream)> {
     let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(&edge)).await;
     match connected.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
         Ok(stream) => Ok((edge, stream)),
@@ -179,4 +180,34 @@ pub(crate) async fn find_fastest_edge(settings: &ClientSettings, database: &str)
     let attempts =
         addresses.into_iter().take(CANDIDATE_EDGES_MAX).map(|edge| connect_tcp(edge).boxed());
     Ok(futures::future::select_ok(attempts).await?.0.0)
+}
+
+/// Returns the settings with which `login` connects to the main port of `edge`.
+pub(crate) fn edge_target(
+    settings: &ClientSettings,
+    edge: &str,
+    login: &ServiceCredentials,
+) -> Result<PgTarget> {
+    let (host, port) = split_edge_address(edge)?;
+    Ok(PgTarget {
+        host: host.to_owned(),
+        port,
+        user: name_without_kind(&login.principal).to_owned(),
+        password: login.token.clone(),
+        dbname: login.database.clone(),
+        ca: Some(settings.ca_path()?.into()),
+    })
+}
+
+/// Splits an edge's address into host and port.
+pub(crate) fn split_edge_address(edge: &str) -> Result<(&str, u16)> {
+    let parts = edge.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    parts.ok_or_else(|| {
+        Failure::usage("invalid edge address; use HOST:PORT, such as edge.example.org:5432")
+    })
+}
+
+/// Returns a principal's name without its kind, which is the user name that goes with its token.
+pub(crate) fn name_without_kind(principal: &str) -> &str {
+    principal.split_once(':').map_or(principal, |(_, name)| name)
 }

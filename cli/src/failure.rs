@@ -106,6 +106,11 @@ pub(crate) fn file_error(path: &std::path::Path, error: impl fmt::Display) -> Fa
     Failure::other(format!("{}: {error}", path.display()))
 }
 
+/// Creates a failure for a response that this version cannot read.
+pub(crate) fn decode_error(error: impl fmt::Display) -> Failure {
+    Failure::other(format!("could not decode the server's response: {error}"))
+}
+
 /// Returns the candidate that `word` is probably a misspelling of.
 pub(crate) fn closest_spelling<'a>(
     word: &str,

@@ -15,13 +15,17 @@ mod client;
 mod commands;
 #[cfg(feature = "server")]
 mod dev;
+#[cfg(feature = "server")]
+mod dev_support;
 mod doctor;
+mod doctor_report;
+mod edge_route;
+mod engines;
 mod failure;
 mod federated_login;
 mod known_nodes;
 mod logging;
 mod login_key;
-mod mysql_packets;
 mod output;
 mod pg_client;
 mod planes;

@@ -3,6 +3,7 @@
 use std::io::IsTerminal;
 
 use serde_json::{Value, json};
+use writ_model::config::DatabaseEngine;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
@@ -16,7 +17,7 @@ use crate::output::{
 };
 use crate::settings::{ClientSettings, SavedLogin, saved_login_path};
 use crate::setup::token::ClusterToken;
-use crate::{client, federated_login, login_key};
+use crate::{client, engines, federated_login, login_key, token_exchange};
 
 /// Logs in, and saves the result. Without options, uses the first of these that exists: a given
 /// token, this machine's login key, the identity provider, a pasted token.
@@ -234,69 +235,18 @@ pub(crate) async fn whoami(
     ];
 
     if let Some(database) = database {
-        let (role, barrier) =
-            super::harden::query_session_role_and_masking(settings, &database).await?;
-        value["database_role"] = json!(role);
-        value["barrier"] = json!(barrier);
+        let credentials = token_exchange::for_database(settings, &database).await?;
+        let engine = credentials.engine.unwrap_or(DatabaseEngine::USER_DEFAULT);
+        let queries = engines::commands_for(engine).queries;
+        let login = queries.query_session_login(settings, &database).await?;
+
+        value["database_role"] = json!(login.role);
+        value["barrier"] = json!(login.barrier);
         fields.extend([("Database role", "database_role"), ("Barrier", "barrier")]);
     }
 
     print_object(settings.format, &fields, &value);
     Ok(CommandOutcome::Done)
-}
-
-/// Opens a session of the logged-in principal on `database`, through the edge at `HOST:PORT`.
-pub(crate) async fn connect_to_edge(
-    settings: &ClientSettings,
-    edge: &str,
-    database: &str,
-) -> Result<tokio_postgres::Client> {
-    let password = crate::token_exchange::for_database(settings, database).await?;
-    if password.engine.is_some_and(|it| it != writ_model::config::DatabaseEngine::Postgresql) {
-        return Err(postgres_only_error(database));
-    }
-    crate::pg_client::connect(
-        &edge_target(settings, edge, &password)?,
-        writ_node::peer::PeerRole::Edge,
-    )
-    .await
-}
-
-/// Returns the settings with which `login` connects to the PostgreSQL port of `edge`.
-pub(crate) fn edge_target(
-    settings: &ClientSettings,
-    edge: &str,
-    login: &crate::token_exchange::ServiceCredentials,
-) -> Result<crate::pg_client::PgTarget> {
-    let (host, port) = split_edge_address(edge)?;
-    Ok(crate::pg_client::PgTarget {
-        host: host.to_owned(),
-        port,
-        user: name_without_kind(&login.principal).to_owned(),
-        password: login.token.clone(),
-        dbname: login.database.clone(),
-        ca: Some(settings.ca_path()?.into()),
-    })
-}
-
-/// Returns the error for a command that was given a MySQL database.
-fn postgres_only_error(database: &str) -> Failure {
-    Failure::usage(format!(
-        "{database} is a MySQL database, and this command supports only PostgreSQL so far"
-    ))
-}
-
-/// Splits an edge's address into host and port.
-pub(super) fn split_edge_address(edge: &str) -> Result<(&str, u16)> {
-    let parts = edge.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
-    parts.ok_or_else(|| {
-        Failure::usage("invalid edge address; use HOST:PORT, such as edge.example.org:5432")
-    })
-}
-
-/// Returns a principal's name without its kind, which is the user name that goes with its token.
-pub(super) fn name_without_kind(principal: &str) -> &str {
-    principal.split_once(':').map_or(principal, |(_, name)| name)
 }
 
 /// Runs a `writ token` subcommand.

@@ -10,6 +10,7 @@ use writ_proto::v1::command::Command;
 
 use crate::args::{AddDatabase, DatabasesCommand, LimitedLogins, PoolingMode, TlsMode};
 use crate::client::{self, AdminClient};
+use crate::engines;
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{print_result, print_rows};
 use crate::settings::ClientSettings;
@@ -115,13 +116,10 @@ async fn add_database(settings: &ClientSettings, add: AddDatabase) -> Result<Com
     let text = format!("{name} is added (epoch {}); {}", reply.epoch, reach.describe(&environment));
     print_result(settings.format, &text, &value);
 
-    if engine == DatabaseEngine::Mysql
+    if let Some(hint) = engines::commands_for(engine).doctor.missing_port_hint(&name)
         && !client::has_edge_port(&mut admin, &environment, &name).await?
     {
-        crate::output::print_note(&format!(
-            "note: no edge has a port for {name} yet. {}",
-            client::mysql_port_hint(&name)
-        ));
+        crate::output::print_note(&format!("note: no edge has a port for {name} yet. {hint}"));
     }
     if let Some(other) = find_entry_with_same_target(&mut admin, &environment, &name).await? {
         crate::output::print_note(&format!(

@@ -11,7 +11,8 @@ use writ_node::peer::PeerRole;
 use writ_proto::v1;
 
 use super::bootstrap::{self, ENVIRONMENT, SamplePrincipal, sample_principal};
-use super::{env, launch, ready, sample_logins};
+use super::sample_logins;
+use crate::dev_support::{env, poll_until, process};
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::pg_client::{self, PgTarget};
 
@@ -129,15 +130,14 @@ pub(super) fn spawn(dir: &Path) -> Result<u32> {
     let program = std::env::current_exe().map_err(|error| file_error(Path::new("writ"), error))?;
     let mut command = Command::new(program);
     command.args(["dev", "demo-traffic", "--data-dir"]).arg(dir);
-    launch::detach_from_terminal(&mut command, &dir.join("log/demo.log"))?;
+    process::detach_from_terminal(&mut command, &dir.join("log/demo.log"))?;
     Ok(command.spawn().map_err(|error| file_error(Path::new("writ"), error))?.id())
 }
 
 /// Generates traffic until `writ dev` stops.
 pub(super) async fn run(dir: &Path) -> Result<CommandOutcome> {
     let user = |role: &str| PgTarget::parse(&env::read_variable(dir, &format!("WRIT_URL_{role}"))?);
-    let developer =
-        ready::poll_until("writ dev", || Ok(()), || async { user("DEVELOPER") }).await?;
+    let developer = poll_until("writ dev", || Ok(()), || async { user("DEVELOPER") }).await?;
     let mut admin = sample_logins::admin_client(dir).await?;
     let dir: Arc<Path> = dir.into();
 

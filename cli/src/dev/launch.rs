@@ -1,15 +1,13 @@
 //! Starts and stops the planes of `writ dev`, either in this process or as separate processes.
 
-use std::fs::File;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 
-use super::mariadb::PrivateMariadb;
-use super::postgres::PrivatePostgres;
-use super::state_files::{DevSettings, RunFile, load_settings};
-use super::{env, print_progress, process, state_files};
 use crate::args::Plane;
+use crate::dev_support::process::{detach_from_terminal, early_exit_error};
+use crate::dev_support::state_files::{RunFile, load_settings};
+use crate::dev_support::{env, not_running_error, print_progress, process, state_files};
+use crate::engines;
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::planes::{self, RunningPlane};
 
@@ -98,39 +96,11 @@ fn spawn(dir: &Path, plane: Plane) -> Result<Child> {
         .map_err(|error| Failure::other(format!("could not start {}: {error}", plane.name())))
 }
 
-/// Detaches a command from the terminal: it gets its own process group, no input, and writes its
-/// output to `log`.
-pub(super) fn detach_from_terminal(command: &mut Command, log: &Path) -> Result<()> {
-    let open = || -> std::io::Result<(File, File)> {
-        if let Some(parent) = log.parent() {
-            std::fs::create_dir_all(parent)?;
-        }
-        let out = File::options().create(true).append(true).open(log)?;
-        Ok((out.try_clone()?, out))
-    };
-    let (out, err) = open().map_err(|error| file_error(log, error))?;
-    command.process_group(0).stdin(Stdio::null()).stdout(out).stderr(err);
-    Ok(())
-}
-
 fn check_child_running(dir: &Path, plane: Plane, child: &mut Child) -> Result<()> {
     match child.try_wait() {
         Ok(None) => Ok(()),
         _ => Err(early_exit_error(plane.name(), &log_path(dir, plane))),
     }
-}
-
-/// Returns the error for a process that exited during startup, with the last line of its log.
-pub(super) fn early_exit_error(what: &str, log: &Path) -> Failure {
-    let text = std::fs::read_to_string(log).unwrap_or_default();
-    let last = text.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no output");
-    Failure::other(format!("{what} ended: {}; its log is {}", last.trim(), log.display()))
-}
-
-/// Stops the private database servers that are running.
-pub(super) fn stop_database_servers(dir: &Path, settings: &DevSettings) -> Result<()> {
-    PrivateMariadb { dir, settings }.stop();
-    PrivatePostgres::new(dir, settings).stop()
 }
 
 /// Runs `writ dev stop`.
@@ -142,7 +112,7 @@ pub(super) fn stop(dir: &Path) -> Result<CommandOutcome> {
     for pid in &running {
         process::terminate(*pid, dir);
     }
-    stop_database_servers(dir, &choices)?;
+    engines::dev::stop_sample_servers(dir, &choices)?;
     let _ = std::fs::remove_file(dir.join("dev.env"));
     let _ = std::fs::remove_file(dir.join("run.toml"));
     match running.is_empty() {
@@ -157,7 +127,7 @@ pub(super) async fn restart(dir: &Path, plane: Plane) -> Result<CommandOutcome> 
     state_files::check_formats(dir, &[plane])?;
 
     let choices = state_files::load_settings(dir)?;
-    let mut run = RunFile::load(dir)?.ok_or_else(|| super::not_running_error(dir))?;
+    let mut run = RunFile::load(dir)?.ok_or_else(|| not_running_error(dir))?;
     let Some(old) = *run.pid_mut(plane) else {
         return Err(Failure::usage(format!(
             "{} is not running as a separate process; start with `writ dev --separate`",

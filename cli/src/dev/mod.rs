@@ -3,24 +3,18 @@
 
 mod bootstrap;
 mod demo;
-mod env;
 mod guide;
 mod launch;
-mod mariadb;
-mod mysql;
 mod oidc;
-mod postgres;
-mod process;
 mod ready;
 mod sample_logins;
 mod start;
-mod state_files;
 mod targets;
 
 use std::path::{Path, PathBuf};
 
 use crate::args::{DevArgs, DevCommand};
-use crate::failure::{CommandOutcome, Failure, Result, file_error};
+use crate::failure::{CommandOutcome, Result, file_error};
 
 /// Runs `writ dev` or one of its subcommands.
 pub(crate) async fn run(dev: DevArgs) -> Result<CommandOutcome> {
@@ -36,18 +30,4 @@ pub(crate) async fn run(dev: DevArgs) -> Result<CommandOutcome> {
 
 fn absolute_path(path: &Path) -> Result<PathBuf> {
     std::path::absolute(path).map_err(|error| file_error(path, error))
-}
-
-/// Prints a progress line on standard error.
-fn print_progress(text: &str) {
-    eprintln!("  · {text}");
-}
-
-/// Returns the error for a directory in which `writ dev` is not running.
-fn not_running_error(dir: &Path) -> Failure {
-    Failure::other(format!(
-        "nothing is running in {}; start it with `writ dev --data-dir {}`",
-        dir.display(),
-        dir.display()
-    ))
 }

@@ -8,9 +8,10 @@ use std::process::{Child, Command};
 use writ_proto::v1;
 use writ_proto::v1::federation_setting::Kind;
 
-use super::state_files::{DevSettings, SECRETS_DIRECTORY};
-use super::{launch, print_progress, ready, sample_logins};
+use super::sample_logins;
 use crate::commands::identity_providers::{build_add_trust_change, scim_token_trust};
+use crate::dev_support::state_files::{DevSettings, SECRETS_DIRECTORY};
+use crate::dev_support::{poll_until, print_progress, process};
 use crate::failure::{Failure, Result};
 use crate::settings::{read_or_create_secret, write_private};
 
@@ -75,7 +76,7 @@ pub(super) fn spawn(dir: &Path, choices: &DevSettings) -> Result<Child> {
     // `writ dev stop` recognizes its processes by this prefix and by a path in `dir`.
     node.arg0("writ-dev-oidc").arg(provider_dir(dir).join("provider.mjs")).arg(issuer_url(choices));
     node.arg(format!("http://{}/login/callback", choices.console_addr()));
-    launch::detach_from_terminal(&mut node, &log_path(dir))?;
+    process::detach_from_terminal(&mut node, &log_path(dir))?;
     node.spawn().map_err(|error| nodejs_start_error(&error))
 }
 
@@ -87,13 +88,13 @@ fn log_path(dir: &Path) -> PathBuf {
 pub(super) async fn register(dir: &Path, choices: &DevSettings, process: &mut Child) -> Result<()> {
     let alive = || match process.try_wait() {
         Ok(None) => Ok(()),
-        _ => Err(launch::early_exit_error("the identity provider", &log_path(dir))),
+        _ => Err(process::early_exit_error("the identity provider", &log_path(dir))),
     };
     let listens = || async {
         let connected = tokio::net::TcpStream::connect(choices.oidc_addr()).await;
         connected.map_err(|error| Failure::other(error.to_string()))
     };
-    ready::poll_until("the identity provider", alive, listens).await?;
+    poll_until("the identity provider", alive, listens).await?;
     let provider = Kind::Provider(v1::IdentityProvider {
         name: PROVIDER_NAME.to_owned(),
         issuer: Some(v1::TokenIssuer { url: issuer_url(choices), ca_pem: String::new() }),

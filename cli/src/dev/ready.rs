@@ -1,50 +1,15 @@
 //! Readiness checks for `writ dev`. Each is polled until it succeeds; there are no fixed delays.
 
-use std::future::Future;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
-use writ_node::peer::PeerRole;
 use writ_proto::v1;
 
 use super::sample_logins;
-use super::state_files::DevSettings;
 use crate::args::Plane;
 use crate::client::AdminClient;
+use crate::dev_support::poll_until;
+use crate::dev_support::state_files::DevSettings;
 use crate::failure::{Failure, Result};
-use crate::pg_client;
-use crate::pg_client::PgTarget;
-
-/// How long a plane may take to become ready.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The polling interval.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Polls `ask` until it succeeds. Fails as soon as `alive` fails, or with the last error from `ask`
-/// after the timeout.
-pub(super) async fn poll_until<T, F>(
-    what: &str,
-    mut alive: impl FnMut() -> Result<()>,
-    mut ask: impl FnMut() -> F,
-) -> Result<T>
-where
-    F: Future<Output = Result<T>>,
-{
-    let deadline = Instant::now() + READY_TIMEOUT;
-    loop {
-        alive()?;
-        match ask().await {
-            Ok(answer) => return Ok(answer),
-            Err(failure) if Instant::now() >= deadline => {
-                let seconds = READY_TIMEOUT.as_secs();
-                return Err(Failure::other(format!(
-                    "{what} is not ready after {seconds} s: {failure}"
-                )));
-            }
-            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
-        }
-    }
-}
 
 /// Succeeds if the node of this kind is connected and has acknowledged the newest epoch.
 pub(super) async fn check_node_has_latest_epoch(
@@ -74,45 +39,6 @@ pub(super) async fn check_columns_classified(
         )),
         false => Ok(()),
     }
-}
-
-/// Succeeds if the edge has read the database's catalog. Otherwise the error is the edge's.
-pub(super) async fn check_database_reached(mut admin: AdminClient, database: &str) -> Result<()> {
-    let nodes = admin.list_edges(v1::Empty {}).await?.into_inner().edges;
-    if let Some(error) = nodes.iter().find_map(|it| it.database_errors.get(database)) {
-        return Err(Failure::other(error));
-    }
-    let has_reached = |it: &v1::EdgeStatus| {
-        it.kind() == v1::NodeKind::Edge
-            && it.connected
-            && it.served_epoch > 0
-            && it.unreachable_databases.is_empty()
-    };
-    nodes
-        .iter()
-        .any(has_reached)
-        .then_some(())
-        .ok_or_else(|| Failure::other("it has not read the database yet"))
-}
-
-/// Returns true if the database behind the edge `target` has a table with a column. The edge reports no
-/// classification for any other database.
-pub(super) async fn has_tables(target: &PgTarget) -> Result<bool> {
-    const SQL: &str = "SELECT FROM pg_catalog.pg_class WHERE oid >= 16384 AND relkind IN ('r', 'p') \
-        AND relpersistence <> 't' AND relnatts > 0 LIMIT 1";
-    let client = pg_client::connect(target, PeerRole::Edge).await?;
-    let rows = client.query(SQL, &[]).await;
-    Ok(!rows.map_err(|e| Failure::other(pg_client::format_error(&e)))?.is_empty())
-}
-
-/// Succeeds if `target` executes a statement.
-pub(super) async fn check_accepts_queries(target: &PgTarget, role: PeerRole) -> Result<()> {
-    let client = pg_client::connect(target, role).await?;
-    client
-        .simple_query("SELECT 1")
-        .await
-        .map_err(|e| Failure::other(pg_client::format_error(&e)))?;
-    Ok(())
 }
 
 /// Waits until a restarted plane is ready: the control plane answers, or the node listens and is

@@ -8,21 +8,18 @@ use writ_proto::v1;
 
 use super::bootstrap::{self, ENVIRONMENT};
 use super::guide::getting_started_text;
-use super::launch::{self, StartedPlanes, config_path};
-use super::mariadb::PrivateMariadb;
-use super::mysql::{self, MysqlTarget};
-use super::postgres::{self, PrivatePostgres, RESTRICTED_ROLE, WRITER_ROLE};
-use super::state_files::{DevSettings, RunFile, SECRETS_DIRECTORY, resolve_settings};
+use super::launch::{StartedPlanes, config_path};
 use super::targets::{HOST, SampleTargets, ca_file, control_plane_url, pg_service_file_path};
-use super::{demo, env, oidc, print_progress, process, ready, sample_logins, state_files};
+use super::{demo, oidc, ready, sample_logins};
 use crate::args::{DevStartArgs, Plane};
 use crate::client::AdminClient;
-use crate::commands::harden::RoleState;
+use crate::dev_support::state_files::{DevSettings, RunFile, SECRETS_DIRECTORY, resolve_settings};
+use crate::dev_support::{
+    check_accepts_queries, env, poll_until, print_progress, process, server_user, state_files,
+};
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
-use crate::pg_client::PgTarget;
 use crate::planes::{self, ControlPlaneFile, EdgeFile, LakeFile};
-use crate::{logging, pg_client};
-use writ_model::config::LoginKind;
+use crate::{engines, logging};
 
 /// The host names and addresses in each plane's certificate.
 const HOST_NAMES: [&str; 2] = ["localhost", "127.0.0.1"];
@@ -35,7 +32,7 @@ const DETACHED_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(180
 /// Runs `writ dev`.
 pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
     let dir = super::absolute_path(&args.dir.data_dir)?;
-    state_files::prepare_directory(&dir, postgres::runs_as_other_user()?)?;
+    state_files::prepare_directory(&dir, server_user::runs_as_other_user()?)?;
 
     let running = RunFile::load(&dir)?.unwrap_or_default();
     if let Some(pid) = running.pids().find(|pid| process::is_writ_process_for_dir(*pid, &dir)) {
@@ -68,7 +65,7 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
     if let Err(failure) = up {
         planes.stop(&dir).await;
         stop_provider();
-        let _ = launch::stop_database_servers(&dir, &choices);
+        let _ = engines::dev::stop_sample_servers(&dir, &choices);
         return Err(failure);
     }
 
@@ -87,7 +84,7 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
         .for_each(|pid| process::terminate(pid, &dir));
     planes.stop(&dir).await;
     stop_provider();
-    launch::stop_database_servers(&dir, &choices)?;
+    engines::dev::stop_sample_servers(&dir, &choices)?;
 
     let _ = std::fs::remove_file(dir.join("dev.env"));
     let _ = std::fs::remove_file(dir.join("run.toml"));
@@ -97,10 +94,8 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
 /// Chooses the settings of this run, and checks or installs what they need.
 fn prepare_settings(dir: &Path, args: &DevStartArgs) -> Result<DevSettings> {
     // Refuse a bad URL before the directory is bound to it.
-    match args.database_url.as_deref() {
-        Some(url) if state_files::is_mysql_url(url) => drop(MysqlTarget::parse(url)?),
-        Some(url) => drop(bootstrap::parse_external_url(url)?),
-        None => {}
+    if let Some(url) = &args.database_url {
+        engines::dev::database_for_url(url).check_url(url)?;
     }
 
     let mut choices = resolve_settings(dir, args.port_base, args.database_url.as_deref())?;
@@ -116,7 +111,8 @@ fn prepare_settings(dir: &Path, args: &DevStartArgs) -> Result<DevSettings> {
         )));
     }
 
-    choices.check_ports_free()?;
+    let databases = engines::dev::databases_in_use(&choices);
+    choices.check_ports_free(databases.iter().map(|it| it.edge_port(&choices).address))?;
     if choices.oidc {
         oidc::install(dir)?;
     }
@@ -137,17 +133,17 @@ async fn run_in_background(dir: &Path, demo: bool) -> Result<CommandOutcome> {
     }
 
     // The database URL, which may contain a password, and the ports are passed in `dev.toml`.
-    launch::detach_from_terminal(&mut command, &log)?;
+    process::detach_from_terminal(&mut command, &log)?;
     let mut child = command.spawn().map_err(|error| file_error(Path::new("writ"), error))?;
 
     let deadline = std::time::Instant::now() + DETACHED_TIMEOUT;
     while !dir.join("dev.env").exists() {
         if !matches!(child.try_wait(), Ok(None)) {
-            return Err(launch::early_exit_error("writ dev", &log));
+            return Err(process::early_exit_error("writ dev", &log));
         }
         if std::time::Instant::now() >= deadline {
             process::terminate(child.id(), dir);
-            return Err(launch::early_exit_error("writ dev timed out and", &log));
+            return Err(process::early_exit_error("writ dev timed out and", &log));
         }
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
@@ -164,14 +160,14 @@ async fn start_services(
     args: &DevStartArgs,
 ) -> Result<()> {
     if settings.database_url.is_none() {
-        PrivatePostgres::new(dir, settings).start().await?;
+        for database in engines::dev::databases_in_use(settings) {
+            database.start_sample_server(dir, settings).await?;
+        }
     }
-    if settings.mysql {
-        PrivateMariadb { dir, settings }.start().await?;
-    }
+
     let mut admin = start_control_plane(planes, dir, settings).await?;
     print_progress("control plane: adding users, environment and database");
-    let database = bootstrap::run(&mut admin, dir, settings).await?;
+    bootstrap::run(&mut admin, dir, settings).await?;
     let tokens = sample_logins::issue_all_tokens(dir).await?;
     if let Some(provider) = &mut provider {
         oidc::register(dir, settings, provider).await?;
@@ -182,18 +178,18 @@ async fn start_services(
     planes.start(dir, Plane::Lake).await?;
     let node = |kind| (admin.clone(), kind);
     let lake_node = node(v1::NodeKind::Lake);
-    ready::poll_until(
+    poll_until(
         "the lake",
         || planes.check_running(dir),
         || ready::check_node_has_latest_epoch(lake_node.0.clone(), lake_node.1),
     )
     .await?;
 
-    let targets = SampleTargets { dir, settings, database: database.as_deref(), tokens: &tokens };
+    let targets = SampleTargets { dir, settings, tokens: &tokens };
     start_edge(planes, &mut admin, &targets).await?;
     let auditor = targets.lake_target("AUDITOR")?;
-    let lake = || ready::check_accepts_queries(&auditor, PeerRole::Lake);
-    ready::poll_until("the lake's SQL", || planes.check_running(dir), lake).await?;
+    let lake = || check_accepts_queries(&auditor, PeerRole::Lake);
+    poll_until("the lake's SQL", || planes.check_running(dir), lake).await?;
     let demo = args.demo.then(|| demo::spawn(dir)).transpose()?;
     let identity_provider = provider.map(|it| it.id());
     let run = RunFile { identity_provider, demo, ..planes.pids_as_run_file(args.detach) };
@@ -208,81 +204,52 @@ async fn start_edge(
     admin: &mut AdminClient,
     targets: &SampleTargets<'_>,
 ) -> Result<()> {
-    let SampleTargets { dir, settings, database: postgres, .. } = *targets;
-    let is_sample = settings.database_url.is_none();
-    let mysql = mysql::find_database(dir, settings)?.map(|it| it.0);
-    let names: Vec<String> = postgres.map(str::to_owned).into_iter().chain(mysql.clone()).collect();
+    let SampleTargets { dir, settings, .. } = *targets;
+    let databases = engines::dev::databases_in_use(settings);
 
-    let edge = EdgeFile {
-        mysql_listen: mysql
-            .iter()
-            .map(|name| {
-                format!("{name}={}", settings.client_listen_addr(settings.edge_mysql_addr()))
-            })
-            .collect(),
-        always_watched: if is_sample { names.clone() } else { Vec::new() },
-        ..edge_config(dir, settings, join_token_for(admin, dir, Plane::Edge).await?)
-    };
+    let mut edge = edge_config(dir, settings, join_token_for(admin, dir, Plane::Edge).await?);
+    let mut names = Vec::new();
+    for database in &databases {
+        let name = database.entry_name(settings)?;
+        database.configure_edge(&mut edge, settings, &name);
+        names.push(name);
+    }
+    if settings.database_url.is_none() {
+        edge.always_watched.clone_from(&names);
+    }
     state_files::write_toml(&config_path(dir, Plane::Edge), &edge)?;
 
-    let sample = PrivatePostgres::new(dir, settings);
-    let setup = if is_sample { Some(sample.open_setup_session().await?) } else { None };
+    let administrator = targets.edge_login("ADMIN")?;
+    let mut startups = Vec::new();
+    for database in &databases {
+        startups.push(database.prepare_edge_start(dir, settings, &administrator).await?);
+    }
     planes.start(dir, Plane::Edge).await?;
 
     print_progress(&format!("edge: classifying the columns of {}", names.join(" and ")));
     let mut alive = || planes.check_running(dir);
-    if let Some(name) = &mysql {
-        ready::poll_until("the edge", &mut alive, || {
-            ready::check_database_reached(admin.clone(), name)
+    let mut to_classify = Vec::new();
+    for (startup, name) in startups.iter().zip(names) {
+        if poll_until("the edge", &mut alive, || startup.check_reached(admin.clone())).await? {
+            to_classify.push(name);
+        }
+    }
+    for name in to_classify {
+        poll_until("the edge", &mut alive, || {
+            ready::check_columns_classified(admin.clone(), name.clone())
         })
         .await?;
     }
 
-    // The roles of the other sample principals may not exist yet.
-    let administrator = targets.edge_target("ADMIN")?;
-    if is_sample
-        || (postgres.is_some()
-            && ready::poll_until("the edge", &mut alive, || ready::has_tables(&administrator))
-                .await?)
-    {
-        for name in names {
-            ready::poll_until("the edge", &mut alive, || {
-                ready::check_columns_classified(admin.clone(), name.clone())
-            })
-            .await?;
-        }
-    }
-
-    ready::poll_until("the edge", &mut alive, || {
+    poll_until("the edge", &mut alive, || {
         ready::check_node_has_latest_epoch(admin.clone(), v1::NodeKind::Edge)
     })
     .await?;
-    if postgres.is_some() {
-        ready::poll_until("the edge", &mut alive, || {
-            ready::check_accepts_queries(&administrator, PeerRole::Edge)
-        })
-        .await?;
-    }
-
-    if let Some(setup) = setup {
-        set_up_limited_roles(&sample, &setup, &administrator).await?;
+    for startup in &startups {
+        poll_until("the edge", &mut alive, || startup.check_serves_clients()).await?;
+        startup.finish().await?;
     }
     Ok(())
-}
-
-/// Sets up the restricted role and the writer role of the sample shop.
-async fn set_up_limited_roles(
-    postgres: &PrivatePostgres<'_>,
-    setup: &tokio_postgres::Client,
-    administrator: &PgTarget,
-) -> Result<()> {
-    print_progress(
-        "PostgreSQL: granting the unmasked columns to the restricted role and the writer role",
-    );
-    let session = pg_client::connect(administrator, PeerRole::Edge).await?;
-    let restricted = RoleState::read(&session, LoginKind::Restricted, RESTRICTED_ROLE).await?;
-    let writer = RoleState::read(&session, LoginKind::Writer, WRITER_ROLE).await?;
-    postgres.apply_hardening_script(setup, RoleState::setup_script(&[restricted, writer])).await
 }
 
 async fn start_control_plane(
@@ -321,7 +288,7 @@ async fn start_control_plane(
 
     state_files::write_toml(&config_path(dir, Plane::ControlPlane), &config)?;
     planes.start(dir, Plane::ControlPlane).await?;
-    ready::poll_until(
+    poll_until(
         "the control plane",
         || planes.check_running(dir),
         || sample_logins::admin_client(dir),

@@ -2,16 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use writ_proto::v1;
-
 use super::bootstrap::{SAMPLE_PRINCIPALS, SamplePrincipal};
-use super::env::{EnvFile, pid_variable_name};
-use super::mysql::{self, MysqlTarget};
 use super::oidc;
-use super::postgres::PrivatePostgres;
 use super::sample_logins::SampleTokens;
-use super::state_files::{DevSettings, RunFile};
 use crate::args::Plane;
+use crate::dev_support::env::{EnvFile, pid_variable_name};
+use crate::dev_support::state_files::{DevSettings, RunFile};
+use crate::engines::dev::{SampleLogin, databases_in_use};
 use crate::failure::{Failure, Result};
 use crate::pg_client::PgTarget;
 
@@ -37,8 +34,6 @@ pub(super) fn ca_file(dir: &Path) -> PathBuf {
 pub(super) struct SampleTargets<'a> {
     pub(super) dir: &'a Path,
     pub(super) settings: &'a DevSettings,
-    /// The name of the PostgreSQL database, if there is one.
-    pub(super) database: Option<&'a str>,
     pub(super) tokens: &'a [SampleTokens],
 }
 
@@ -52,31 +47,23 @@ impl SampleTargets<'_> {
         found.ok_or_else(|| Failure::other(format!("no sample principal {role}")))
     }
 
-    fn connection_target(
-        &self,
-        sample: &SamplePrincipal,
-        password: &str,
-        port: u16,
-        dbname: &str,
-    ) -> PgTarget {
-        PgTarget {
+    fn login_with_password(&self, sample: &SamplePrincipal, password: &str) -> SampleLogin {
+        SampleLogin {
+            role: sample.role,
             host: HOST.to_owned(),
-            port,
             user: sample.id.rsplit(':').next().unwrap_or(sample.id).to_owned(),
             password: password.to_owned(),
-            dbname: dbname.to_owned(),
-            ca: Some(ca_file(self.dir)),
+            ca: ca_file(self.dir),
         }
     }
 
-    pub(super) fn edge_target(&self, role: &str) -> Result<PgTarget> {
+    pub(super) fn edge_login(&self, role: &str) -> Result<SampleLogin> {
         let (sample, tokens) = self.principal_and_tokens_for_role(role)?;
-        Ok(self.connection_target(
-            sample,
-            &tokens.edge,
-            self.settings.edge_addr().port(),
-            self.database.unwrap_or_default(),
-        ))
+        Ok(self.login_with_password(sample, &tokens.edge))
+    }
+
+    fn edge_logins(&self) -> Result<Vec<SampleLogin>> {
+        SAMPLE_PRINCIPALS.iter().map(|sample| self.edge_login(sample.role)).collect()
     }
 
     pub(super) fn lake_target(&self, role: &str) -> Result<PgTarget> {
@@ -84,62 +71,22 @@ impl SampleTargets<'_> {
         let password = tokens.lake.as_deref();
         let password =
             password.ok_or_else(|| Failure::other(format!("{role} has no token for the lake")))?;
-        Ok(self.connection_target(
-            sample,
-            password,
-            self.settings.lake_sql_addr().port(),
-            LAKE_DATABASE,
-        ))
+
+        let login = self.login_with_password(sample, password);
+        Ok(login.pg_target(self.settings.lake_sql_addr().port(), LAKE_DATABASE))
     }
 
     /// Returns the connection services: one per sample principal for the edge, named after its
     /// role, and one for the auditor at the lake.
     pub(super) fn pg_service_entries(&self) -> Result<Vec<(String, PgTarget)>> {
+        let logins = self.edge_logins()?;
         let mut services = Vec::new();
-        if self.database.is_some() {
-            for sample in &SAMPLE_PRINCIPALS {
-                services.push((sample.role.to_lowercase(), self.edge_target(sample.role)?));
-            }
+        for database in databases_in_use(self.settings) {
+            services.extend(database.pg_services(self.settings, &logins)?);
         }
+
         services.push(("lake".to_owned(), self.lake_target("AUDITOR")?));
         Ok(services)
-    }
-
-    /// Sets the URLs of each database: the direct one, and one through the edge for each sample principal.
-    fn set_database_urls(&self, env: &mut EnvFile) -> Result<()> {
-        let Self { dir, settings, .. } = self;
-        if self.database.is_some() {
-            let sample =
-                || Ok::<_, Failure>(PrivatePostgres::new(dir, settings).app_role_target()?.url());
-            env.set("WRIT_DIRECT_URL", settings.database_url.clone().map_or_else(sample, Ok)?);
-            for sample in &SAMPLE_PRINCIPALS {
-                env.set(format!("WRIT_URL_{}", sample.role), self.edge_target(sample.role)?.url());
-            }
-        }
-
-        if let Some((_, direct)) = mysql::find_database(dir, settings)? {
-            env.set(
-                "WRIT_MYSQL_DIRECT_URL",
-                settings.database_url.clone().unwrap_or_else(|| direct.url()),
-            );
-            for sample in &SAMPLE_PRINCIPALS {
-                let PgTarget { host, user, password, ca, .. } = self.edge_target(sample.role)?;
-                let port = settings.edge_mysql_addr().port();
-                let dbname = direct.dbname.clone();
-                let target = MysqlTarget {
-                    host,
-                    port,
-                    user,
-                    password,
-                    dbname,
-                    tls: Some(v1::UpstreamTls::VerifyFull),
-                    ca,
-                };
-                env.set(format!("WRIT_MYSQL_URL_{}", sample.role), target.url());
-            }
-        }
-
-        Ok(())
     }
 
     pub(super) fn build_env_file(&self, run: RunFile) -> Result<EnvFile> {
@@ -153,7 +100,11 @@ impl SampleTargets<'_> {
         env.set("WRIT_LAKE", format!("{HOST}:{}", settings.lake_sql_addr().port()));
         env.set("WRIT_CA", ca_file(dir).display());
 
-        self.set_database_urls(&mut env)?;
+        let logins = self.edge_logins()?;
+        for database in databases_in_use(settings) {
+            database.set_url_variables(&mut env, dir, settings, &logins)?;
+        }
+
         env.set("PGSERVICEFILE", pg_service_file_path(dir).display());
         for (sample, tokens) in SAMPLE_PRINCIPALS.iter().zip(self.tokens) {
             env.set(format!("WRIT_TOKEN_{}", sample.role), &tokens.control_plane);
@@ -188,8 +139,8 @@ impl SampleTargets<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dev::env;
-    use crate::dev::state_files::resolve_settings;
+    use crate::dev_support::env;
+    use crate::dev_support::state_files::resolve_settings;
 
     #[test]
     fn dev_env_contains_every_expected_variable() {
@@ -201,12 +152,7 @@ mod tests {
             lake: Some(format!("lake-password-of-{}", sample.role)),
         };
         let tokens: Vec<SampleTokens> = SAMPLE_PRINCIPALS.iter().map(tokens).collect();
-        let targets = SampleTargets {
-            dir: dir.path(),
-            settings: &choices,
-            database: Some("shop"),
-            tokens: &tokens,
-        };
+        let targets = SampleTargets { dir: dir.path(), settings: &choices, tokens: &tokens };
         let run =
             RunFile { control_plane: Some(1), edge: Some(2), lake: Some(3), ..RunFile::default() };
         targets.build_env_file(run).expect("made").write(dir.path()).expect("written");
@@ -237,7 +183,7 @@ mod tests {
                 "{name} in {text}"
             );
         }
-        let agent = targets.edge_target("AGENT").expect("a target").url();
+        let agent = env::read_variable(dir.path(), "WRIT_URL_AGENT").expect("a variable");
         assert!(
             agent.starts_with(
                 "postgresql://copilot:password-of-AGENT@localhost:9001/shop?sslmode=verify-full"

@@ -9,7 +9,7 @@ use crate::pg_client::PgTarget;
 use crate::settings::write_private;
 
 /// Returns the name of the variable that holds a plane's process ID.
-pub(super) fn pid_variable_name(plane: Plane) -> &'static str {
+pub(crate) fn pid_variable_name(plane: Plane) -> &'static str {
     match plane {
         Plane::ControlPlane => "WRIT_PID_CONTROL_PLANE",
         Plane::Edge => "WRIT_PID_EDGE",
@@ -19,18 +19,18 @@ pub(super) fn pid_variable_name(plane: Plane) -> &'static str {
 
 /// Lines of `NAME='value'`.
 #[derive(Debug, Default)]
-pub(super) struct EnvFile {
+pub(crate) struct EnvFile {
     lines: Vec<(String, String)>,
 }
 
 impl EnvFile {
     /// Adds a variable.
-    pub(super) fn set(&mut self, name: impl Into<String>, value: impl std::fmt::Display) {
+    pub(crate) fn set(&mut self, name: impl Into<String>, value: impl std::fmt::Display) {
         self.lines.push((name.into(), value.to_string()));
     }
 
     /// Writes the file atomically.
-    pub(super) fn write(&self, dir: &Path) -> Result<()> {
+    pub(crate) fn write(&self, dir: &Path) -> Result<()> {
         let line = |(name, value): &(String, String)| format!("{name}={}\n", shell_quote(value));
         write_env_file(dir, &self.lines.iter().map(line).collect::<String>())
     }
@@ -42,7 +42,7 @@ fn write_env_file(dir: &Path, text: &str) -> Result<()> {
 
 /// Writes the file that `PGSERVICEFILE` names. `psql service=developer` reads its host, user and
 /// password there, which keeps them out of the process list.
-pub(super) fn write_pg_service_file(path: &Path, services: &[(String, PgTarget)]) -> Result<()> {
+pub(crate) fn write_pg_service_file(path: &Path, services: &[(String, PgTarget)]) -> Result<()> {
     write_private(path, &services.iter().map(format_service_entry).collect::<String>())
 }
 
@@ -58,7 +58,7 @@ fn format_service_entry((name, target): &(String, PgTarget)) -> String {
 }
 
 /// Returns a variable of an existing file. Its value must not contain a quote.
-pub(super) fn read_variable(dir: &Path, name: &str) -> Result<String> {
+pub(crate) fn read_variable(dir: &Path, name: &str) -> Result<String> {
     let path = dir.join("dev.env");
     let text = std::fs::read_to_string(&path).map_err(|error| file_error(&path, error))?;
     let value = text
@@ -68,7 +68,7 @@ pub(super) fn read_variable(dir: &Path, name: &str) -> Result<String> {
 }
 
 /// Changes one variable of an existing file.
-pub(super) fn update_variable(dir: &Path, name: &str, value: &str) -> Result<()> {
+pub(crate) fn update_variable(dir: &Path, name: &str, value: &str) -> Result<()> {
     let path = dir.join("dev.env");
     let text = std::fs::read_to_string(&path).map_err(|error| file_error(&path, error))?;
     write_env_file(dir, &replace_variable(&text, name, value))

@@ -1,11 +1,16 @@
-//! Identifies and stops the processes of `writ dev` by process ID.
+//! Detaches the processes of `writ dev`, and identifies and stops them by process ID.
 
 use std::ffi::OsStr;
+use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
+
+use crate::failure::{Failure, Result, file_error};
 
 /// How long a process may take to exit before it is killed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -17,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 ///
 /// A background process has a path in `dir` among its arguments. A foreground `writ dev` may have
 /// been given a relative path or none, so it holds `dir` open instead.
-pub(super) fn is_writ_process_for_dir(pid: u32, dir: &Path) -> bool {
+pub(crate) fn is_writ_process_for_dir(pid: u32, dir: &Path) -> bool {
     let Ok(stat) = std::fs::read_to_string(format!("/proc/{pid}/stat")) else { return false };
     // The state follows the command's name, which is in parentheses and may hold anything.
     let state = stat.rsplit(')').next().and_then(|rest| rest.trim_start().chars().next());
@@ -55,12 +60,12 @@ fn has_dir_open(pid: u32, dir: &Path) -> bool {
 
 /// Sends SIGTERM to `pid`, and SIGKILL if it has not exited within [`EXIT_TIMEOUT`]. Does nothing if
 /// the process does not belong to `dir`.
-pub(super) fn terminate(pid: u32, dir: &Path) {
+pub(crate) fn terminate(pid: u32, dir: &Path) {
     terminate_while(pid, || is_writ_process_for_dir(pid, dir));
 }
 
 /// Like [`terminate`], for a process that `is_running` recognizes.
-pub(super) fn terminate_while(pid: u32, is_running: impl Fn() -> bool) {
+pub(crate) fn terminate_while(pid: u32, is_running: impl Fn() -> bool) {
     let Some(id) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { return };
     if !is_running() {
         return;
@@ -77,11 +82,30 @@ pub(super) fn terminate_while(pid: u32, is_running: impl Fn() -> bool) {
     }
 }
 
+/// Detaches a command from the terminal: it gets its own process group, no input, and writes its
+/// output to `log`.
+pub(crate) fn detach_from_terminal(command: &mut Command, log: &Path) -> Result<()> {
+    let open = || -> std::io::Result<(File, File)> {
+        if let Some(parent) = log.parent() {
+            std::fs::create_dir_all(parent)?;
+        }
+        let out = File::options().create(true).append(true).open(log)?;
+        Ok((out.try_clone()?, out))
+    };
+    let (out, err) = open().map_err(|error| file_error(log, error))?;
+    command.process_group(0).stdin(Stdio::null()).stdout(out).stderr(err);
+    Ok(())
+}
+
+/// Returns the error for a process that exited during startup, with the last line of its log.
+pub(crate) fn early_exit_error(what: &str, log: &Path) -> Failure {
+    let text = std::fs::read_to_string(log).unwrap_or_default();
+    let last = text.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no output");
+    Failure::other(format!("{what} ended: {}; its log is {}", last.trim(), log.display()))
+}
+
 #[cfg(test)]
 mod tests {
-    use std::os::unix::process::CommandExt;
-    use std::process::{Command, Stdio};
-
     use super::*;
 
     #[test]
@@ -121,7 +145,7 @@ mod tests {
         assert!(is_recognized("writ", &inside, Stdio::null(), dir));
         assert!(!is_recognized("writ", elsewhere, Stdio::null(), dir), "another instance");
         assert!(!is_recognized("editor", &inside, Stdio::null(), dir), "another program");
-        let open = std::fs::File::open(dir).expect("opened");
+        let open = File::open(dir).expect("opened");
         assert!(is_recognized("writ", elsewhere, open.into(), dir), "a foreground supervisor");
     }
 }

@@ -15,52 +15,52 @@ use crate::failure::{Failure, Result, file_error};
 use crate::settings::write_private;
 
 /// The subdirectory that holds passwords.
-pub(super) const SECRETS_DIRECTORY: &str = "secrets";
+pub(crate) const SECRETS_DIRECTORY: &str = "secrets";
 /// The default first port.
-pub(super) const PORT_BASE: u16 = 7400;
+pub(crate) const PORT_BASE: u16 = 7400;
 /// Maximum number of consecutive ports used.
 const PORT_COUNT: u16 = 12;
 
 /// The contents of `dev.toml`: settings that are chosen at the first start and reused afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct DevSettings {
+pub(crate) struct DevSettings {
     /// The first port.
-    pub(super) port_base: u16,
+    pub(crate) port_base: u16,
     /// The URL of an external database. `None` selects a private PostgreSQL with the sample shop.
-    pub(super) database_url: Option<String>,
-    /// Where the private PostgreSQL keeps its data.
-    pub(super) postgres_dir: PathBuf,
+    pub(crate) database_url: Option<String>,
+    /// Where the private database servers keep their data.
+    pub(crate) postgres_dir: PathBuf,
     /// True once the directory has been started with `--oidc`.
-    pub(super) oidc: bool,
+    pub(crate) oidc: bool,
     /// True once the directory has been started with `--mysql`.
-    pub(super) mysql: bool,
+    pub(crate) mysql: bool,
     /// A superuser's URL for the server that holds the sample shop, if it is not a private one.
-    pub(super) sample_server: Option<String>,
+    pub(crate) sample_server: Option<String>,
     /// True if the planes listen on all addresses.
-    pub(super) in_container: bool,
+    pub(crate) in_container: bool,
 }
 
 impl DevSettings {
     fn addr_at_port_offset(&self, offset: u16) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.port_base + offset).into()
     }
-    pub(super) fn control_plane_addr(&self) -> SocketAddr {
+    pub(crate) fn control_plane_addr(&self) -> SocketAddr {
         self.addr_at_port_offset(0)
     }
-    pub(super) fn edge_addr(&self) -> SocketAddr {
+    pub(crate) fn edge_addr(&self) -> SocketAddr {
         self.addr_at_port_offset(1)
     }
-    pub(super) fn lake_ingest_addr(&self) -> SocketAddr {
+    pub(crate) fn lake_ingest_addr(&self) -> SocketAddr {
         self.addr_at_port_offset(2)
     }
-    pub(super) fn lake_sql_addr(&self) -> SocketAddr {
+    pub(crate) fn lake_sql_addr(&self) -> SocketAddr {
         self.addr_at_port_offset(3)
     }
-    pub(super) fn postgres_addr(&self) -> SocketAddr {
+    pub(crate) fn postgres_addr(&self) -> SocketAddr {
         self.addr_at_port_offset(4)
     }
     /// Returns a plane's address for metrics. All three use one port, on different loopback addresses.
-    pub(super) fn metrics_addr(&self, plane: Plane) -> SocketAddr {
+    pub(crate) fn metrics_addr(&self, plane: Plane) -> SocketAddr {
         let host = match plane {
             Plane::Edge => 1,
             Plane::ControlPlane => 2,
@@ -69,35 +69,33 @@ impl DevSettings {
         (Ipv4Addr::new(127, 0, 0, host), self.addr_at_port_offset(5).port()).into()
     }
     /// Returns the listen address for a port that clients use.
-    pub(super) fn client_listen_addr(&self, address: SocketAddr) -> SocketAddr {
+    pub(crate) fn client_listen_addr(&self, address: SocketAddr) -> SocketAddr {
         if self.in_container { (Ipv4Addr::UNSPECIFIED, address.port()).into() } else { address }
     }
-    pub(super) fn oidc_addr(&self) -> SocketAddr {
+    pub(crate) fn oidc_addr(&self) -> SocketAddr {
         self.addr_at_port_offset(6)
     }
-    pub(super) fn http_addr(&self) -> SocketAddr {
+    pub(crate) fn http_addr(&self) -> SocketAddr {
         self.addr_at_port_offset(7)
     }
-    pub(super) fn console_addr(&self) -> SocketAddr {
+    pub(crate) fn console_addr(&self) -> SocketAddr {
         self.addr_at_port_offset(8)
     }
-    pub(super) fn mcp_addr(&self) -> SocketAddr {
+    pub(crate) fn mcp_addr(&self) -> SocketAddr {
         self.addr_at_port_offset(9)
     }
-    pub(super) fn edge_mysql_addr(&self) -> SocketAddr {
+    pub(crate) fn edge_mysql_addr(&self) -> SocketAddr {
         self.addr_at_port_offset(10)
     }
-    pub(super) fn mariadb_addr(&self) -> SocketAddr {
+    pub(crate) fn mariadb_addr(&self) -> SocketAddr {
         self.addr_at_port_offset(11)
     }
 
-    /// Returns false if the only database is an external MySQL one.
-    pub(super) fn has_postgres(&self) -> bool {
-        !self.database_url.as_deref().is_some_and(is_mysql_url)
-    }
-
-    /// Fails if one of the planes' ports is in use, and names the first such port.
-    pub(super) fn check_ports_free(&self) -> Result<()> {
+    /// Fails if one of the planes' ports or of the edge's `database_ports` is in use, and names the first such port.
+    pub(crate) fn check_ports_free(
+        &self,
+        database_ports: impl Iterator<Item = SocketAddr>,
+    ) -> Result<()> {
         let planes = [
             self.control_plane_addr(),
             self.edge_addr(),
@@ -108,14 +106,14 @@ impl DevSettings {
         planes
             .into_iter()
             .chain(self.oidc.then(|| [self.oidc_addr(), self.http_addr()]).into_iter().flatten())
-            .chain((self.mysql || !self.has_postgres()).then(|| self.edge_mysql_addr()))
+            .chain(database_ports)
             .try_for_each(check_port_free)
     }
 }
 
 /// Checks that this version can use the `writ dev` directory and the subdirectories of `planes`,
 /// without changing them.
-pub(super) fn check_formats(dir: &Path, planes: &[Plane]) -> Result<()> {
+pub(crate) fn check_formats(dir: &Path, planes: &[Plane]) -> Result<()> {
     directory::check_format(dir, DirectoryKind::Dev)
         .map_err(|error| format_failure(dir, &error))?;
     for plane in planes {
@@ -128,7 +126,7 @@ pub(super) fn check_formats(dir: &Path, planes: &[Plane]) -> Result<()> {
 /// databases outside it, which are unusable without the passwords inside it.
 fn format_failure(dir: &Path, error: &NodeError) -> Failure {
     if matches!(error, NodeError::DevelopmentBuild { .. })
-        && let Ok(databases) = super::postgres::data_dir(dir)
+        && let Ok(databases) = super::server_user::data_dir(dir)
         && !databases.starts_with(dir)
         && databases.exists()
     {
@@ -139,7 +137,7 @@ fn format_failure(dir: &Path, error: &NodeError) -> Failure {
 
 /// Checks the `writ dev` directory, creates it if needed, and restricts it to its owner. If `passable`
 /// is set, other users may traverse it to reach their own subdirectories.
-pub(super) fn prepare_directory(dir: &Path, passable: bool) -> Result<()> {
+pub(crate) fn prepare_directory(dir: &Path, passable: bool) -> Result<()> {
     check_formats(dir, &Plane::ALL)?;
     directory::ensure_format(dir, DirectoryKind::Dev)?;
 
@@ -149,7 +147,7 @@ pub(super) fn prepare_directory(dir: &Path, passable: bool) -> Result<()> {
 }
 
 /// Fails if `address` is in use.
-pub(super) fn check_port_free(address: SocketAddr) -> Result<()> {
+pub(crate) fn check_port_free(address: SocketAddr) -> Result<()> {
     TcpListener::bind(address).map(drop).map_err(|error| {
         Failure::other(format!(
             "port {} is taken ({error}); stop the process that uses it, or choose another --port-base (up to {PORT_COUNT} consecutive ports are needed)",
@@ -160,7 +158,7 @@ pub(super) fn check_port_free(address: SocketAddr) -> Result<()> {
 
 /// Loads or creates the settings for this run, and saves them. The ports of an existing directory
 /// and the password may change, but its database may not.
-pub(super) fn resolve_settings(
+pub(crate) fn resolve_settings(
     dir: &Path,
     port_base: Option<u16>,
     database_url: Option<&str>,
@@ -184,7 +182,7 @@ pub(super) fn resolve_settings(
         None => DevSettings {
             port_base: PORT_BASE,
             database_url: database_url.map(str::to_owned),
-            postgres_dir: super::postgres::data_dir(dir)?,
+            postgres_dir: super::server_user::data_dir(dir)?,
             oidc: false,
             mysql: false,
             sample_server: None,
@@ -204,43 +202,39 @@ pub(super) fn resolve_settings(
     Ok(choices)
 }
 
-pub(super) fn is_mysql_url(url: &str) -> bool {
-    url.starts_with("mysql://") || url.starts_with("mariadb://")
-}
-
 fn url_without_password(url: &str) -> String {
     let removed = |mut url: url::Url| url.set_password(None).ok().map(|()| url.into());
     url::Url::parse(url).ok().and_then(removed).unwrap_or_else(|| url.to_owned())
 }
 
 /// Loads the settings of a directory that was started before.
-pub(super) fn load_settings(dir: &Path) -> Result<DevSettings> {
+pub(crate) fn load_settings(dir: &Path) -> Result<DevSettings> {
     read_toml(&dir.join("dev.toml"))?.ok_or_else(|| super::not_running_error(dir))
 }
 
 /// The contents of `run.toml`: the IDs of the running processes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct RunFile {
+pub(crate) struct RunFile {
     /// The process that runs all planes, or that waits for Ctrl-C.
-    pub(super) supervisor: Option<u32>,
+    pub(crate) supervisor: Option<u32>,
     /// With `--separate`, each plane's process.
-    pub(super) control_plane: Option<u32>,
-    pub(super) edge: Option<u32>,
-    pub(super) lake: Option<u32>,
+    pub(crate) control_plane: Option<u32>,
+    pub(crate) edge: Option<u32>,
+    pub(crate) lake: Option<u32>,
     /// With `--oidc`, the identity provider's process.
-    pub(super) identity_provider: Option<u32>,
+    pub(crate) identity_provider: Option<u32>,
     /// With `--demo`, the process that generates traffic.
-    pub(super) demo: Option<u32>,
+    pub(crate) demo: Option<u32>,
 }
 
 impl RunFile {
-    pub(super) fn load(dir: &Path) -> Result<Option<Self>> {
+    pub(crate) fn load(dir: &Path) -> Result<Option<Self>> {
         read_toml(&dir.join("run.toml"))
     }
-    pub(super) fn save(&self, dir: &Path) -> Result<()> {
+    pub(crate) fn save(&self, dir: &Path) -> Result<()> {
         write_toml(&dir.join("run.toml"), self)
     }
-    pub(super) fn pid_mut(&mut self, plane: Plane) -> &mut Option<u32> {
+    pub(crate) fn pid_mut(&mut self, plane: Plane) -> &mut Option<u32> {
         match plane {
             Plane::ControlPlane => &mut self.control_plane,
             Plane::Edge => &mut self.edge,
@@ -249,7 +243,7 @@ impl RunFile {
     }
     /// Returns all process IDs in shutdown order, with the edge before the planes that it depends
     /// on.
-    pub(super) fn pids(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn pids(&self) -> impl Iterator<Item = u32> {
         [
             self.demo,
             self.supervisor,
@@ -274,7 +268,7 @@ fn read_toml<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
 }
 
 /// Writes a TOML file that only its owner can read.
-pub(super) fn write_toml(path: &Path, value: &impl Serialize) -> Result<()> {
+pub(crate) fn write_toml(path: &Path, value: &impl Serialize) -> Result<()> {
     let text = toml::to_string(value).map_err(|error| file_error(path, error))?;
     write_private(path, &text)
 }

@@ -5,98 +5,13 @@ mod databases;
 pub(crate) mod machine;
 mod web;
 
-use serde_json::{Value, json};
 use writ_proto::v1;
 
 use crate::client;
+use crate::doctor_report::{Report, Severity};
 use crate::failure::{CommandOutcome, Result};
-use crate::output::{OutputFormat, now_micros, print_json, say};
+use crate::output::now_micros;
 use crate::settings::ClientSettings;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Severity {
-    Ok,
-    Warning,
-    Failure,
-}
-
-/// The result of one check.
-#[derive(Debug)]
-struct Finding {
-    severity: Severity,
-    check: &'static str,
-    message: String,
-    /// What to do about it. Empty if the check passed.
-    fix: String,
-}
-
-/// The findings so far, in the order in which they are shown.
-#[derive(Debug, Default)]
-struct Report(Vec<Finding>);
-
-impl Report {
-    fn add(
-        &mut self,
-        severity: Severity,
-        check: &'static str,
-        message: impl Into<String>,
-        fix: impl Into<String>,
-    ) {
-        self.0.push(Finding { severity, check, message: message.into(), fix: fix.into() });
-    }
-
-    fn warn(&mut self, check: &'static str, message: impl Into<String>, fix: impl Into<String>) {
-        self.add(Severity::Warning, check, message, fix);
-    }
-
-    fn fail(&mut self, check: &'static str, message: impl Into<String>, fix: impl Into<String>) {
-        self.add(Severity::Failure, check, message, fix);
-    }
-
-    /// Records that `check` passed, unless it has found a problem.
-    fn pass_if_no_findings(&mut self, check: &'static str, message: impl Into<String>) {
-        if self.0.iter().all(|finding| finding.check != check) {
-            self.add(Severity::Ok, check, message, "");
-        }
-    }
-
-    fn count_with_severity(&self, severity: Severity) -> usize {
-        self.0.iter().filter(|finding| finding.severity == severity).count()
-    }
-
-    fn print(&self, format: OutputFormat) {
-        let status = |finding: &Finding| match finding.severity {
-            Severity::Ok => "ok",
-            Severity::Warning => "warn",
-            Severity::Failure => "fail",
-        };
-
-        if format == OutputFormat::Json {
-            let row = |it: &Finding| json!({ "status": status(it), "check": it.check, "message": it.message, "fix": it.fix });
-            return print_json(&self.0.iter().map(row).collect::<Value>());
-        }
-
-        for finding in &self.0 {
-            say!(
-                "{:<5} {:<16} {}",
-                status(finding),
-                finding.check,
-                finding.message.replace('\n', " ")
-            );
-            if !finding.fix.is_empty() {
-                say!("{:22} → {}", "", finding.fix);
-            }
-        }
-
-        match (
-            self.count_with_severity(Severity::Failure),
-            self.count_with_severity(Severity::Warning),
-        ) {
-            (0, 0) => say!("\nAll checks passed."),
-            (failures, warnings) => say!("\nFailures: {failures}. Warnings: {warnings}."),
-        }
-    }
-}
 
 /// Runs `writ doctor`.
 pub(crate) async fn run(settings: &ClientSettings) -> CommandOutcome {

@@ -75,6 +75,8 @@ fn os_specific_client_code_stays_in_the_platform_module() {
         "node/src/platform/",
         "core/testkit/",
         "cli/src/dev/",
+        "cli/src/dev_support/",
+        "cli/src/engines/mysql/dev/",
         "cli/src/setup/machine.rs",
         "cli/src/planes/lake.rs",
         "cli/src/planes/sd_notify.rs",

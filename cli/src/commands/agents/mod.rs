@@ -1,7 +1,6 @@
 //! `writ agent`: starts, lists and stops delegations.
 
 pub(crate) mod mcp;
-mod mysql;
 pub(crate) mod program;
 
 use serde_json::{Value, json};

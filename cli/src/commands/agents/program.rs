@@ -7,7 +7,6 @@ use std::process::ExitStatus;
 use futures::{FutureExt, StreamExt};
 use tokio::process::Command;
 use writ_model::config::DatabaseEngine;
-use writ_model::database_reference::qualified_name;
 use writ_node::platform::{self, StopSignal};
 use writ_proto::v1;
 
@@ -15,15 +14,12 @@ use super::{delegation_request, find_mcp_url, revoke_delegation};
 use crate::args::RunAgent;
 use crate::client::{self, AdminClient};
 use crate::commands::approvals::announce;
-use crate::commands::auth::{name_without_kind, split_edge_address};
-use crate::commands::connect::find_fastest_edge;
+use crate::edge_route::{name_without_kind, split_edge_address};
+use crate::engines;
+use crate::engines::agent::{AgentLogin, ProgramEnvironment};
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{format_duration, print_note};
 use crate::settings::ClientSettings;
-
-/// The variables, besides Writ's own, through which libpq would find another login or server.
-const LIBPQ_OVERRIDE_VARIABLES: [&str; 5] =
-    ["PGSERVICE", "PGSERVICEFILE", "PGPASSFILE", "PGHOSTADDR", "PGSSLCERT"];
 
 /// The time that a program has to exit by itself before each signal.
 const STOP_GRACE: std::time::Duration = std::time::Duration::from_secs(3);
@@ -47,43 +43,14 @@ pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<Co
         announce::spawn_approval_announcer(settings, move |request| request.delegation == own);
 
     let ran = async {
-        let mut databases = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
-        databases.retain(|database| database.environment == delegation.environment);
-        let of_engine = |engine| {
-            databases
-                .iter()
-                .filter(|it| client::engine_of(it).is_ok_and(|it| it == engine))
-                .cloned()
-                .collect::<Vec<_>>()
-        };
-
-        let postgres = of_engine(DatabaseEngine::Postgresql);
-        let mut variables =
-            connection_env_vars(settings, &mut admin, &delegation, &postgres, args.edge.clone())
-                .await?;
-
-        let mysql = of_engine(DatabaseEngine::Mysql);
-        let mut options = None;
-        if !mysql.is_empty() {
-            let dir = options
-                .insert(tempfile::tempdir().map_err(|it| {
-                    Failure::other(format!("could not create a temporary directory: {it}"))
-                })?)
-                .path();
-            variables.extend(
-                super::mysql::connection_env_vars(
-                    settings,
-                    &mysql,
-                    name_without_kind(agent),
-                    &reply.token,
-                    dir,
-                )
-                .await?,
-            );
-        }
-
-        variables
-            .extend([("WRIT_TOKEN", reply.token.clone()), ("PGPASSWORD", reply.token.clone())]);
+        let ProgramEnvironment { variables, directories: _directories } = build_environment(
+            settings,
+            &mut admin,
+            &delegation,
+            &reply.token,
+            args.edge.as_deref(),
+        )
+        .await?;
         supervise_child_process(&args.command, variables, std::future::pending()).await.map_err(
             |error| {
                 let program =
@@ -108,44 +75,47 @@ pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<Co
     exit_with_status(settings, status).await
 }
 
-/// Returns the variables that tell the program where to connect, with those for its PostgreSQL `databases`.
-async fn connection_env_vars(
+/// Returns the variables and the files that tell the program where to connect.
+async fn build_environment(
     settings: &ClientSettings,
     admin: &mut AdminClient,
     delegation: &v1::Delegation,
-    databases: &[v1::Database],
-    edge: Option<String>,
-) -> Result<Vec<(&'static str, String)>> {
-    let ca = std::path::absolute(settings.ca_path()?).unwrap_or_default().display().to_string();
-    let mut variables = vec![
+    token: &str,
+    edge: Option<&str>,
+) -> Result<ProgramEnvironment> {
+    let mut databases = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
+    databases.retain(|database| database.environment == delegation.environment);
+
+    let ca_file =
+        std::path::absolute(settings.ca_path()?).unwrap_or_default().display().to_string();
+    let mut environment = ProgramEnvironment::default();
+    environment.variables.extend([
         ("WRIT_CONTROL_PLANE", settings.control_plane_url()?.to_owned()),
-        ("WRIT_CA", ca.clone()),
+        ("WRIT_CA", ca_file.clone()),
         ("WRIT_DELEGATION", delegation.id.clone()),
-        ("PGUSER", name_without_kind(&delegation.agent).to_owned()),
-        ("PGSSLMODE", "verify-full".to_owned()),
-        ("PGSSLROOTCERT", ca),
-    ];
-
+        ("WRIT_TOKEN", token.to_owned()),
+    ]);
     if let Ok(url) = find_mcp_url(admin, Some(&delegation.environment)).await {
-        variables.push(("WRIT_MCP_URL", url));
-    }
-    if let [only] = databases {
-        variables.push(("PGDATABASE", only.name.clone()));
+        environment.variables.push(("WRIT_MCP_URL", url));
     }
 
-    let edge = match (edge, databases.first()) {
-        (Some(edge), _) => edge,
-        (None, Some(database)) => {
-            find_fastest_edge(settings, &qualified_name(&database.environment, &database.name))
-                .await?
-        }
-        (None, None) => return Ok(variables),
-    };
+    let user = name_without_kind(&delegation.agent);
+    let login = AgentLogin { settings, user, token, ca_file: &ca_file, edge };
+    for engine in DatabaseEngine::ALL {
+        let mut of_engine = databases.clone();
+        of_engine.retain(|database| client::engine_of(database).is_ok_and(|it| it == engine));
 
-    let (host, port) = split_edge_address(&edge)?;
-    variables.extend([("PGHOST", host.to_string()), ("PGPORT", port.to_string())]);
-    variables.push(("WRIT_EDGE", edge));
-    Ok(variables)
+        let configurator = engines::commands_for(engine).agent;
+        configurator.configure_clients(&login, &of_engine, &mut environment).await?;
+    }
+    Ok(environment)
+}
+
+/// Returns true if a database client would find another login or server through this variable.
+fn is_overriding_variable(name: &str) -> bool {
+    DatabaseEngine::ALL
+        .into_iter()
+        .any(|engine| engines::commands_for(engine).agent.overriding_variables().contains(&name))
 }
 
 /// Ends this process with the status that a shell would report for the program.
@@ -172,7 +142,7 @@ pub(crate) async fn supervise_child_process(
         if name.to_ascii_uppercase().to_str().is_some_and(|name| {
             name.starts_with("WRIT_")
                 || name.starts_with("ACTIONS_ID_TOKEN_REQUEST_")
-                || LIBPQ_OVERRIDE_VARIABLES.contains(&name)
+                || is_overriding_variable(name)
         }) {
             child.env_remove(name);
         }

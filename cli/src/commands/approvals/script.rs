@@ -14,8 +14,7 @@ use writ_proto::v1::{self, query_update::Update};
 
 use super::status_word;
 use crate::client::AdminClient;
-use crate::commands::auth::edge_target;
-use crate::commands::connect::find_fastest_edge;
+use crate::edge_route::{edge_target, find_fastest_edge};
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::output::{
     OutputFormat, escape_unprintable, format_inline, print_json, print_result, render_grid, say,

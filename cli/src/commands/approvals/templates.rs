@@ -7,9 +7,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use writ_model::approval::digest_list::DigestList;
 use writ_model::approval::template::SUSPENDED_REASON;
-use writ_model::approval::template::{
-    PROPOSAL_SQL_PREFIX, PROPOSAL_SQL_SUFFIX, Template, TemplateProposal,
-};
+use writ_model::approval::template::{Template, TemplateProposal};
+use writ_model::config::DatabaseEngine;
 use writ_model::{DurationMs, GroupName, PrincipalId};
 use writ_proto::v1::command::Command;
 use writ_proto::v1::{self, ApprovalStatus};
@@ -17,9 +16,11 @@ use writ_proto::v1::{self, ApprovalStatus};
 use super::{script, status_word};
 use crate::args::{TemplatesCommand, parse_duration_ms};
 use crate::client::{self, AdminClient};
+use crate::edge_route::find_fastest_edge;
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::output::{format_relative, format_time, now_micros, print_result, print_rows};
 use crate::settings::ClientSettings;
+use crate::{engines, token_exchange};
 
 /// The content of a template file. `docs/guides/templates.md` describes the keys.
 #[derive(Deserialize)]
@@ -157,9 +158,14 @@ pub(crate) async fn submit_proposal(
 ) -> Result<String> {
     let edge = match edge {
         Some(edge) => edge,
-        None => crate::commands::connect::find_fastest_edge(settings, database).await?,
+        None => find_fastest_edge(settings, database).await?,
     };
-    propose_through_edge(settings, &edge, database, &json!(proposal).to_string()).await
+    let credentials = token_exchange::for_database(settings, database).await?;
+
+    let engine = credentials.engine.unwrap_or(DatabaseEngine::USER_DEFAULT);
+    let queries = engines::commands_for(engine).queries;
+    let proposal = json!(proposal).to_string();
+    queries.propose_template(settings, database, &edge, &credentials, &proposal).await
 }
 
 async fn propose(
@@ -234,23 +240,4 @@ fn template_row(approval: &v1::Approval) -> Option<Value> {
         json!(is_active.then(|| format_relative(approval.expires_at_micros, now_micros())));
     value["expires_at"] = json!(is_active.then(|| format_time(approval.expires_at_micros)));
     Some(value)
-}
-
-/// Sends an edge a proposed template. Returns the id of its request.
-async fn propose_through_edge(
-    settings: &ClientSettings,
-    edge: &str,
-    database: &str,
-    proposal: &str,
-) -> Result<String> {
-    let session = crate::commands::auth::connect_to_edge(settings, edge, database).await?;
-    let call =
-        format!("{PROPOSAL_SQL_PREFIX}{}{PROPOSAL_SQL_SUFFIX}", proposal.replace('\'', "''"));
-    let Err(answer) = session.simple_query(&call).await else {
-        return Err(Failure::other("the edge does not support templates; upgrade it"));
-    };
-
-    let detail = answer.as_db_error().and_then(|it| it.detail()).unwrap_or_default();
-    let id = detail.split_whitespace().find_map(|it| it.strip_prefix("request="));
-    id.map(str::to_owned).ok_or_else(|| Failure::other(crate::pg_client::format_error(&answer)))
 }

@@ -15,21 +15,22 @@ use writ_model::DurationMs;
 use writ_model::approval::deployment::{
     COMMAND_FAILED, COMMAND_SUCCEEDED, DeploymentAllowance, DeploymentReport, RequestedDeployment,
 };
-use writ_model::config::DatabaseEngine;
 use writ_model::database_reference::qualified_name;
 use writ_proto::v1::{self, ApprovalStatus};
 
-use super::local_port::{self, LocalAccess};
-use super::route::{EdgeRoute, connect_tcp, find_fastest_edge};
+use super::local_port;
 use crate::args::MigrateArgs;
 use crate::client::{self, AdminClient};
 use crate::commands::agents::program::{exit_with_status, supervise_child_process};
 use crate::commands::approvals::announce;
-use crate::commands::auth::split_edge_address;
+use crate::edge_route::{
+    EdgeRoute, connect_tcp, edge_for_engine, find_fastest_edge, split_edge_address,
+};
+use crate::engines::connect::LocalAccess;
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::output::print_note;
-use crate::planes;
 use crate::settings::ClientSettings;
+use crate::{engines, planes};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest outage of the control plane that a waiting request or the final call outlasts.
@@ -143,7 +144,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
     let mut admin = client::connect(settings).await?;
     let entry = client::find_database(&mut admin, &args.database).await?;
     let engine = client::engine_of(&entry)?;
-    let edge = super::route::edge_for_engine(args.edge.as_deref(), engine);
+    let edge = edge_for_engine(args.edge.as_deref(), engine);
     let v1::Database { environment, name: database, .. } = entry;
     let reference = qualified_name(&environment, &database);
 
@@ -254,12 +255,8 @@ async fn run_migration_tool(
 ) -> Result<ExitStatus> {
     let (listener, port) = super::bind_local_port(0).await?;
     let password = hex::encode(rand::random::<[u8; 16]>());
-    let variables = match route.engine {
-        DatabaseEngine::Postgresql => connection_env_vars(port, &route.database, &password),
-        DatabaseEngine::Mysql => {
-            super::mysql::connection_env_vars(port, &route.database, &password)
-        }
-    };
+    let connector = engines::commands_for(route.engine).connect;
+    let variables = connector.migration_variables(&route.database, port, &password);
 
     let id = own.id.clone();
     let _announcer = announce::spawn_approval_announcer(&route.settings, move |request| {
@@ -282,21 +279,6 @@ async fn run_migration_tool(
         }
         (Ok(status), _) => Ok(status),
     }
-}
-
-/// Returns the variables that tell a tool where to connect. The local port replaces the user's name.
-fn connection_env_vars(port: u16, database: &str, password: &str) -> Vec<(&'static str, String)> {
-    let place = format!("127.0.0.1:{port}/{database}?sslmode=disable");
-    vec![
-        ("DATABASE_URL", format!("postgresql://writ:{password}@{place}")),
-        ("JDBC_DATABASE_URL", format!("jdbc:postgresql://{place}&user=writ&password={password}")),
-        ("PGHOST", "127.0.0.1".to_owned()),
-        ("PGPORT", port.to_string()),
-        ("PGDATABASE", database.to_owned()),
-        ("PGUSER", "writ".to_owned()),
-        ("PGPASSWORD", password.to_owned()),
-        ("PGSSLMODE", "disable".to_owned()),
-    ]
 }
 
 fn deployment_from_args(args: &MigrateArgs) -> Result<RequestedDeployment> {

@@ -2,12 +2,9 @@
 
 mod local_port;
 pub(crate) mod migrate;
-mod mysql;
-mod route;
 
 use std::io::Write;
 use std::net::Ipv4Addr;
-use std::process::Command;
 use std::sync::Arc;
 
 use aws_lc_rs::hmac;
@@ -17,17 +14,14 @@ use tokio::task::JoinHandle;
 use writ_model::config::DatabaseEngine;
 use writ_node::platform;
 
-use self::local_port::LocalAccess;
-pub(crate) use self::mysql::call_mysql_edge;
-use self::route::EdgeRoute;
-pub(crate) use self::route::find_fastest_edge;
-use super::auth::{name_without_kind, split_edge_address};
 use crate::args::ConnectArgs;
+use crate::edge_route::{EdgeRoute, name_without_kind};
+use crate::engines::connect::{ClientProgram, LocalAccess};
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::federated_login::lock_saved_login;
 use crate::output::print_result;
-use crate::planes;
 use crate::settings::{ClientSettings, path_beside_saved_login, read_or_create_secret};
+use crate::{engines, planes};
 
 /// Runs `writ connect`.
 pub(crate) async fn run(settings: &ClientSettings, args: &ConnectArgs) -> Result<CommandOutcome> {
@@ -38,48 +32,21 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ConnectArgs) -> Result
         return serve_local_port(settings, route, port, args.any_local_user).await;
     }
 
-    if route.engine == DatabaseEngine::Mysql {
-        let user = name_without_kind(&route.principal).to_owned();
-        return run_through_local_port(route, |port, password| {
-            let mut client = mysql::client_command(&user, port, password);
-            client.args(&args.client_arguments);
-            client
-        })
-        .await;
+    let connector = engines::commands_for(route.engine).connect;
+    if !settings.is_federated()
+        && let Some(mut client) = connector.direct_client_command(&route).await?
+    {
+        client.args(&args.client_arguments);
+        return Err(client_start_error(route.engine, &platform::exec(&mut client)));
     }
 
-    let mut psql = Command::new("psql");
-    psql.env("PGUSER", name_without_kind(&route.principal))
-        .env("PGDATABASE", &route.database)
-        .args(&args.client_arguments);
-    if settings.is_federated() {
-        return run_through_local_port(route, |port, password| {
-            psql.env("PGHOST", "127.0.0.1").env("PGPORT", port.to_string());
-            psql.env("PGPASSWORD", password).env("PGSSLMODE", "disable");
-            psql
-        })
-        .await;
-    }
-
-    let edge = route.current_edge();
-    let (host, port) = split_edge_address(&edge)?;
-    psql.env("PGHOST", host)
-        .env("PGPORT", port.to_string())
-        .env("PGPASSWORD", route.valid_token().await?)
-        .env("PGSSLMODE", "verify-full")
-        .env("PGSSLROOTCERT", settings.ca_path()?);
-    Err(client_start_error(route.engine, &platform::exec(&mut psql)))
+    run_through_local_port(route, &args.client_arguments).await
 }
 
 fn client_start_error(engine: DatabaseEngine, error: &std::io::Error) -> Failure {
-    let (program, packages) = match engine {
-        DatabaseEngine::Postgresql => ("psql", "Debian: postgresql-client; Homebrew: libpq"),
-        DatabaseEngine::Mysql => {
-            ("mariadb or mysql", "Debian: mariadb-client; Homebrew: mysql-client")
-        }
-    };
+    let ClientProgram { name, packages } = engines::commands_for(engine).connect.client_program();
     Failure::other(format!(
-        "could not run {program}: {error}; install it ({packages}), or use --listen"
+        "could not run {name}: {error}; install it ({packages}), or use --listen"
     ))
 }
 
@@ -149,15 +116,20 @@ async fn stop_local_port(server: JoinHandle<()>) {
 }
 
 /// Runs a client against a private local port, and exits with its status. It can then connect again after its first token
-/// has expired. `command` gets the port and its password.
+/// has expired.
 async fn run_through_local_port(
     route: Arc<EdgeRoute>,
-    command: impl FnOnce(u16, &str) -> Command,
+    client_arguments: &[String],
 ) -> Result<CommandOutcome> {
     let (listener, port) = bind_local_port(0).await?;
     let password = hex::encode(rand::random::<[u8; 16]>());
+
     let engine = route.engine;
-    let mut client = tokio::process::Command::from(command(port, &password));
+    let command =
+        engines::commands_for(engine).connect.local_client_command(&route, port, &password);
+    let mut client = tokio::process::Command::from(command);
+    client.args(client_arguments);
+
     // Nobody else can have this password, because it is new.
     let access = LocalAccess { password, allows_any_user: true, was_used: Arc::default() };
     let server = tokio::spawn(local_port::serve(listener, route, access));

@@ -4,7 +4,7 @@
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
-use writ_edge_proxy::database::role_setup::{self, RoleSetupError};
+use writ_edge_proxy::database::role_setup::RoleSetupError;
 use writ_edge_proxy::upstream::{
     CredentialAllowList, CredentialSources, CredentialsConfig, VaultConfig,
 };
@@ -12,13 +12,14 @@ use writ_model::config::{CredentialRef, Database, LimitedLogin};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
-use super::{ChosenRole, SetupOptions, SetupScript};
-use crate::client;
+use super::SetupOptions;
 use crate::commands::databases::wait_until_edge_serves;
+use crate::engines::harden::{ChosenRole, RoleSetup, SetupScript};
 use crate::failure::{Failure, Result};
 use crate::output::print_note;
 use crate::settings::{ClientSettings, read_or_create_secret};
 use crate::setup::layout;
+use crate::{client, engines};
 
 /// Returns the settings of the Vault that the `vault` command is logged in to.
 fn vault_cli_config() -> Option<VaultConfig> {
@@ -80,7 +81,7 @@ pub(super) async fn apply_script(
     entry: v1::Database,
     name: &str,
     roles: &[ChosenRole],
-    script: SetupScript<'_>,
+    script: &SetupScript,
     SetupOptions { credentials_dir: dir, administrator }: SetupOptions,
 ) -> Result<()> {
     if entry.username.is_empty() {
@@ -132,7 +133,7 @@ pub(super) async fn apply_script(
 async fn create_roles(
     entry: &v1::Database,
     dir: PathBuf,
-    script: SetupScript<'_>,
+    script: &SetupScript,
     administrator: Option<(String, String)>,
 ) -> Result<()> {
     let database =
@@ -162,17 +163,11 @@ async fn create_roles(
         CredentialSources::new(CredentialsConfig { dir, vault: vault_cli_config(), allowed })
             .map_err(|error| Failure::usage(error.to_string()))?;
 
-    let (done, rights) = match script {
-        SetupScript::Postgresql(sql) => (
-            role_setup::set_up_roles(&connecting, &credentials, sql, &logins).await,
-            "create roles and owns the tables",
-        ),
-        SetupScript::Mysql(sql) => (
-            role_setup::set_up_accounts(&connecting, &credentials, sql, &logins).await,
-            "create users and grant privileges",
-        ),
-    };
-    done.map_err(|error| match error {
+    let hardener = engines::commands_for(database.engine).harden;
+    let rights = hardener.required_privileges();
+    let setup =
+        RoleSetup { script, admin: &connecting, credentials: &credentials, logins: &logins };
+    hardener.run_script(&setup).await.map_err(|error| match error {
         RoleSetupError::NotPermitted(reason) => Failure::other(format!(
             "{} may not set up the roles: {reason}. Name a role that may {rights}: \
              WRIT_CREDENTIAL_ADMIN=PASSWORD writ databases harden {} --apply --admin-username ROLE --admin-password-variable WRIT_CREDENTIAL_ADMIN",

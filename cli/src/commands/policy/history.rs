@@ -11,7 +11,7 @@ use super::files;
 use crate::args::PolicyApprovalArgs;
 use crate::client::{self, AdminClient};
 use crate::commands::databases::print_submit_result;
-use crate::failure::{CommandOutcome, Failure, Result};
+use crate::failure::{CommandOutcome, Failure, Result, decode_error};
 use crate::output::{format_time, print_result, print_rows};
 use crate::settings::ClientSettings;
 
@@ -22,8 +22,7 @@ pub(super) async fn load(admin: &mut AdminClient) -> Result<PolicyHistory> {
         admin.list_events(v1::ListEventsRequest { from: 1, follow: false }).await?.into_inner();
     while let Some(event) = events.message().await? {
         if DecisionInputEvent::KINDS.contains(&event.kind.as_str()) {
-            let change = serde_json::from_str(&event.payload_json)
-                .map_err(super::installation::decode_error)?;
+            let change = serde_json::from_str(&event.payload_json).map_err(decode_error)?;
             history.apply_event(change, event.epoch, event.at_micros, event.actor);
         }
     }

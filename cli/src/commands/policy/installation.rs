@@ -2,26 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use writ_decision::simulation::{CATALOG_SNAPSHOT_QUERY, CatalogSnapshot, DatabaseProfile};
-use writ_edge_mysql::EdgeCall;
-use writ_model::config::{ColumnClassification, DatabaseEngine};
+use writ_decision::simulation::{CatalogSnapshot, DatabaseProfile};
+use writ_model::config::ColumnClassification;
 use writ_model::database_reference::qualified_name;
 use writ_model::{Principal, PrincipalId};
 use writ_proto::v1;
 
 use crate::client::AdminClient;
-use crate::commands::auth::connect_to_edge;
-use crate::commands::connect::{call_mysql_edge, find_fastest_edge};
-use crate::failure::{Failure, Result};
-use crate::pg_client;
+use crate::engines;
+use crate::failure::{Result, decode_error};
 use crate::settings::ClientSettings;
 
 /// Principals by id.
 pub(super) type PrincipalMap = BTreeMap<PrincipalId, Principal>;
-
-pub(super) fn decode_error(error: impl std::fmt::Display) -> Failure {
-    Failure::other(format!("could not decode the server's response: {error}"))
-}
 
 /// Returns all principals and the names of all groups.
 pub(super) async fn fetch_identities(
@@ -100,19 +93,5 @@ pub(super) async fn fetch_catalog(
     database: &DatabaseProfile,
 ) -> Result<CatalogSnapshot> {
     let name = qualified_database_name(database);
-    if database.engine == DatabaseEngine::Mysql {
-        let snapshot = call_mysql_edge(settings, &name, None, EdgeCall::CatalogSnapshot).await;
-        return snapshot.map_err(|error| {
-            Failure::other(format!("could not read the schema of {name}: {error}"))
-        });
-    }
-    let session =
-        connect_to_edge(settings, &find_fastest_edge(settings, &name).await?, &name).await?;
-    let rows = pg_client::query_rows(&session, CATALOG_SNAPSHOT_QUERY).await.map_err(|error| {
-        Failure::other(format!(
-            "could not read the schema of {name}, which takes a member of admins or dba: {error}"
-        ))
-    })?;
-    serde_json::from_str(rows.first().and_then(|row| row.get(0)).unwrap_or_default())
-        .map_err(decode_error)
+    engines::commands_for(database.engine).queries.fetch_catalog(settings, &name).await
 }

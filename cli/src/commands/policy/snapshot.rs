@@ -13,7 +13,7 @@ use super::files;
 use super::installation::{self, PrincipalMap, qualified_database_name};
 use crate::args::SnapshotArgs;
 use crate::client::{self, AdminClient};
-use crate::failure::{CommandOutcome, Failure, Result, file_error};
+use crate::failure::{CommandOutcome, Failure, Result, decode_error, file_error};
 use crate::output::{now_micros, print_rows};
 use crate::settings::ClientSettings;
 
@@ -78,7 +78,7 @@ impl SchemaSnapshot {
     fn to_json(&self) -> Result<String> {
         // A quote inside a string is escaped, so this pattern occurs only between objects.
         Ok(serde_json::to_string(self)
-            .map_err(installation::decode_error)?
+            .map_err(decode_error)?
             .replace("},{\"", "},\n{\"")
             .replace("\"],[\"", "\"],\n[\"")
             .replace("},\n{\"number\"", "},{\"number\"")

@@ -5,26 +5,52 @@ use std::path::Path;
 use writ_model::database_reference::qualified_name;
 use writ_proto::v1;
 
-use crate::commands::auth::split_edge_address;
-use crate::commands::connect::find_fastest_edge;
-use crate::failure::Result;
+use super::MysqlEngine;
+use crate::edge_route::{find_fastest_edge, split_edge_address};
+use crate::engines::agent::{AgentConfigurator, AgentLogin, ProgramEnvironment};
+use crate::failure::{Failure, Result};
 use crate::output::print_note;
 use crate::pg_client::percent_encode;
-use crate::settings::{ClientSettings, write_private};
+use crate::settings::write_private;
+
+#[tonic::async_trait(?Send)]
+impl AgentConfigurator for MysqlEngine {
+    fn overriding_variables(&self) -> &'static [&'static str] {
+        &[]
+    }
+
+    async fn configure_clients(
+        &self,
+        login: &AgentLogin<'_>,
+        databases: &[v1::Database],
+        environment: &mut ProgramEnvironment,
+    ) -> Result<()> {
+        if databases.is_empty() {
+            return Ok(());
+        }
+
+        let directory = tempfile::tempdir().map_err(|error| {
+            Failure::other(format!("could not create a temporary directory: {error}"))
+        })?;
+        let variables = write_option_file(login, databases, directory.path()).await?;
+
+        environment.variables.extend(variables);
+        environment.directories.push(directory);
+        Ok(())
+    }
+}
 
 /// Writes an option file into `dir`, and returns the variables that make MySQL clients use it. The first database is the
 /// default, and each has a group for `--defaults-group-suffix=_NAME`.
-pub(super) async fn connection_env_vars(
-    settings: &ClientSettings,
+async fn write_option_file(
+    login: &AgentLogin<'_>,
     databases: &[v1::Database],
-    user: &str,
-    token: &str,
     dir: &Path,
 ) -> Result<Vec<(&'static str, String)>> {
-    let ca = std::path::absolute(settings.ca_path()?).unwrap_or_default().display().to_string();
+    let AgentLogin { settings, user, token, ca_file, edge: _ } = *login;
     let mut options = format!(
         "[client]\nuser={user}\nssl-ca=\"{}\"\n[client-mariadb]\nssl-verify-server-cert\n",
-        ca.replace('\\', "/")
+        ca_file.replace('\\', "/")
     );
 
     let mut variables = Vec::new();
@@ -45,7 +71,7 @@ pub(super) async fn connection_env_vars(
             let url = format!(
                 "mysql://{}:{token}@{edge}/{name}?ssl-mode=VERIFY_IDENTITY&ssl-ca={}",
                 percent_encode(user),
-                percent_encode(&ca)
+                percent_encode(ca_file)
             );
             variables = vec![
                 ("MYSQL_HOME", dir.display().to_string()),

@@ -17,55 +17,92 @@ use writ_edge_mysql::wire::reply::{ReplyPart, ReplyReader, parse_text_row};
 use writ_model::config::DatabaseEngine;
 use writ_node::peer::PeerRole;
 
-use super::local_port::{LocalAccess, OTHER_USER_MESSAGE, WRONG_PASSWORD_MESSAGE};
-use super::route::EdgeRoute;
-use crate::commands::auth::{name_without_kind, split_edge_address};
+use super::MysqlEngine;
+use super::packets::LoginStream;
+use crate::edge_route::{EdgeRoute, name_without_kind, split_edge_address};
+use crate::engines::connect::{
+    ClientConnector, ClientProgram, LocalAccess, OTHER_USER_MESSAGE, WRONG_PASSWORD_MESSAGE,
+};
 use crate::failure::{Failure, Result};
-use crate::mysql_packets::LoginStream;
 use crate::pg_client;
 use crate::settings::ClientSettings;
 
 /// The time in which an edge must greet. It may wait for a database that was idle.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(50);
 
-/// Returns the command of the installed client, for the local port. Option files are ignored, because a password in one
-/// would take precedence.
-pub(super) fn client_command(user: &str, port: u16, password: &str) -> Command {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let has_mariadb = std::env::split_paths(&path)
-        .any(|dir| dir.join("mariadb").with_extension(std::env::consts::EXE_EXTENSION).exists());
-    let mut command = Command::new(if has_mariadb { "mariadb" } else { "mysql" });
-    // Without --comments, the client would remove those that Writ reads.
-    command.args([
-        "--no-defaults",
-        "--comments",
-        "--default-character-set=utf8mb4",
-        "--host=127.0.0.1",
-    ]);
-    command
-        .args([format!("--port={port}"), format!("--user={user}")])
-        .args(has_mariadb.then_some("--skip-ssl"));
-    command.env("MYSQL_PWD", password);
-    command
-}
+#[tonic::async_trait]
+impl ClientConnector for MysqlEngine {
+    fn client_program(&self) -> ClientProgram {
+        ClientProgram {
+            name: "mariadb or mysql",
+            packages: "Debian: mariadb-client; Homebrew: mysql-client",
+        }
+    }
 
-/// Logs a client in. Returns the connection to the edge, or `None` if the client was refused.
-pub(super) async fn log_in(
-    client: &mut TcpStream,
-    route: &EdgeRoute,
-    access: &LocalAccess,
-) -> Option<TlsStream<TcpStream>> {
-    let mut client = LoginStream::new(client);
-    let failure = match relay_login(&mut client, route, access).await {
-        Ok(edge) => return Some(edge),
-        Err(failure) => failure,
-    };
-    let error =
-        ErrorPacket { number: 1045, sqlstate: "28000".to_owned(), message: failure.to_string() };
-    let _ = client
-        .write(&if client.sequence == 0 { error.encode_as_greeting() } else { error.encode() })
-        .await;
-    None
+    async fn direct_client_command(&self, _: &EdgeRoute) -> Result<Option<Command>> {
+        Ok(None)
+    }
+
+    /// Option files are ignored, because a password in one would take precedence.
+    fn local_client_command(&self, route: &EdgeRoute, port: u16, password: &str) -> Command {
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let has_mariadb = std::env::split_paths(&path).any(|dir| {
+            dir.join("mariadb").with_extension(std::env::consts::EXE_EXTENSION).exists()
+        });
+        let mut command = Command::new(if has_mariadb { "mariadb" } else { "mysql" });
+        let user = name_without_kind(&route.principal);
+
+        // Without --comments, the client would remove those that Writ reads.
+        command.args([
+            "--no-defaults",
+            "--comments",
+            "--default-character-set=utf8mb4",
+            "--host=127.0.0.1",
+        ]);
+        command
+            .args([format!("--port={port}"), format!("--user={user}")])
+            .args(has_mariadb.then_some("--skip-ssl"));
+        command.env("MYSQL_PWD", password);
+        command
+    }
+
+    fn migration_variables(
+        &self,
+        database: &str,
+        port: u16,
+        password: &str,
+    ) -> Vec<(&'static str, String)> {
+        let place = format!("127.0.0.1:{port}/{database}");
+        vec![
+            ("DATABASE_URL", format!("mysql://writ:{password}@{place}")),
+            ("JDBC_DATABASE_URL", format!("jdbc:mysql://{place}?user=writ&password={password}")),
+            ("MYSQL_HOST", "127.0.0.1".to_owned()),
+            ("MYSQL_TCP_PORT", port.to_string()),
+            ("MYSQL_PWD", password.to_owned()),
+        ]
+    }
+
+    async fn log_in(
+        &self,
+        client: &mut TcpStream,
+        route: &EdgeRoute,
+        access: &LocalAccess,
+    ) -> Option<TlsStream<TcpStream>> {
+        let mut client = LoginStream::new(client);
+        let failure = match relay_login(&mut client, route, access).await {
+            Ok(edge) => return Some(edge),
+            Err(failure) => failure,
+        };
+        let error = ErrorPacket {
+            number: 1045,
+            sqlstate: "28000".to_owned(),
+            message: failure.to_string(),
+        };
+        let _ = client
+            .write(&if client.sequence == 0 { error.encode_as_greeting() } else { error.encode() })
+            .await;
+        None
+    }
 }
 
 async fn relay_login(
@@ -149,7 +186,7 @@ impl GreetedEdge {
 }
 
 /// Makes a call in a session of the logged-in principal, and returns the edge's answer.
-pub(crate) async fn call_mysql_edge<T: serde::de::DeserializeOwned>(
+pub(super) async fn call_edge<T: serde::de::DeserializeOwned>(
     settings: &ClientSettings,
     database: &str,
     edge: Option<&str>,
@@ -187,22 +224,6 @@ pub(crate) async fn call_mysql_edge<T: serde::de::DeserializeOwned>(
     edge.sequence = 0;
     edge.write(&[command::QUIT]).await?;
     serde_json::from_str(&document).map_err(|_| unreadable())
-}
-
-/// Returns the variables that tell a migration tool where to connect. The local port replaces the user's name.
-pub(super) fn connection_env_vars(
-    port: u16,
-    database: &str,
-    password: &str,
-) -> Vec<(&'static str, String)> {
-    let place = format!("127.0.0.1:{port}/{database}");
-    vec![
-        ("DATABASE_URL", format!("mysql://writ:{password}@{place}")),
-        ("JDBC_DATABASE_URL", format!("jdbc:mysql://{place}?user=writ&password={password}")),
-        ("MYSQL_HOST", "127.0.0.1".to_owned()),
-        ("MYSQL_TCP_PORT", port.to_string()),
-        ("MYSQL_PWD", password.to_owned()),
-    ]
 }
 
 /// Greets the client, and returns its request if it proves that it knows `password`.

@@ -12,18 +12,18 @@ use crate::failure::{Failure, Result};
 const PACKET_BYTES_MAX: usize = 64 * 1024;
 
 /// A stream, and the sequence number of its next packet.
-pub(crate) struct LoginStream<S> {
-    pub(crate) stream: S,
-    pub(crate) sequence: u8,
+pub(super) struct LoginStream<S> {
+    pub(super) stream: S,
+    pub(super) sequence: u8,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> LoginStream<S> {
-    pub(crate) fn new(stream: S) -> Self {
+    pub(super) fn new(stream: S) -> Self {
         Self { stream, sequence: 0 }
     }
 
     /// Reads one packet, and no byte after it.
-    pub(crate) async fn read(&mut self) -> Result<Vec<u8>> {
+    pub(super) async fn read(&mut self) -> Result<Vec<u8>> {
         let [low, middle, high, number] =
             self.stream.read_u32().await.map_err(Failure::connection_lost)?.to_be_bytes();
         let length = u32::from_le_bytes([low, middle, high, 0]) as usize;
@@ -36,7 +36,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> LoginStream<S> {
         Ok(payload)
     }
 
-    pub(crate) async fn write(&mut self, payload: &[u8]) -> Result<()> {
+    pub(super) async fn write(&mut self, payload: &[u8]) -> Result<()> {
         let mut bytes = BytesMut::new();
         put_packet(&mut bytes, &mut self.sequence, payload);
         self.stream.write_all(&bytes).await.map_err(Failure::connection_lost)?;
@@ -44,7 +44,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> LoginStream<S> {
     }
 
     /// Reads a server's greeting, or fails with the error that it sends instead.
-    pub(crate) async fn read_greeting(&mut self) -> Result<Greeting> {
+    pub(super) async fn read_greeting(&mut self) -> Result<Greeting> {
         let payload = self.read().await?;
         let error = || {
             ErrorPacket::parse(&payload)

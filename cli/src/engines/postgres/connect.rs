@@ -1,18 +1,18 @@
-//! A local port for tools that store a password. It checks the local password, logs in
-//! at the edge with the current token, and then copies bytes in both directions.
+//! Connects psql and migration tools to an edge, and runs the startup exchange of a client at a local port.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::process::Command;
+use std::sync::atomic::Ordering;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
-use writ_model::config::DatabaseEngine;
 use writ_node::peer::PeerRole;
 
-use super::route::EdgeRoute;
-use crate::commands::auth::{name_without_kind, split_edge_address};
+use super::PostgresEngine;
+use crate::edge_route::{EdgeRoute, name_without_kind, split_edge_address};
+use crate::engines::connect::{
+    ClientConnector, ClientProgram, LocalAccess, OTHER_USER_MESSAGE, WRONG_PASSWORD_MESSAGE,
+};
 use crate::failure::{Failure, Result};
 use crate::pg_client;
 
@@ -24,83 +24,75 @@ const GSS_REQUEST: [u8; 4] = 80_877_104_u32.to_be_bytes();
 const CLEARTEXT_PASSWORD: [u8; 4] = 3_u32.to_be_bytes();
 /// The maximum size of a message before the login is complete, in bytes.
 const MESSAGE_BYTES_MAX: u32 = 10_000;
-/// The time that a client has to log in.
-const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause after `accept` fails, which usually means that file descriptors ran out.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The conditions for using a local port.
-pub(super) struct LocalAccess {
-    pub(super) password: String,
-    /// True if other users of this machine may connect. They can capture a stored password, by
-    /// opening the port while Writ is not running.
-    pub(super) allows_any_user: bool,
-    /// Set once a client has given the password.
-    pub(super) was_used: Arc<AtomicBool>,
-}
+#[tonic::async_trait]
+impl ClientConnector for PostgresEngine {
+    fn client_program(&self) -> ClientProgram {
+        ClientProgram { name: "psql", packages: "Debian: postgresql-client; Homebrew: libpq" }
+    }
 
-pub(super) const OTHER_USER_MESSAGE: &str = "this port accepts only the user who runs `writ connect`; \
-    to accept other users of this machine, add --any-local-user";
-pub(super) const WRONG_PASSWORD_MESSAGE: &str =
-    "wrong local password; use the one that `writ connect` printed";
+    async fn direct_client_command(&self, route: &EdgeRoute) -> Result<Option<Command>> {
+        let edge = route.current_edge();
+        let (host, port) = split_edge_address(&edge)?;
+        let token = route.valid_token().await?;
 
-impl LocalAccess {
-    /// Returns true if the user of this machine who has connected may use the port.
-    pub(super) async fn admits(&self, client: &TcpStream) -> bool {
-        self.allows_any_user || writ_node::platform::is_this_user_or_root(client).await
+        let mut psql = psql_command(route);
+        psql.env("PGHOST", host)
+            .env("PGPORT", port.to_string())
+            .env("PGPASSWORD", token)
+            .env("PGSSLMODE", "verify-full")
+            .env("PGSSLROOTCERT", route.settings.ca_path()?);
+        Ok(Some(psql))
+    }
+
+    fn local_client_command(&self, route: &EdgeRoute, port: u16, password: &str) -> Command {
+        let mut psql = psql_command(route);
+        psql.env("PGHOST", "127.0.0.1").env("PGPORT", port.to_string());
+        psql.env("PGPASSWORD", password).env("PGSSLMODE", "disable");
+        psql
+    }
+
+    fn migration_variables(
+        &self,
+        database: &str,
+        port: u16,
+        password: &str,
+    ) -> Vec<(&'static str, String)> {
+        let place = format!("127.0.0.1:{port}/{database}?sslmode=disable");
+        vec![
+            ("DATABASE_URL", format!("postgresql://writ:{password}@{place}")),
+            (
+                "JDBC_DATABASE_URL",
+                format!("jdbc:postgresql://{place}&user=writ&password={password}"),
+            ),
+            ("PGHOST", "127.0.0.1".to_owned()),
+            ("PGPORT", port.to_string()),
+            ("PGDATABASE", database.to_owned()),
+            ("PGUSER", "writ".to_owned()),
+            ("PGPASSWORD", password.to_owned()),
+            ("PGSSLMODE", "disable".to_owned()),
+        ]
+    }
+
+    async fn log_in(
+        &self,
+        client: &mut TcpStream,
+        route: &EdgeRoute,
+        access: &LocalAccess,
+    ) -> Option<TlsStream<TcpStream>> {
+        let failure = match run_startup_handshake(client, route, access).await {
+            Ok(edge) => return edge,
+            Err(failure) => failure,
+        };
+        let _ = write_message(client, b"E", &fatal_error_body("08006", &failure.to_string())).await;
+        None
     }
 }
 
-/// Serves clients for ever, and keeps the route's token fresh.
-pub(super) async fn serve(listener: TcpListener, route: Arc<EdgeRoute>, access: LocalAccess) {
-    let access = Arc::new(access);
-    let accept = async {
-        loop {
-            match listener.accept().await {
-                Ok((client, _)) => {
-                    tokio::spawn(relay_client_to_edge(
-                        client,
-                        Arc::clone(&route),
-                        Arc::clone(&access),
-                    ));
-                }
-                Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
-            }
-        }
-    };
-    tokio::join!(accept, route.keep_token_fresh());
-}
-
-async fn relay_client_to_edge(
-    mut client: TcpStream,
-    route: Arc<EdgeRoute>,
-    access: Arc<LocalAccess>,
-) {
-    let _ = client.set_nodelay(true);
-    let login = async {
-        match route.engine {
-            DatabaseEngine::Postgresql => {
-                log_in_postgres_client(&mut client, &route, &access).await
-            }
-            DatabaseEngine::Mysql => super::mysql::log_in(&mut client, &route, &access).await,
-        }
-    };
-    if let Ok(Some(mut edge)) = tokio::time::timeout(LOGIN_TIMEOUT, login).await {
-        let _ = tokio::io::copy_bidirectional(&mut client, &mut edge).await;
-    }
-}
-
-async fn log_in_postgres_client(
-    client: &mut TcpStream,
-    route: &EdgeRoute,
-    access: &LocalAccess,
-) -> Option<TlsStream<TcpStream>> {
-    let failure = match run_startup_handshake(client, route, access).await {
-        Ok(edge) => return edge,
-        Err(failure) => failure,
-    };
-    let _ = write_message(client, b"E", &fatal_error_body("08006", &failure.to_string())).await;
-    None
+fn psql_command(route: &EdgeRoute) -> Command {
+    let mut psql = Command::new("psql");
+    psql.env("PGUSER", name_without_kind(&route.principal)).env("PGDATABASE", &route.database);
+    psql
 }
 
 /// Runs the startup exchange. Returns the connection to the edge, or `None` if the client has been

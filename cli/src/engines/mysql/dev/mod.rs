@@ -1,4 +1,6 @@
-//! The MySQL database of `writ dev`: its URL, and its entry in the control plane.
+//! The MySQL database of `writ dev`: its URLs, and its entry in the control plane.
+
+mod server;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -8,15 +10,20 @@ use writ_edge_mysql::wire::handshake::{Greeting, capability};
 use writ_model::config::{CA_FILE_TAG, DatabaseEngine};
 use writ_proto::v1::{self, UpstreamTls};
 
-use super::mariadb::PrivateMariadb;
-use super::state_files::{DevSettings, SECRETS_DIRECTORY};
+use self::server::PrivateMariadb;
+use super::MysqlEngine;
+use super::packets::LoginStream;
+use crate::client::AdminClient;
+use crate::dev_support::env::EnvFile;
+use crate::dev_support::state_files::{DevSettings, SECRETS_DIRECTORY};
+use crate::engines::dev::{DevDatabase, EdgePort, EdgeStartup, SampleLogin};
 use crate::failure::{Failure, Result, file_error};
-use crate::mysql_packets::LoginStream;
-use crate::pg_client::{percent_decode, percent_encode};
+use crate::pg_client::{PgTarget, percent_decode, percent_encode};
+use crate::planes::EdgeFile;
 use crate::settings::write_private;
 
 /// The name of the sample shop's entry. `shop` is that of PostgreSQL.
-pub(super) const SAMPLE_ENTRY: &str = "shop-mysql";
+const SAMPLE_ENTRY: &str = "shop-mysql";
 /// The time in which a server must send its greeting.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 /// The values of `ssl-mode`, as MySQL's own programs spell them. `None` leaves the choice to the server.
@@ -30,19 +37,19 @@ const TLS_MODES: [(&str, Option<UpstreamTls>); 5] = [
 
 /// The parts of a `mysql://` URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct MysqlTarget {
-    pub(super) host: String,
-    pub(super) port: u16,
-    pub(super) user: String,
-    pub(super) password: String,
-    pub(super) dbname: String,
-    pub(super) tls: Option<UpstreamTls>,
-    pub(super) ca: Option<PathBuf>,
+struct MysqlTarget {
+    host: String,
+    port: u16,
+    user: String,
+    password: String,
+    dbname: String,
+    tls: Option<UpstreamTls>,
+    ca: Option<PathBuf>,
 }
 
 impl MysqlTarget {
     /// Parses a URL. An unknown option is an error, because it may ask for TLS in another spelling.
-    pub(super) fn parse(text: &str) -> Result<Self> {
+    fn parse(text: &str) -> Result<Self> {
         let invalid = |what: &str| {
             Failure::usage(format!(
                 "--database-url {what}; use mysql://USER:PASSWORD@HOST:PORT/DB?ssl-mode=VERIFY_IDENTITY&ssl-ca=FILE"
@@ -89,7 +96,7 @@ impl MysqlTarget {
         if target.dbname.is_empty() { Err(invalid("names no database")) } else { Ok(target) }
     }
 
-    pub(super) fn url(&self) -> String {
+    fn url(&self) -> String {
         let [user, password, dbname] =
             [&self.user, &self.password, &self.dbname].map(|it| percent_encode(it));
         let mode = TLS_MODES.iter().find(|it| it.1 == self.tls).map_or("", |it| it.0);
@@ -104,7 +111,7 @@ impl MysqlTarget {
         )
     }
 
-    pub(super) async fn read_greeting(&self) -> Result<Greeting> {
+    async fn read_greeting(&self) -> Result<Greeting> {
         let Self { host, port, .. } = self;
         let read = async {
             let stream = TcpStream::connect((host.trim_matches(['[', ']']), *port)).await;
@@ -121,59 +128,192 @@ impl MysqlTarget {
     }
 }
 
-/// Returns the name of the MySQL database's entry and the way to its server, if there is one.
-pub(super) fn find_database(
-    dir: &Path,
-    settings: &DevSettings,
-) -> Result<Option<(String, MysqlTarget)>> {
-    Ok(match &settings.database_url {
-        Some(url) if !settings.has_postgres() => {
-            Some(MysqlTarget::parse(url)?).map(|it| (it.dbname.clone(), it))
-        }
-        None if settings.mysql => {
-            Some((SAMPLE_ENTRY.to_owned(), PrivateMariadb { dir, settings }.app_target()?))
-        }
-        Some(_) | None => None,
-    })
+/// Returns the way to the database's server.
+fn direct_target(dir: &Path, settings: &DevSettings) -> Result<MysqlTarget> {
+    match &settings.database_url {
+        Some(url) => MysqlTarget::parse(url),
+        None => PrivateMariadb { dir, settings }.app_target(),
+    }
 }
 
-/// Returns the parts of the database's entry that say how to reach it.
-pub(super) async fn build_entry(
-    dir: &Path,
-    name: String,
-    target: MysqlTarget,
-) -> Result<v1::Database> {
-    let tls = match target.tls {
-        Some(tls) => tls,
-        None if target.read_greeting().await?.capabilities & capability::SSL != 0 => {
-            UpstreamTls::Require
+#[tonic::async_trait(?Send)]
+impl DevDatabase for MysqlEngine {
+    fn check_url(&self, url: &str) -> Result<()> {
+        MysqlTarget::parse(url).map(drop)
+    }
+
+    fn has_sample(&self, settings: &DevSettings) -> bool {
+        settings.mysql
+    }
+
+    async fn start_sample_server(&self, dir: &Path, settings: &DevSettings) -> Result<()> {
+        let server = PrivateMariadb { dir, settings };
+        server.start().await
+    }
+
+    fn stop_sample_server(&self, dir: &Path, settings: &DevSettings) -> Result<()> {
+        PrivateMariadb { dir, settings }.stop();
+        Ok(())
+    }
+
+    fn entry_name(&self, settings: &DevSettings) -> Result<String> {
+        match &settings.database_url {
+            Some(url) => Ok(MysqlTarget::parse(url)?.dbname),
+            None => Ok(SAMPLE_ENTRY.to_owned()),
         }
-        None => UpstreamTls::Disable,
-    };
+    }
 
-    let file = dir.join(SECRETS_DIRECTORY).join("mysql.password");
-    write_private(&file, &target.password)?;
-    let from = match target.password.is_empty() {
-        true => v1::credential_ref::From::None(true),
-        false => v1::credential_ref::From::File(file.display().to_string()),
-    };
+    async fn build_entry(&self, dir: &Path, settings: &DevSettings) -> Result<v1::Database> {
+        let target = direct_target(dir, settings)?;
+        let tls = match target.tls {
+            Some(tls) => tls,
+            None if target.read_greeting().await?.capabilities & capability::SSL != 0 => {
+                UpstreamTls::Require
+            }
+            None => UpstreamTls::Disable,
+        };
 
-    Ok(v1::Database {
-        name,
-        engine: DatabaseEngine::Mysql.as_str().to_owned(),
-        tags: target
-            .ca
-            .iter()
-            .map(|ca| (CA_FILE_TAG.to_owned(), ca.display().to_string()))
-            .collect(),
-        host: target.host,
-        port: target.port.into(),
-        dbname: target.dbname,
-        username: target.user,
-        credential: Some(v1::CredentialRef { from: Some(from) }),
-        tls: tls.into(),
-        ..v1::Database::default()
-    })
+        let file = dir.join(SECRETS_DIRECTORY).join("mysql.password");
+        write_private(&file, &target.password)?;
+        let from = match target.password.is_empty() {
+            true => v1::credential_ref::From::None(true),
+            false => v1::credential_ref::From::File(file.display().to_string()),
+        };
+
+        // Accounts are created only in the private MariaDB.
+        let logins = PrivateMariadb { dir, settings }.limited_logins();
+        let [restricted, writer] = logins.map(|it| settings.database_url.is_none().then_some(it));
+
+        Ok(v1::Database {
+            name: self.entry_name(settings)?,
+            engine: DatabaseEngine::Mysql.as_str().to_owned(),
+            tags: target
+                .ca
+                .iter()
+                .map(|ca| (CA_FILE_TAG.to_owned(), ca.display().to_string()))
+                .collect(),
+            host: target.host,
+            port: target.port.into(),
+            dbname: target.dbname,
+            username: target.user,
+            credential: Some(v1::CredentialRef { from: Some(from) }),
+            tls: tls.into(),
+            restricted,
+            writer,
+            ..v1::Database::default()
+        })
+    }
+
+    fn edge_port(&self, settings: &DevSettings) -> EdgePort {
+        EdgePort { label: "edge (MySQL)", address: settings.edge_mysql_addr() }
+    }
+
+    fn configure_edge(&self, edge: &mut EdgeFile, settings: &DevSettings, name: &str) {
+        let address = settings.client_listen_addr(settings.edge_mysql_addr());
+        edge.mysql_listen.push(format!("{name}={address}"));
+    }
+
+    async fn prepare_edge_start(
+        &self,
+        _: &Path,
+        settings: &DevSettings,
+        _: &SampleLogin,
+    ) -> Result<Box<dyn EdgeStartup>> {
+        let startup: Box<dyn EdgeStartup> = Box::new(MysqlStartup {
+            name: self.entry_name(settings)?,
+            is_sample: settings.database_url.is_none(),
+        });
+        Ok(startup)
+    }
+
+    fn set_url_variables(
+        &self,
+        env: &mut EnvFile,
+        dir: &Path,
+        settings: &DevSettings,
+        logins: &[SampleLogin],
+    ) -> Result<()> {
+        let direct = direct_target(dir, settings)?;
+        env.set(
+            "WRIT_MYSQL_DIRECT_URL",
+            settings.database_url.clone().unwrap_or_else(|| direct.url()),
+        );
+
+        for login in logins {
+            let target = MysqlTarget {
+                host: login.host.clone(),
+                port: settings.edge_mysql_addr().port(),
+                user: login.user.clone(),
+                password: login.password.clone(),
+                dbname: direct.dbname.clone(),
+                tls: Some(UpstreamTls::VerifyFull),
+                ca: Some(login.ca.clone()),
+            };
+            env.set(format!("WRIT_MYSQL_URL_{}", login.role), target.url());
+        }
+        Ok(())
+    }
+
+    fn pg_services(&self, _: &DevSettings, _: &[SampleLogin]) -> Result<Vec<(String, PgTarget)>> {
+        Ok(Vec::new())
+    }
+
+    fn guide_examples(&self, settings: &DevSettings) -> String {
+        let Ok(name) = self.entry_name(settings) else { return String::new() };
+
+        // Only the sample shop has known tables.
+        let sql = match settings.database_url {
+            None => "SELECT id, full_name, ssn, email FROM customers LIMIT 3",
+            Some(_) => "SHOW TABLES",
+        };
+        format!(
+            "    # A developer uses MySQL, under the same rules. $WRIT_MYSQL_URL_DEVELOPER is for other clients.\n    WRIT_TOKEN=$WRIT_TOKEN_DEVELOPER writ connect {name} -- -e '{sql}'\n"
+        )
+    }
+}
+
+/// The database that `writ dev` waits for while the edge starts.
+struct MysqlStartup {
+    name: String,
+    is_sample: bool,
+}
+
+#[tonic::async_trait(?Send)]
+impl EdgeStartup for MysqlStartup {
+    /// An external database may have no tables, and so no classification.
+    async fn check_reached(&self, admin: AdminClient) -> Result<bool> {
+        check_database_reached(admin, &self.name).await?;
+        Ok(self.is_sample)
+    }
+
+    /// The edge has reached the database, and its port is open from the start.
+    async fn check_serves_clients(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// The sample server was created with its limited accounts.
+    async fn finish(&self) -> Result<()> {
+        Ok(())
+    }
+}
+
+/// Succeeds if the edge has read the database's catalog. Otherwise the error is the edge's.
+async fn check_database_reached(mut admin: AdminClient, database: &str) -> Result<()> {
+    let nodes = admin.list_edges(v1::Empty {}).await?.into_inner().edges;
+    if let Some(error) = nodes.iter().find_map(|it| it.database_errors.get(database)) {
+        return Err(Failure::other(error));
+    }
+    let has_reached = |it: &v1::EdgeStatus| {
+        it.kind() == v1::NodeKind::Edge
+            && it.connected
+            && it.served_epoch > 0
+            && it.unreachable_databases.is_empty()
+    };
+    nodes
+        .iter()
+        .any(has_reached)
+        .then_some(())
+        .ok_or_else(|| Failure::other("it has not read the database yet"))
 }
 
 #[cfg(test)]

@@ -9,12 +9,13 @@ use writ_model::config::LoginKind;
 use writ_mysql::hardening::{grant_object, quote_account, setup_statements};
 use writ_proto::v1;
 
-use super::mysql::MysqlTarget;
-use super::postgres::{
-    SHOP_DATABASE, create_server_directory, run_checked_command, unprivileged_command,
+use super::MysqlTarget;
+use crate::dev_support::server_user::{
+    create_server_directory, run_checked_command, unprivileged_command,
 };
-use super::state_files::{DevSettings, SECRETS_DIRECTORY, check_port_free};
-use super::{launch, print_progress, process, ready};
+use crate::dev_support::state_files::{DevSettings, SECRETS_DIRECTORY, check_port_free};
+use crate::dev_support::{poll_until, print_progress, process};
+use crate::engines::dev::SHOP_DATABASE;
 use crate::failure::{Failure, Result, file_error};
 use crate::settings::{read_or_create_secret, write_private};
 
@@ -23,7 +24,7 @@ const APP_ACCOUNT: &str = "shop_app";
 /// The accounts of masked sessions.
 const LIMITED_ACCOUNTS: [(LoginKind, &str); 2] =
     [(LoginKind::Restricted, "shop_restricted"), (LoginKind::Writer, "shop_writer")];
-const SHOP_SQL: &str = include_str!("../../assets/shop.mariadb.sql");
+const SHOP_SQL: &str = include_str!("../../../../assets/shop.mariadb.sql");
 /// The options of every run. The redo log is small, because creating it takes most of the first start.
 const SERVER_OPTIONS: [&str; 2] = ["--skip-name-resolve", "--innodb-log-file-size=16M"];
 
@@ -121,16 +122,16 @@ impl PrivateMariadb<'_> {
             format!("--port={}", address.port()),
         ]);
 
-        launch::detach_from_terminal(&mut command, &log)?;
+        process::detach_from_terminal(&mut command, &log)?;
         let mut server =
             command.spawn().map_err(|error| Failure::other(format!("mariadbd: {error}")))?;
 
         let is_alive = || match server.try_wait() {
             Ok(None) => Ok(()),
-            Ok(Some(_)) | Err(_) => Err(launch::early_exit_error("MariaDB", &log)),
+            Ok(Some(_)) | Err(_) => Err(process::early_exit_error("MariaDB", &log)),
         };
         let target = self.app_target()?;
-        ready::poll_until("MariaDB", is_alive, || target.read_greeting()).await.map(drop)
+        poll_until("MariaDB", is_alive, || target.read_greeting()).await.map(drop)
     }
 
     /// Fills a temporary directory and renames it, so that a partial server is never mistaken for a complete one.

@@ -1,14 +1,15 @@
 //! The PostgreSQL server with the sample shop. It is a private one, managed with `initdb` and
 //! `pg_ctl`, unless `--sample-server` names another.
 
-use std::fs::Permissions;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::print_progress;
-use super::state_files::{DevSettings, SECRETS_DIRECTORY, check_port_free};
+use crate::dev_support::server_user::{
+    create_server_directory, give_to_server_user, run_checked_command, unprivileged_command,
+};
+use crate::dev_support::state_files::{DevSettings, SECRETS_DIRECTORY, check_port_free};
+use crate::dev_support::{poll_until, print_progress};
+use crate::engines::dev::SHOP_DATABASE;
 use crate::failure::{Failure, Result, file_error};
 use crate::pg_client;
 use crate::pg_client::PgTarget;
@@ -22,71 +23,8 @@ const APP_ROLE: &str = "shop_app";
 pub(super) const RESTRICTED_ROLE: &str = "shop_restricted";
 /// The role that can also change rows.
 pub(super) const WRITER_ROLE: &str = "shop_writer";
-/// The sample database.
-pub(super) const SHOP_DATABASE: &str = "shop";
 /// The sample's tables and rows.
-const SHOP_SQL: &str = include_str!("../../assets/shop.sql");
-/// The users to run PostgreSQL as if this process is root, because PostgreSQL refuses to run as
-/// root.
-const UNPRIVILEGED_OS_USERS: [&str; 2] = ["postgres", "nobody"];
-
-/// An operating system user.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct OsAccount {
-    uid: u32,
-    gid: u32,
-}
-
-/// Returns the user to run PostgreSQL as, or `None` for the current user.
-fn postgres_os_account() -> Result<Option<OsAccount>> {
-    if !rustix::process::geteuid().is_root() {
-        return Ok(None);
-    }
-    let users = std::fs::read_to_string("/etc/passwd")
-        .map_err(|e| file_error(Path::new("/etc/passwd"), e))?;
-    UNPRIVILEGED_OS_USERS.iter().find_map(|name| find_account(&users, name)).map(Some).ok_or_else(|| {
-        Failure::other("PostgreSQL cannot run as root, and neither the user postgres nor the user nobody exists; run as another user")
-    })
-}
-
-/// Returns true if the private PostgreSQL runs as a different user than this process.
-pub(super) fn runs_as_other_user() -> Result<bool> {
-    Ok(postgres_os_account()?.is_some())
-}
-
-fn find_account(users: &str, name: &str) -> Option<OsAccount> {
-    let line = users.lines().find(|line| line.split(':').next() == Some(name))?;
-    let mut numbers = line.split(':').skip(2);
-    Some(OsAccount { uid: numbers.next()?.parse().ok()?, gid: numbers.next()?.parse().ok()? })
-}
-
-/// Returns PostgreSQL's data directory. It is inside `dir`, unless PostgreSQL's user cannot
-/// traverse that path (as with root's home directory).
-pub(super) fn data_dir(dir: &Path) -> Result<PathBuf> {
-    let Some(account) = postgres_os_account()? else { return Ok(dir.join("postgres")) };
-    if dir.ancestors().all(|d| can_traverse(d, account)) {
-        return Ok(dir.join("postgres"));
-    }
-    let name: String = dir
-        .to_string_lossy()
-        .chars()
-        .map(|c| if c.is_ascii_alphanumeric() { c } else { '-' })
-        .collect();
-    Ok(Path::new("/var/lib").join(format!("writ-dev{name}")))
-}
-
-fn can_traverse(dir: &Path, account: OsAccount) -> bool {
-    // A directory that does not exist yet will be created with traverse permission.
-    let Ok(meta) = std::fs::metadata(dir) else { return true };
-    let needed = if meta.uid() == account.uid {
-        0o100
-    } else if meta.gid() == account.gid {
-        0o010
-    } else {
-        0o001
-    };
-    meta.mode() & needed != 0
-}
+const SHOP_SQL: &str = include_str!("../../../../assets/shop.sql");
 
 /// Returns the `bin` directory of the newest installed PostgreSQL version.
 fn find_bin_dir() -> Result<PathBuf> {
@@ -112,34 +50,6 @@ fn find_bin_dir() -> Result<PathBuf> {
 
 fn postgres_command(name: &str) -> Result<Command> {
     unprivileged_command(&find_bin_dir()?.join(name))
-}
-
-/// Creates a directory that only the user of the database servers can read.
-pub(super) fn create_server_directory(dir: &Path) -> Result<()> {
-    let account = postgres_os_account()?;
-    let made = std::fs::create_dir_all(dir)
-        .and_then(|()| chown(dir, account.map(|it| it.uid), account.map(|it| it.gid)));
-    made.and_then(|()| std::fs::set_permissions(dir, Permissions::from_mode(0o700)))
-        .map_err(|error| file_error(dir, error))
-}
-
-/// Returns a command that runs a database server's program, and not as root.
-pub(super) fn unprivileged_command(program: &Path) -> Result<Command> {
-    let mut command = Command::new(program);
-    command.stdin(Stdio::null()).current_dir("/").env("LC_ALL", "C.UTF-8");
-    if let Some(account) = postgres_os_account()? {
-        command.uid(account.uid).gid(account.gid);
-    }
-    Ok(command)
-}
-
-pub(super) fn run_checked_command(mut command: Command, what: &str) -> Result<()> {
-    let output = command.output().map_err(|error| Failure::other(format!("{what}: {error}")))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let message = [output.stderr, output.stdout].concat();
-    Err(Failure::other(format!("{what} failed: {}", String::from_utf8_lossy(&message).trim())))
 }
 
 /// The private PostgreSQL server of one `writ dev` directory.
@@ -230,12 +140,8 @@ impl<'a> PrivatePostgres<'a> {
     pub(super) async fn start(&self) -> Result<()> {
         if self.settings.sample_server.is_some() {
             let server = self.superuser_target("postgres")?;
-            super::ready::poll_until(
-                "the sample server",
-                || Ok(()),
-                || pg_client::connect_without_tls(&server),
-            )
-            .await?;
+            poll_until("the sample server", || Ok(()), || pg_client::connect_without_tls(&server))
+                .await?;
             return self.load_sample_data().await;
         }
 
@@ -268,12 +174,8 @@ impl<'a> PrivatePostgres<'a> {
         let text =
             read_or_create_secret(&self.dir.join(SECRETS_DIRECTORY).join("postgres.password"))?;
         crate::settings::write_private(&password, &text)?;
-        for path in [home, &password] {
-            if let Some(account) = postgres_os_account()? {
-                chown(path, Some(account.uid), Some(account.gid))
-                    .map_err(|error| file_error(path, error))?;
-            }
-        }
+        give_to_server_user(home)?;
+        give_to_server_user(&password)?;
 
         let mut initdb = postgres_command("initdb")?;
         initdb
@@ -385,30 +287,4 @@ impl<'a> PrivatePostgres<'a> {
 
 fn sample_db_error(error: &tokio_postgres::Error) -> Failure {
     Failure::other(format!("the sample database: {}", pg_client::format_error(error)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_account_is_found_by_its_exact_name() {
-        let users =
-            "postgres2:x:1:2::/:\npostgres:x:101:103:,,,:/var/lib/postgresql:/bin/bash\nbroken:x\n";
-        assert_eq!(find_account(users, "postgres"), Some(OsAccount { uid: 101, gid: 103 }));
-        assert_eq!(find_account(users, "broken"), None);
-        assert_eq!(find_account(users, "nobody"), None);
-    }
-
-    #[test]
-    fn other_users_need_execute_permission_to_traverse_a_directory() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let stranger = OsAccount { uid: u32::MAX - 7, gid: u32::MAX - 7 };
-        let set =
-            |mode| std::fs::set_permissions(dir.path(), Permissions::from_mode(mode)).expect("set");
-        set(0o700);
-        assert!(!can_traverse(dir.path(), stranger));
-        set(0o711);
-        assert!(can_traverse(dir.path(), stranger));
-    }
 }

@@ -1,0 +1,100 @@
+//! The findings of `writ doctor`, and the way they are printed.
+
+use serde_json::{Value, json};
+
+use crate::output::{OutputFormat, print_json, say};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Severity {
+    Ok,
+    Warning,
+    Failure,
+}
+
+/// The result of one check.
+#[derive(Debug)]
+pub(crate) struct Finding {
+    pub(crate) severity: Severity,
+    pub(crate) check: &'static str,
+    message: String,
+    /// What to do about it. Empty if the check passed.
+    fix: String,
+}
+
+/// The findings so far, in the order in which they are shown.
+#[derive(Debug, Default)]
+pub(crate) struct Report(pub(crate) Vec<Finding>);
+
+impl Report {
+    pub(crate) fn add(
+        &mut self,
+        severity: Severity,
+        check: &'static str,
+        message: impl Into<String>,
+        fix: impl Into<String>,
+    ) {
+        self.0.push(Finding { severity, check, message: message.into(), fix: fix.into() });
+    }
+
+    pub(crate) fn warn(
+        &mut self,
+        check: &'static str,
+        message: impl Into<String>,
+        fix: impl Into<String>,
+    ) {
+        self.add(Severity::Warning, check, message, fix);
+    }
+
+    pub(crate) fn fail(
+        &mut self,
+        check: &'static str,
+        message: impl Into<String>,
+        fix: impl Into<String>,
+    ) {
+        self.add(Severity::Failure, check, message, fix);
+    }
+
+    /// Records that `check` passed, unless it has found a problem.
+    pub(crate) fn pass_if_no_findings(&mut self, check: &'static str, message: impl Into<String>) {
+        if self.0.iter().all(|finding| finding.check != check) {
+            self.add(Severity::Ok, check, message, "");
+        }
+    }
+
+    pub(crate) fn count_with_severity(&self, severity: Severity) -> usize {
+        self.0.iter().filter(|finding| finding.severity == severity).count()
+    }
+
+    pub(crate) fn print(&self, format: OutputFormat) {
+        let status = |finding: &Finding| match finding.severity {
+            Severity::Ok => "ok",
+            Severity::Warning => "warn",
+            Severity::Failure => "fail",
+        };
+
+        if format == OutputFormat::Json {
+            let row = |it: &Finding| json!({ "status": status(it), "check": it.check, "message": it.message, "fix": it.fix });
+            return print_json(&self.0.iter().map(row).collect::<Value>());
+        }
+
+        for finding in &self.0 {
+            say!(
+                "{:<5} {:<16} {}",
+                status(finding),
+                finding.check,
+                finding.message.replace('\n', " ")
+            );
+            if !finding.fix.is_empty() {
+                say!("{:22} → {}", "", finding.fix);
+            }
+        }
+
+        match (
+            self.count_with_severity(Severity::Failure),
+            self.count_with_severity(Severity::Warning),
+        ) {
+            (0, 0) => say!("\nAll checks passed."),
+            (failures, warnings) => say!("\nFailures: {failures}. Warnings: {warnings}."),
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! The checks of a PostgreSQL database's roles.
+
+use tokio_postgres::Client;
+use writ_model::config::LoginKind;
+use writ_model::database_reference::qualified_name;
+use writ_proto::v1;
+
+use super::PostgresEngine;
+use super::harden::RoleState;
+use super::queries::open_session;
+use crate::doctor_report::{Report, Severity};
+use crate::engines::doctor::{DatabaseChecker, ROLE_CHECK, abbreviate_list};
+use crate::failure::Result;
+use crate::pg_client;
+use crate::settings::ClientSettings;
+
+/// The attributes of the edge's login role that let a statement escape PostgreSQL's own checks.
+const ROLE_ATTRIBUTES_QUERY: &str = "SELECT rolsuper, rolcreaterole, rolreplication, rolbypassrls FROM pg_roles WHERE rolname = session_user";
+/// The tables that the role cannot read, and so cannot sample for classification.
+const UNREADABLE_TABLES_QUERY: &str = "\
+    SELECT n.nspname || '.' || c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+    WHERE c.relkind IN ('r', 'p') AND n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' \
+    AND NOT (has_schema_privilege(n.oid, 'USAGE') AND has_any_column_privilege(c.oid, 'SELECT')) ORDER BY 1";
+
+#[tonic::async_trait(?Send)]
+impl DatabaseChecker for PostgresEngine {
+    async fn check_database(
+        &self,
+        report: &mut Report,
+        settings: &ClientSettings,
+        database: &v1::Database,
+        edge: &str,
+    ) -> Result<()> {
+        let name = qualified_name(&database.environment, &database.name);
+        let session = open_session(settings, edge, &name).await?;
+        check_login_role_privileges(report, &session, &name, &database.username).await?;
+
+        for (kind, login) in
+            [(LoginKind::Restricted, &database.restricted), (LoginKind::Writer, &database.writer)]
+        {
+            let Some(login) = login else {
+                if database.roles.is_empty() {
+                    let fix = format!(
+                        "Let PostgreSQL protect masked columns too: `writ databases harden {name} --apply`."
+                    );
+                    report.warn(
+                        kind.as_str(),
+                        format!("{name} has none, so the edge is the only barrier"),
+                        fix,
+                    );
+                }
+                continue;
+            };
+
+            let problems =
+                RoleState::read(&session, kind, &login.username).await?.privilege_problems();
+            let problems: Vec<String> =
+                problems.iter().map(|it| format!("{}: {}", it.object, it.description)).collect();
+            if !problems.is_empty() {
+                let fix = format!(
+                    "`writ databases harden {name} --check` lists all of them, and --apply resets the role's grants."
+                );
+                report.fail(
+                    kind.as_str(),
+                    format!("{} on {name}: {}", login.username, abbreviate_list(&problems, "; ")),
+                    fix,
+                );
+            }
+        }
+
+        Ok(())
+    }
+
+    fn missing_port_hint(&self, _: &str) -> Option<String> {
+        None
+    }
+}
+
+async fn check_login_role_privileges(
+    report: &mut Report,
+    session: &Client,
+    name: &str,
+    role: &str,
+) -> Result<()> {
+    let quoted = format!("\"{}\"", role.replace('"', "\"\""));
+    for row in pg_client::query_rows(session, ROLE_ATTRIBUTES_QUERY).await? {
+        let attributes =
+            ["SUPERUSER", "CREATEROLE", "REPLICATION", "BYPASSRLS"].into_iter().enumerate();
+        for (index, attribute) in attributes.filter(|(index, _)| row.get(*index) == Some("t")) {
+            let severity = if index == 0 { Severity::Failure } else { Severity::Warning };
+            let fix = format!(
+                "Use a role with only your applications' privileges, or run: ALTER ROLE {quoted} NO{attribute};"
+            );
+            report.add(severity, ROLE_CHECK, format!("{role} on {name} has {attribute}"), fix);
+        }
+    }
+
+    let tables: Vec<String> = pg_client::query_rows(session, UNREADABLE_TABLES_QUERY)
+        .await?
+        .iter()
+        .filter_map(|row| row.get(0).map(str::to_owned))
+        .collect();
+    if !tables.is_empty() {
+        let fix = format!(
+            "If people need these tables, grant {quoted} USAGE on the schema and SELECT on them."
+        );
+        report.warn(
+            ROLE_CHECK,
+            format!("{role} on {name} cannot read {}", abbreviate_list(&tables, ", ")),
+            fix,
+        );
+    }
+
+    Ok(())
+}
