@@ -56,6 +56,10 @@ pub trait EngineSupport: Sync {
         queries: &[RecordedQuery<'_>],
     ) -> BTreeMap<usize, &'static str>;
 
+    /// Returns the byte offset of each statement in a recorded query, after the comments that precede it. The list is
+    /// empty if the query cannot be read.
+    fn statement_offsets(&self, query: &str) -> Vec<usize>;
+
     /// Returns the syntax of templates, or `None` if Writ has no templates for the engine.
     fn template_syntax(&self) -> Option<&'static dyn TemplateSyntax>;
 

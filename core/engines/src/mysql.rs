@@ -60,6 +60,16 @@ impl EngineSupport for MysqlSupport {
         BTreeMap::new()
     }
 
+    /// The edge refuses a query with several statements.
+    fn statement_offsets(&self, query: &str) -> Vec<usize> {
+        let mut statement = query.trim_start();
+        while let Some(rest) = skip_comment(statement) {
+            statement = rest.trim_start();
+        }
+
+        if statement.is_empty() { Vec::new() } else { vec![query.len() - statement.len()] }
+    }
+
     fn template_syntax(&self) -> Option<&'static dyn TemplateSyntax> {
         None
     }
@@ -92,6 +102,17 @@ impl EngineSupport for MysqlSupport {
             ClientExample { client: "Python", advice: IN_DIRECTORY, text: python },
         ]
     }
+}
+
+/// Returns the text after the comment with which `sql` starts. An executable comment is part of the statement.
+fn skip_comment(sql: &str) -> Option<&str> {
+    let end = match sql.as_bytes() {
+        [b'/', b'*', b'!', ..] | [b'/', b'*', b'M', b'!', ..] => return None,
+        [b'/', b'*', ..] => return Some(sql.get(2..)?.split_once("*/")?.1),
+        [b'#', ..] | [b'-', b'-', ..=b' ', ..] => sql.find('\n')?,
+        _ => return None,
+    };
+    sql.get(end..)
 }
 
 /// Returns a table's size as the server lists it.

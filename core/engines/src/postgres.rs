@@ -68,6 +68,11 @@ impl EngineSupport for PostgresSupport {
         writ_postgres::annotate_uncommitted_queries(queries.iter().copied())
     }
 
+    fn statement_offsets(&self, query: &str) -> Vec<usize> {
+        let statements = writ_postgres::normalize_statements(query).unwrap_or_default();
+        statements.iter().map(|it| it.range.start).collect()
+    }
+
     fn template_syntax(&self) -> Option<&'static dyn TemplateSyntax> {
         Some(&PostgresSupport)
     }

@@ -91,11 +91,11 @@ async fn fetch_statement_list(
 
         // A tool may send a whole file, which starts with comments.
         let sql = value("statement_text").unwrap_or_default();
-        let all = writ_postgres::normalize_statements(sql).unwrap_or_default();
-        let first = all.first().and_then(|it| sql.get(it.range.start..)).unwrap_or(sql);
+        let offsets = engine.map(|it| it.statement_offsets(sql)).unwrap_or_default();
+        let first = offsets.first().and_then(|it| sql.get(*it..)).unwrap_or(sql);
         let text = first.split_whitespace().collect::<Vec<_>>().join(" ");
 
-        let result = match all.len() {
+        let result = match offsets.len() {
             count @ 2.. if value("sqlstate").is_none() && value("command_tag").is_some() => {
                 format!("{count} statements")
             }

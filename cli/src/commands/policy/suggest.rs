@@ -6,14 +6,16 @@ use std::path::Path;
 use serde_json::json;
 use writ_decision::observe::{OBSERVED_HOLD_RULE, OBSERVED_REFUSAL_RULE, user_function_name};
 use writ_decision::replay::traffic::{RecordedTraffic, StatementGroup};
+use writ_decision::simulation::DatabaseProfile;
+use writ_engines::TemplateSyntax;
 use writ_lake_client::traffic::TrafficScope;
-use writ_model::config::{PolicyFile, policy_digest};
+use writ_model::config::{DatabaseEngine, PolicyFile, policy_digest};
 use writ_model::text::pluralize;
 use writ_model::{DurationMs, PrincipalId, StatementFacts, StatementKind};
 use writ_policy::entity_id;
 
 use super::report::truncate_sql;
-use super::{files, traffic};
+use super::{files, installation, traffic};
 use crate::args::SuggestArgs;
 use crate::client;
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
@@ -186,9 +188,28 @@ fn suggest_rules(
     all
 }
 
+/// Returns the syntax of templates for the database of `group`, or `None` if its engine has no templates. The engine of
+/// a removed database is not recorded, so it may be any.
+fn template_syntax(
+    databases: &[DatabaseProfile],
+    group: &StatementGroup,
+) -> Option<&'static dyn TemplateSyntax> {
+    let syntax_of = |engine| writ_engines::support_for(engine).template_syntax();
+    let database = databases.iter().find(|it| {
+        it.name.as_str() == group.inputs.database
+            && it.environment.as_str() == group.inputs.environment
+    });
+
+    match database {
+        Some(database) => syntax_of(database.engine),
+        None => DatabaseEngine::ALL.into_iter().find_map(syntax_of),
+    }
+}
+
 /// Writes a template for each held change whose text was recorded in full. Returns their number.
 fn write_templates_for_holds(
     traffic: &RecordedTraffic,
+    databases: &[DatabaseProfile],
     service: &PrincipalId,
     directory: &Path,
 ) -> Result<u64> {
@@ -196,19 +217,19 @@ fn write_templates_for_holds(
     for (group, facts) in observe_mode_statements(traffic)
         .filter(|(_, facts)| facts.opaque.is_empty() && facts.defines.is_empty())
     {
+        let Some(syntax) = template_syntax(databases, group) else { continue };
         let mut texts = vec![group.examples[0].as_str(), &group.examples[1]];
         if texts[0].contains('…') {
             continue;
         }
-        let Some(key) = writ_postgres::template_key(texts[0]) else {
+        let Some(key) = syntax.key(texts[0]) else {
             continue;
         };
 
-        texts.retain(|text| writ_postgres::template_key(text).as_ref() == Some(&key));
-        let (Some((sql, parameters)), Some(kind)) = (
-            writ_postgres::suggest_template(&texts),
-            facts.kinds.iter().find(|it| it.is_modifying()),
-        ) else {
+        texts.retain(|text| syntax.key(text).as_ref() == Some(&key));
+        let (Some((sql, parameters)), Some(kind)) =
+            (syntax.suggest(&texts), facts.kinds.iter().find(|it| it.is_modifying()))
+        else {
             continue;
         };
 
@@ -271,11 +292,10 @@ pub(super) async fn run(
     }
 
     if let Some(directory) = templates {
-        print_note(&format!(
-            "wrote {} to {}",
-            pluralize(write_templates_for_holds(&traffic, service, directory)?, "template"),
-            directory.display()
-        ));
+        let databases =
+            installation::fetch_databases(&mut client::connect(settings).await?).await?;
+        let count = write_templates_for_holds(&traffic, &databases, service, directory)?;
+        print_note(&format!("wrote {} to {}", pluralize(count, "template"), directory.display()));
     }
 
     let text = format!(
