@@ -77,6 +77,12 @@ impl From<writ_node::NodeError> for Failure {
     }
 }
 
+impl From<writ_node::token::InvalidAudience> for Failure {
+    fn from(error: writ_node::token::InvalidAudience) -> Self {
+        Self::other(error.to_string())
+    }
+}
+
 impl From<tonic::Status> for Failure {
     fn from(status: tonic::Status) -> Self {
         let message = status.message();

@@ -37,7 +37,7 @@ pub(crate) async fn for_database(
         let found = client::find_database(admin, database).await?;
         engine = Some(client::engine_of(&found)?);
         name = found.name;
-        format!("edge/{}", found.environment).parse().map_err(Failure::other)
+        format!("edge/{}", found.environment).parse::<Audience>().map_err(Failure::from)
     });
     let credentials = credentials.await?;
     Ok(ServiceCredentials { database: name, engine, ..credentials })

@@ -33,9 +33,20 @@ pub fn split_host_and_port(address: &str) -> Option<(&str, u16)> {
     address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)))
 }
 
+/// The reason that no address has answered.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NoAnswer {
+    /// There was no address to try.
+    #[error("the list of addresses is empty")]
+    NoAddress,
+    /// Each attempt has failed, for these reasons.
+    #[error("{}", .0.join("; "))]
+    Failed(Vec<String>),
+}
+
 /// Makes an attempt at each address at the same time, and returns the first that succeeds. If there are several addresses, the error has
 /// the reason for each.
-pub async fn first_to_answer<T, F>(attempts: Vec<(String, F)>) -> Result<T, String>
+pub async fn first_to_answer<T, F>(attempts: Vec<(String, F)>) -> Result<T, NoAnswer>
 where
     F: Future<Output = Result<T, String>>,
 {
@@ -44,7 +55,7 @@ where
     let is_only = attempts.len() == 1;
     for (address, attempt) in attempts {
         if is_only {
-            return attempt.await;
+            return attempt.await.map_err(|reason| NoAnswer::Failed(vec![reason]));
         }
         running.push(async move {
             let result = tokio::time::timeout(ANSWER_TIMEOUT, attempt)
@@ -63,11 +74,7 @@ where
         }
     }
 
-    Err(if reasons.is_empty() {
-        "the list of addresses is empty".to_owned()
-    } else {
-        reasons.join("; ")
-    })
+    Err(if reasons.is_empty() { NoAnswer::NoAddress } else { NoAnswer::Failed(reasons) })
 }
 
 /// The node to try first, which is the last one that accepted a connection, and the node URLs
@@ -214,8 +221,9 @@ mod tests {
             "standby" => Err("refused".to_owned()),
             _ => Ok(address),
         };
-        let ask = |list| {
-            first_to_answer(split_urls(list).map(|it| (it.to_owned(), attempt(it))).collect())
+        let ask = async |list: &'static str| {
+            let attempts = split_urls(list).map(|it| (it.to_owned(), attempt(it))).collect();
+            first_to_answer(attempts).await.map_err(|error| error.to_string())
         };
         assert_eq!(ask("silent, standby, writer").await, Ok("writer"));
         assert_eq!(

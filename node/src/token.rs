@@ -48,23 +48,26 @@ impl fmt::Display for Audience {
     }
 }
 
+/// The error for a text that names no audience.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid audience `{0}`; use control-plane, edge/ENVIRONMENT or lake")]
+pub struct InvalidAudience(String);
+
 impl FromStr for Audience {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
+    type Err = InvalidAudience;
+    fn from_str(text: &str) -> Result<Self, InvalidAudience> {
         match (text, text.strip_prefix("edge/").map(EnvironmentName::from_str)) {
             ("control-plane", _) => Ok(Self::ControlPlane),
             ("lake", _) => Ok(Self::Lake),
             (_, Some(Ok(environment))) => Ok(Self::Edge(environment)),
-            _ => Err(format!(
-                "invalid audience `{text}`; use control-plane, edge/ENVIRONMENT or lake"
-            )),
+            _ => Err(InvalidAudience(text.to_owned())),
         }
     }
 }
 
 impl TryFrom<String> for Audience {
-    type Error = String;
-    fn try_from(text: String) -> Result<Self, String> {
+    type Error = InvalidAudience;
+    fn try_from(text: String) -> Result<Self, InvalidAudience> {
         text.parse()
     }
 }

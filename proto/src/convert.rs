@@ -10,7 +10,7 @@ use writ_model::config::{
     DatabaseEngine, Environment, LimitedLogin, PolicyFile, StaleConfigAction, TokenKey,
     UpstreamTls,
 };
-use writ_model::credential::ClientCertificate;
+use writ_model::credential::{ClientCertificate, CloudCredential, VaultRef};
 use writ_model::ids::IdError;
 use writ_model::label::LabelMode;
 use writ_model::login::LoginOptions;
@@ -60,10 +60,14 @@ fn describe_invalid_enum_value(value: i64) -> String {
     }
 }
 
+/// Returns a function that converts the parse error of `field`.
+fn word_error<E: std::fmt::Display>(field: &'static str) -> impl Fn(E) -> ConvertError {
+    move |error| ConvertError::Word { field, reason: error.to_string() }
+}
+
 /// Parses the name of a database's engine.
 pub fn parse_engine(text: &str) -> Result<DatabaseEngine, ConvertError> {
-    text.parse::<DatabaseEngine>()
-        .map_err(|error| ConvertError::Word { field: "database.engine", reason: error.to_string() })
+    text.parse::<DatabaseEngine>().map_err(word_error("database.engine"))
 }
 
 /// Parses `target_session_attrs`. A request may leave it empty.
@@ -71,8 +75,7 @@ fn parse_session_attrs(text: &str) -> Result<SessionAttrs, ConvertError> {
     if text.is_empty() {
         return Ok(SessionAttrs::Any);
     }
-    let word = |reason| ConvertError::Word { field: "database.target_session_attrs", reason };
-    text.parse().map_err(word)
+    text.parse::<SessionAttrs>().map_err(word_error("database.target_session_attrs"))
 }
 
 /// Parses the session label setting. A request may leave it empty.
@@ -80,11 +83,11 @@ fn parse_label_mode(text: &str) -> Result<LabelMode, ConvertError> {
     if text.is_empty() {
         return Ok(LabelMode::None);
     }
-    text.parse().map_err(|reason| ConvertError::Word { field: "database.label", reason })
+    text.parse::<LabelMode>().map_err(word_error("database.label"))
 }
 
 fn parse_role_rule(text: &str) -> Result<RoleRule, ConvertError> {
-    text.parse().map_err(|reason| ConvertError::Word { field: "database.roles", reason })
+    text.parse::<RoleRule>().map_err(word_error("database.roles"))
 }
 
 pub(crate) fn parse_id<T: std::str::FromStr<Err = IdError>>(
@@ -154,13 +157,12 @@ fn credential_from_wire(wire: Option<v1::CredentialRef>) -> Result<CredentialRef
         Some(From::File(name)) => Ok(CredentialRef::File(name)),
         Some(From::Variable(name)) => Ok(CredentialRef::Variable(name)),
         Some(From::Vault(name)) => name
-            .parse()
+            .parse::<VaultRef>()
             .map(CredentialRef::Vault)
-            .map_err(|reason| ConvertError::Word { field: "database.credential.vault", reason }),
-        Some(From::Cloud(name)) => name
-            .try_into()
+            .map_err(word_error("database.credential.vault")),
+        Some(From::Cloud(name)) => CloudCredential::try_from(name)
             .map(CredentialRef::Cloud)
-            .map_err(|reason| ConvertError::Word { field: "database.credential.cloud", reason }),
+            .map_err(word_error("database.credential.cloud")),
         Some(From::None(_)) => Ok(CredentialRef::None),
         None => Err(ConvertError::Missing("database.credential")),
     }

@@ -67,7 +67,7 @@ impl LakeConnection {
                     .map_err(|LakeError(reason)| reason),
             ));
         }
-        endpoints::first_to_answer(attempts).await.map_err(LakeError)
+        endpoints::first_to_answer(attempts).await.map_err(|error| LakeError(error.to_string()))
     }
 
     async fn open_one(

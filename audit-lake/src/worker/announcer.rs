@@ -49,7 +49,10 @@ impl WorkerAnnouncer {
             match &result {
                 _ if last.as_ref() == Some(&result) => {}
                 Ok(lake) => tracing::info!(lake, "the lake has accepted this worker"),
-                Err(error) => tracing::warn!(error, "no lake has accepted this worker; will retry"),
+                Err(error) => tracing::warn!(
+                    error = error.to_string(),
+                    "no lake has accepted this worker; will retry"
+                ),
             }
             last = Some(result);
             tokio::time::sleep(ANNOUNCEMENT_INTERVAL).await;

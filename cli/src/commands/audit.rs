@@ -134,7 +134,7 @@ async fn connect_to_writer(
             ))
         }));
     }
-    endpoints::first_to_answer(attempts).await.map_err(Failure::other)
+    endpoints::first_to_answer(attempts).await.map_err(|error| Failure::other(error.to_string()))
 }
 
 /// A query result: column names and rows.

@@ -110,7 +110,7 @@ async fn issue_tokens_for(dir: &Path, sample: &SamplePrincipal) -> Result<Sample
         return Ok(SampleTokens { control_plane: token.clone(), edge: token, lake: None });
     }
     let (mut client, control_plane) = log_in(dir, sample.id).await?;
-    let edge = format!("edge/{ENVIRONMENT}").parse::<Audience>().map_err(Failure::other)?;
+    let edge = format!("edge/{ENVIRONMENT}").parse::<Audience>()?;
     let edge = issue_token(&mut client, sample, &edge).await?;
     let lake = match sample.role {
         "AUDITOR" => Some(issue_token(&mut client, sample, &Audience::Lake).await?),

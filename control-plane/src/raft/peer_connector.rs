@@ -116,7 +116,7 @@ impl PeerConnector {
             }));
         }
 
-        endpoints::first_to_answer(attempts).await
+        endpoints::first_to_answer(attempts).await.map_err(|error| error.to_string())
     }
 
     fn build_mtls_endpoint(

@@ -14,6 +14,27 @@ const VAULT_PREFIX: &str = "vault:";
 
 const STATIC_ROLE_ENDPOINT: &str = "static-creds";
 
+/// The reason that a text is not a reference to a credential.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum CredentialRefError {
+    /// A reference to a Vault secret is malformed.
+    #[error("`{text}` {problem}; write it as secret/data/PATH#FIELD or database/static-creds/ROLE")]
+    InvalidVaultRef {
+        /// The reference.
+        text: String,
+        /// The part that is wrong.
+        problem: &'static str,
+    },
+    /// A reference to a Vault secret is longer than [`VAULT_REF_BYTES_MAX`].
+    #[error("a reference has at most {} bytes", VAULT_REF_BYTES_MAX)]
+    TooLong,
+    /// The text names no supported source.
+    #[error(
+        "{0:?} is not a password source; use rds-iam[:REGION], aws-secret:NAME, cloud-sql, azure or vault:PATH"
+    )]
+    UnknownSource(String),
+}
+
 /// Returns the part of a Vault path between the mount and the secret's name, if it is a supported one.
 fn vault_endpoint(path: &str) -> Option<&str> {
     path.rsplit_once('/')?
@@ -59,12 +80,11 @@ impl fmt::Display for VaultRef {
 }
 
 impl FromStr for VaultRef {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = |why: &str| {
-            format!(
-                "`{text}` {why}; write it as secret/data/PATH#FIELD or database/static-creds/ROLE"
-            )
+    type Err = CredentialRefError;
+    fn from_str(text: &str) -> Result<Self, CredentialRefError> {
+        let wrong = |problem: &'static str| CredentialRefError::InvalidVaultRef {
+            text: text.to_owned(),
+            problem,
         };
 
         let rest = text.strip_prefix(VAULT_PREFIX).unwrap_or(text);
@@ -73,7 +93,7 @@ impl FromStr for VaultRef {
         let (path, field) =
             rest.split_once('#').or(of_role).ok_or_else(|| wrong("names no field"))?;
         if text.len() > VAULT_REF_BYTES_MAX {
-            return Err(format!("a reference has at most {VAULT_REF_BYTES_MAX} bytes"));
+            return Err(CredentialRefError::TooLong);
         }
 
         // The path goes into the HTTP request line, so it must not need escaping.
@@ -94,8 +114,8 @@ impl FromStr for VaultRef {
 }
 
 impl TryFrom<String> for VaultRef {
-    type Error = String;
-    fn try_from(text: String) -> Result<Self, String> {
+    type Error = CredentialRefError;
+    fn try_from(text: String) -> Result<Self, CredentialRefError> {
         text.parse()
     }
 }
@@ -144,8 +164,8 @@ pub fn is_aws_region(text: &str) -> bool {
 }
 
 impl TryFrom<String> for CloudCredential {
-    type Error = String;
-    fn try_from(text: String) -> Result<Self, String> {
+    type Error = CredentialRefError;
+    fn try_from(text: String) -> Result<Self, CredentialRefError> {
         let is_name = |it: &str| {
             (1..=VAULT_REF_BYTES_MAX).contains(&it.len())
                 && it.bytes().all(|it| it.is_ascii_alphanumeric() || b"/_+=.@-:!".contains(&it))
@@ -160,9 +180,7 @@ impl TryFrom<String> for CloudCredential {
             (_, Some(("aws-secret", name))) if is_name(name) => {
                 Ok(Self::AwsSecret(name.to_owned()))
             }
-            _ => Err(format!(
-                "{text:?} is not a password source; use rds-iam[:REGION], aws-secret:NAME, cloud-sql, azure or vault:PATH"
-            )),
+            _ => Err(CredentialRefError::UnknownSource(text.clone())),
         }
     }
 }
@@ -174,10 +192,10 @@ impl From<CloudCredential> for String {
 }
 
 impl FromStr for CredentialRef {
-    type Err = String;
+    type Err = CredentialRefError;
 
     /// Parses a reference to a secret store or to a cloud provider.
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, CredentialRefError> {
         match text.starts_with(VAULT_PREFIX) || (text.contains('/') && !text.contains(':')) {
             true => text.parse().map(Self::Vault),
             false => text.to_owned().try_into().map(Self::Cloud),

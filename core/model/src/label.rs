@@ -10,6 +10,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{PrincipalId, SessionId};
+use crate::text::UnknownChoice;
 
 /// The name of the setting.
 pub const APPLICATION_NAME: &str = "application_name";
@@ -83,13 +84,10 @@ impl fmt::Display for LabelMode {
 }
 
 impl FromStr for LabelMode {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
+    type Err = UnknownChoice;
+    fn from_str(text: &str) -> Result<Self, UnknownChoice> {
         let known = Self::ALL.into_iter().find(|one| one.as_str() == text);
-        known.ok_or_else(|| {
-            let all: Vec<_> = Self::ALL.iter().map(|one| one.as_str()).collect();
-            format!("`{text}` is not one of {}", all.join(", "))
-        })
+        known.ok_or_else(|| UnknownChoice::new(text, &Self::ALL.map(Self::as_str)))
     }
 }
 
@@ -197,6 +195,12 @@ mod tests {
         for label in LabelMode::ALL {
             assert_eq!(label.as_str().parse(), Ok(label));
         }
-        assert!("all".parse::<LabelMode>().expect_err("unknown label mode").contains("principal"));
+        assert!(
+            "all"
+                .parse::<LabelMode>()
+                .expect_err("unknown label mode")
+                .to_string()
+                .contains("principal")
+        );
     }
 }

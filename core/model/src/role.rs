@@ -54,12 +54,18 @@ impl fmt::Display for RoleRule {
     }
 }
 
+/// The error for a text that is not a role rule.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("`{text}` {problem}; write user:NAME=ROLE, group:NAME=ROLE or *=ROLE")]
+pub struct RoleRuleError {
+    text: String,
+    problem: String,
+}
+
 impl FromStr for RoleRule {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = |why: String| {
-            format!("`{text}` {why}; write user:NAME=ROLE, group:NAME=ROLE or *=ROLE")
-        };
+    type Err = RoleRuleError;
+    fn from_str(text: &str) -> Result<Self, RoleRuleError> {
+        let wrong = |problem: String| RoleRuleError { text: text.to_owned(), problem };
 
         let (subject, role) = text.split_once('=').ok_or_else(|| wrong("names no role".into()))?;
         let subject = match subject.strip_prefix(GROUP_PREFIX) {
@@ -85,8 +91,8 @@ impl FromStr for RoleRule {
 }
 
 impl TryFrom<String> for RoleRule {
-    type Error = String;
-    fn try_from(text: String) -> Result<Self, String> {
+    type Error = RoleRuleError;
+    fn try_from(text: String) -> Result<Self, RoleRuleError> {
         text.parse()
     }
 }

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::config::Database;
+use crate::text::UnknownChoice;
 
 /// The maximum number of servers per database.
 pub const SERVERS_MAX: usize = 16;
@@ -159,13 +160,10 @@ impl fmt::Display for SessionAttrs {
 }
 
 impl FromStr for SessionAttrs {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
+    type Err = UnknownChoice;
+    fn from_str(text: &str) -> Result<Self, UnknownChoice> {
         let known = Self::ALL.into_iter().find(|one| one.as_str() == text);
-        known.ok_or_else(|| {
-            let all: Vec<_> = Self::ALL.iter().map(|one| one.as_str()).collect();
-            format!("`{text}` is not one of {}", all.join(", "))
-        })
+        known.ok_or_else(|| UnknownChoice::new(text, &Self::ALL.map(Self::as_str)))
     }
 }
 
@@ -249,6 +247,12 @@ mod tests {
         for attrs in SessionAttrs::ALL {
             assert_eq!(attrs.as_str().parse(), Ok(attrs));
         }
-        assert!("master".parse::<SessionAttrs>().expect_err("invalid").contains("read-write"));
+        assert!(
+            "master"
+                .parse::<SessionAttrs>()
+                .expect_err("invalid")
+                .to_string()
+                .contains("read-write")
+        );
     }
 }

@@ -49,3 +49,17 @@ pub fn display_identifier(name: &str) -> String {
     let escaped = name.escape_debug().to_string().replace(':', "\\u{3a}").replace('.', "\\u{2e}");
     if is_plain { name } else { format!("\"{escaped}\"") }
 }
+
+/// The error for a text that is not one of a setting's values.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("`{text}` is not one of {choices}")]
+pub struct UnknownChoice {
+    text: String,
+    choices: String,
+}
+
+impl UnknownChoice {
+    pub(crate) fn new(text: &str, choices: &[&str]) -> Self {
+        Self { text: text.to_owned(), choices: choices.join(", ") }
+    }
+}

@@ -40,7 +40,7 @@ impl WitnessReply {
 
     /// Interprets the status and body of an HTTP response, or the reason why there is none.
     #[must_use]
-    pub fn from_response(response: Result<(u16, Vec<u8>), String>) -> Self {
+    pub fn from_response(response: Result<(u16, Vec<u8>), impl std::fmt::Display>) -> Self {
         let (status, body) = match response {
             Ok(response) => response,
             Err(reason) => return Self::Failed(format!("cannot be reached: {reason}")),

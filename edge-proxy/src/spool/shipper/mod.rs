@@ -261,8 +261,9 @@ async fn ship_over_connection(spool: &Spool, ports: &ShipPorts) -> Result<(), Sh
         .into_iter()
         .map(|(address, channel)| (address, request_resume_point(channel, source)))
         .collect();
-    let (mut client, reply) =
-        endpoints::first_to_answer(attempts).await.map_err(ShipError::Connection)?;
+    let (mut client, reply) = endpoints::first_to_answer(attempts)
+        .await
+        .map_err(|error| ShipError::Connection(error.to_string()))?;
     let from = match find_resume_point(spool, source, &reply) {
         // The spool switched to a new stream in the meantime, so the reply does not apply.
         Err(_) if spool.source_name() != source => return Ok(()),
