@@ -15,8 +15,19 @@ use writ_node::metrics_port;
 /// The format of the metrics.
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// A metric's name without its prefix, its description and its value.
-pub(crate) type Metric = (&'static str, &'static str, u64);
+/// One value of a gauge or a counter.
+pub(crate) struct Metric {
+    /// The name without its prefix.
+    name: &'static str,
+    help: &'static str,
+    value: u64,
+}
+
+impl Metric {
+    pub(crate) fn new(name: &'static str, help: &'static str, value: u64) -> Self {
+        Self { name, help, value }
+    }
+}
 
 /// Serves the metrics and the health checks until the future is dropped. `not_ready` returns the reason why the process is not ready, if any.
 pub(crate) async fn serve(
@@ -55,27 +66,35 @@ pub fn render_lake(status: &LakeStatus, sql: &PortUsage, workers: usize) -> Stri
     } = status;
 
     let gauges = [
-        ("records", "Committed records", *records),
-        ("files", "Data files in the records table", *files),
-        ("sources", "Streams that have written records", sources.len() as u64),
-        ("pending_records", "Records received but not yet committed", *pending_records),
-        ("unsealed_records", "Records not yet covered by a signed checkpoint", *unsealed_records),
-        ("underived_records", "Records not yet in the derived tables", *underived_records),
-        ("checkpoint", "Number of the last signed checkpoint", *checkpoint),
-        ("sql_sessions", "Open SQL sessions", sql.session_count()),
-        ("workers", "Workers that have announced themselves", workers as u64),
+        Metric::new("records", "Committed records", *records),
+        Metric::new("files", "Data files in the records table", *files),
+        Metric::new("sources", "Streams that have written records", sources.len() as u64),
+        Metric::new("pending_records", "Records received but not yet committed", *pending_records),
+        Metric::new(
+            "unsealed_records",
+            "Records not yet covered by a signed checkpoint",
+            *unsealed_records,
+        ),
+        Metric::new(
+            "underived_records",
+            "Records not yet in the derived tables",
+            *underived_records,
+        ),
+        Metric::new("checkpoint", "Number of the last signed checkpoint", *checkpoint),
+        Metric::new("sql_sessions", "Open SQL sessions", sql.session_count()),
+        Metric::new("workers", "Workers that have announced themselves", workers as u64),
     ];
 
     let counters = [
-        ("failed_commits", "Commits that failed", *failed_commits),
-        ("duplicates", "Records that were shipped again and dropped", *duplicates),
-        (
+        Metric::new("failed_commits", "Commits that failed", *failed_commits),
+        Metric::new("duplicates", "Records that were shipped again and dropped", *duplicates),
+        Metric::new(
             "written_records",
             "Records written to files, including rewrites by merges",
             *written_records,
         ),
-        ("sql_questions", "SQL queries that were recorded", sql.query_count()),
-        ("sql_refused", "Refused SQL connections", sql.refused_connection_count()),
+        Metric::new("sql_questions", "SQL queries that were recorded", sql.query_count()),
+        Metric::new("sql_refused", "Refused SQL connections", sql.refused_connection_count()),
     ];
 
     render(&gauges, &counters)
@@ -84,15 +103,16 @@ pub fn render_lake(status: &LakeStatus, sql: &PortUsage, workers: usize) -> Stri
 /// Formats metrics whose names start with `writ_lake_`.
 pub(crate) fn render(gauges: &[Metric], counters: &[Metric]) -> String {
     let mut text = String::new();
-    let mut line = |name: &str, help: &str, kind: &str, ending: &str, value: u64| {
+    let mut line = |metric: &Metric, kind: &str, ending: &str| {
+        let Metric { name, help, value } = metric;
         // Writing to a string cannot fail.
         let _written = write!(
             text,
             "# HELP writ_lake_{name} {help}.\n# TYPE writ_lake_{name} {kind}\nwrit_lake_{name}{ending} {value}\n"
         );
     };
-    gauges.iter().for_each(|(name, help, value)| line(name, help, "gauge", "", *value));
-    counters.iter().for_each(|(name, help, value)| line(name, help, "counter", "_total", *value));
+    gauges.iter().for_each(|it| line(it, "gauge", ""));
+    counters.iter().for_each(|it| line(it, "counter", "_total"));
     text.push_str("# EOF\n");
     text
 }

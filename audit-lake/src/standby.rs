@@ -116,8 +116,8 @@ impl BucketCopy {
         let records = self.records.load(Ordering::Relaxed);
         metrics::render(
             &[
-                ("standby_records", "Records in the standby's copy", records),
-                ("standby_lag_seconds", "Age of the standby's copy", age),
+                metrics::Metric::new("standby_records", "Records in the standby's copy", records),
+                metrics::Metric::new("standby_lag_seconds", "Age of the standby's copy", age),
             ],
             &[],
         )

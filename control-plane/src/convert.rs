@@ -79,8 +79,13 @@ pub(crate) fn parse_environment(text: &str) -> Result<Option<EnvironmentName>, S
     if text.is_empty() { Ok(None) } else { parse_id("environment", text).map(Some) }
 }
 
-/// The id for a follow-up request, and the time of the voter's login at an identity provider.
-pub(crate) type VoteContext = (ApprovalId, Option<writ_model::Timestamp>);
+/// The inputs of a vote that do not come from the voter's message.
+pub(crate) struct VoteContext {
+    /// The id for a request that the vote may create.
+    pub(crate) follow_up: ApprovalId,
+    /// The time of the voter's login at an identity provider.
+    pub(crate) authenticated_at: Option<writ_model::Timestamp>,
+}
 
 /// Returns the gRPC status for a refused or failed command.
 pub(crate) fn to_status(error: &SubmitError) -> Status {
@@ -107,8 +112,7 @@ pub(crate) fn to_status(error: &SubmitError) -> Status {
     }
 }
 
-/// Converts a protobuf command. `fresh` is the id for an approval that the command may create.
-/// `seal` encrypts password verifiers.
+/// Converts a protobuf command. `seal` encrypts password verifiers.
 pub(crate) fn parse_command(
     wire: v1::Command,
     vote_context: VoteContext,
@@ -239,10 +243,8 @@ fn parse_review(wire: v1::ReviewAccess) -> Result<Command, Status> {
     Ok(Command::Identity(IdentityCommand::Review { accounts }))
 }
 
-fn parse_vote(
-    wire: v1::VoteApproval,
-    (follow_up, authenticated_at): VoteContext,
-) -> Result<Command, Status> {
+fn parse_vote(wire: v1::VoteApproval, context: VoteContext) -> Result<Command, Status> {
+    let VoteContext { follow_up, authenticated_at } = context;
     let v1::VoteApproval { id: text, approve, reason, sessions } = wire;
     let id = parse_id("id", &text)?;
     let sessions = (sessions > 0).then_some(sessions);
@@ -252,7 +254,7 @@ fn parse_vote(
 
 fn parse_confirm(wire: &v1::ConfirmApproval, context: &VoteContext) -> Result<Command, Status> {
     let id = parse_id("id", &wire.id)?;
-    let authenticated_at = context.1;
+    let authenticated_at = context.authenticated_at;
     Ok(Command::Approvals(ApprovalCommand::Confirm { id, authenticated_at }))
 }
 

@@ -187,7 +187,7 @@ async fn serve_metrics(
     let render = move || {
         metrics::render(
             &[],
-            &[(
+            &[metrics::Metric::new(
                 "worker_read_bytes",
                 "Bytes that this worker has read from the bucket",
                 files.read_bytes(),

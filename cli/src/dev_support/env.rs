@@ -43,10 +43,11 @@ fn write_env_file(dir: &Path, text: &str) -> Result<()> {
 /// Writes the file that `PGSERVICEFILE` names. `psql service=developer` reads its host, user and
 /// password there, which keeps them out of the process list.
 pub(crate) fn write_pg_service_file(path: &Path, services: &[(String, PgTarget)]) -> Result<()> {
-    write_private(path, &services.iter().map(format_service_entry).collect::<String>())
+    let entries = services.iter().map(|(name, target)| format_service_entry(name, target));
+    write_private(path, &entries.collect::<String>())
 }
 
-fn format_service_entry((name, target): &(String, PgTarget)) -> String {
+fn format_service_entry(name: &str, target: &PgTarget) -> String {
     let PgTarget { host, port, user, password, dbname, ca } = target;
     let tls = match ca {
         Some(ca) => format!("sslmode=verify-full\nsslrootcert={}\n", ca.display()),

@@ -27,8 +27,12 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// The time that the browser has to receive the final page.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The parameters of a redirect, and a channel for whether the login then succeeded.
-type Redirect = (HashMap<String, String>, oneshot::Sender<bool>);
+/// The browser's return from the identity provider.
+struct Redirect {
+    parameters: HashMap<String, String>,
+    /// Tells the page whether the login then succeeded.
+    succeeded: oneshot::Sender<bool>,
+}
 
 /// The loopback port that receives the provider's redirect.
 pub(super) struct Callback {
@@ -80,7 +84,7 @@ impl Callback {
         open_url(&url);
 
         let redirect = tokio::time::timeout(LOGIN_TIMEOUT, redirects.recv()).await.ok().flatten();
-        let (mut parameters, succeeded) = redirect
+        let Redirect { mut parameters, succeeded } = redirect
             .ok_or_else(|| Failure::other("the login timed out; run `writ login` again"))?;
 
         let mut take = |name: &str| parameters.remove(name).unwrap_or_default();
@@ -118,7 +122,7 @@ async fn handle_redirect(
     }
 
     let (sender, succeeded) = oneshot::channel();
-    let _ = redirects.send((parameters, sender)).await;
+    let _ = redirects.send(Redirect { parameters, succeeded: sender }).await;
     match succeeded.await {
         Ok(true) => {
             (StatusCode::OK, render_page("You are logged in to Writ", "You can close this tab."))

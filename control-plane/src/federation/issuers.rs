@@ -82,8 +82,11 @@ impl IssuerClients {
     }
 }
 
-/// The time and the result of a download of an issuer's metadata.
-type Download = (Instant, Result<Arc<IssuerMetadata>, LoginError>);
+/// A finished download of an issuer's metadata.
+struct Download {
+    finished_at: Instant,
+    result: Result<Arc<IssuerMetadata>, LoginError>,
+}
 
 /// An HTTP client for one issuer.
 pub(crate) struct IssuerClient {
@@ -187,8 +190,10 @@ impl IssuerClient {
         let asked_at = Instant::now();
         let mut last = self.last_download.lock().await;
         match &*last {
-            Some((finished_at, result)) if *finished_at > asked_at => return result.clone(),
-            Some((finished_at, _)) => {
+            Some(Download { finished_at, result }) if *finished_at > asked_at => {
+                return result.clone();
+            }
+            Some(Download { finished_at, .. }) => {
                 tokio::time::sleep_until(*finished_at + DOWNLOAD_INTERVAL_MIN).await;
             }
             None => {}
@@ -197,7 +202,7 @@ impl IssuerClient {
         if let Ok(metadata) = &result {
             *self.cached.lock() = Some(Arc::clone(metadata));
         }
-        *last = Some((Instant::now(), result.clone()));
+        *last = Some(Download { finished_at: Instant::now(), result: result.clone() });
         result
     }
 

@@ -29,7 +29,10 @@ const QUERIES_PER_USER_MAX: usize = 8;
 const QUERIES_MAX: usize = 512;
 
 /// The two directions of an edge's call.
-type EdgeCall = (Streaming<v1::QueryUpdate>, mpsc::Sender<Result<v1::QueryJob, Status>>);
+struct EdgeCall {
+    updates: Streaming<v1::QueryUpdate>,
+    jobs: mpsc::Sender<Result<v1::QueryJob, Status>>,
+}
 
 struct OpenQuery {
     user: PrincipalId,
@@ -122,7 +125,7 @@ impl QueryRelay {
             .filter(|it| it.edges.contains(edge))
             .and_then(|it| it.claim.take());
         let (jobs, stream) = mpsc::channel(2);
-        claim.ok_or_else(taken)?.send((updates, jobs)).map_err(|_| taken())?;
+        claim.ok_or_else(taken)?.send(EdgeCall { updates, jobs }).map_err(|_| taken())?;
         Ok(ReceiverStream::new(stream))
     }
 }
@@ -136,7 +139,7 @@ impl ClaimedQuery {
         mut requests: Streaming<v1::QueryRequest>,
         stop: CancellationToken,
     ) -> ReceiverStream<Result<v1::QueryUpdate, Status>> {
-        let Self { call: (mut updates, jobs), registration } = self;
+        let Self { call: EdgeCall { mut updates, jobs }, registration } = self;
         let (console, stream) = mpsc::channel(1);
 
         tokio::spawn(async move {

@@ -51,7 +51,7 @@ impl AdminService for AdminRpcs {
         let plan = convert::policy_plan(request.get_ref());
         let command = convert::parse_command(
             request.into_inner(),
-            (fresh, caller.authenticated_at()),
+            convert::VoteContext { follow_up: fresh, authenticated_at: caller.authenticated_at() },
             &seal,
         )?;
 

@@ -50,7 +50,10 @@ pub(super) async fn list(
     };
     let (latest_review, started_at) = reviews.latest.unwrap_or_default();
     v1::ListReviewsReply {
-        items: listed.into_iter().map(|it| writer.write_item(it)).collect(),
+        items: listed
+            .into_iter()
+            .map(|(id, group, item)| writer.write_item(id, group, item))
+            .collect(),
         settings: sees_all.then(|| settings_to_proto(&reviews.settings)),
         latest_review,
         started_at_micros: started_at.0,
@@ -87,7 +90,9 @@ impl<'a> ItemWriter<'a> {
 
     fn write_item(
         &mut self,
-        (id, group, item): (&'a PrincipalId, &'a GroupName, &'a ReviewItem),
+        id: &'a PrincipalId,
+        group: &'a GroupName,
+        item: &'a ReviewItem,
     ) -> v1::ReviewItem {
         let state = self.state;
         let (caller, at) = self.caller;

@@ -15,7 +15,10 @@ use writ_proto::{redaction, v1};
 use crate::auth::caller::Caller;
 
 /// Policy files and the result of compiling them.
-type CompiledPolicies = (CopyOnWrite<Vec<PolicyFile>>, Arc<Policies>);
+struct CompiledPolicies {
+    files: CopyOnWrite<Vec<PolicyFile>>,
+    policies: Arc<Policies>,
+}
 
 /// Filters databases by policy, and caches the most recently compiled policy set.
 #[derive(Default)]
@@ -78,7 +81,7 @@ impl DatabaseVisibility {
     /// Returns the compiled policy set.
     pub(crate) fn compiled_policies(&self, state: &ControlState) -> Result<Arc<Policies>, Status> {
         let mut compiled = self.compiled.lock();
-        if let Some((files, policies)) = &*compiled
+        if let Some(CompiledPolicies { files, policies }) = &*compiled
             && *files == state.policies
         {
             return Ok(Arc::clone(policies));
@@ -86,7 +89,10 @@ impl DatabaseVisibility {
         let policies = Policies::compile(&writ_policy::with_default_pack(&state.policies));
         let policies =
             Arc::new(policies.map_err(|_| Status::internal("the policies do not compile"))?);
-        *compiled = Some((state.policies.clone(), Arc::clone(&policies)));
+        *compiled = Some(CompiledPolicies {
+            files: state.policies.clone(),
+            policies: Arc::clone(&policies),
+        });
         Ok(policies)
     }
 }

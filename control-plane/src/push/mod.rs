@@ -47,15 +47,24 @@ pub(crate) struct ConfigFeed {
     is_idle: bool,
 }
 
-/// The name, key digest and drain order of a node. Subscribers must be woken when these change.
-type PublishedNodeFields<'a> = (&'a EdgeId, [u8; 32], Option<&'a writ_control_core::NodeDrain>);
+/// The fields of a node whose change must wake the subscribers.
+#[derive(PartialEq)]
+struct PublishedNodeFields<'a> {
+    name: &'a EdgeId,
+    key_digest: [u8; 32],
+    drain: Option<&'a writ_control_core::NodeDrain>,
+}
 
 fn published_nodes<'a>(
     nodes: &'a PersistentMap<EdgeId, FleetNode>,
     environment: Option<&EnvironmentName>,
 ) -> impl Iterator<Item = PublishedNodeFields<'a>> {
     let here = move |(_, node): &(&EdgeId, &FleetNode)| node.environment.as_ref() == environment;
-    let known = |(name, node): (&'a EdgeId, &'a FleetNode)| (name, node.key.0, node.drain.as_ref());
+    let known = |(name, node): (&'a EdgeId, &'a FleetNode)| PublishedNodeFields {
+        name,
+        key_digest: node.key.0,
+        drain: node.drain.as_ref(),
+    };
     nodes.iter().filter(here).map(known)
 }
 

@@ -190,11 +190,19 @@ pub(super) fn encode_applied_position(
     row.encode_to_vec()
 }
 
-/// The last applied log id, the membership, and the last applied event.
-pub(super) type AppliedPosition = (Option<LogId>, StoredMembership, EventSeq);
+/// The position up to which the state machine has applied the log.
+pub(super) struct AppliedPosition {
+    pub(super) last_log_id: Option<LogId>,
+    pub(super) last_membership: StoredMembership,
+    pub(super) last_event: EventSeq,
+}
 
 pub(super) fn decode_applied_position(bytes: &[u8]) -> io::Result<AppliedPosition> {
     let AppliedRow { last, membership_at, membership, event } = decode(bytes)?;
     let stored = StoredMembership::new(membership_at.map(Into::into), membership.try_into()?);
-    Ok((last.map(Into::into), stored, EventSeq(event)))
+    Ok(AppliedPosition {
+        last_log_id: last.map(Into::into),
+        last_membership: stored,
+        last_event: EventSeq(event),
+    })
 }

@@ -53,8 +53,12 @@ enum TrafficClass {
     Large,
 }
 
-/// A cached client, with its address and the stamp of its certificate.
-type CachedPeerClient = (ReplicationClient, String, CertificateStamp);
+/// A client, and the address and the certificate with which it was created.
+struct CachedPeerClient {
+    client: ReplicationClient,
+    address: String,
+    stamp: CertificateStamp,
+}
 
 /// A cache of connections to the other nodes. They are kept open because a new leader has no time
 /// to connect across regions.
@@ -76,16 +80,18 @@ impl PeerNetwork {
         load: TrafficClass,
     ) -> Result<ReplicationClient, Unreachable<Types>> {
         let mut open = self.channels.lock();
-        if let Some((client, to, stamp)) = open.get(&(id, load))
-            && to == address
-            && self.connector.is_certificate_stamp_current(stamp)
+        if let Some(cached) = open.get(&(id, load))
+            && cached.address == address
+            && self.connector.is_certificate_stamp_current(&cached.stamp)
         {
-            return Ok(client.clone());
+            return Ok(cached.client.clone());
         }
         let stamp = self.connector.current_certificate_stamp();
         let channel = self.connector.channel(id, address).map_err(unreachable_error)?;
         let client = ReplicationServiceClient::new(channel);
-        open.insert((id, load), (client.clone(), address.to_owned(), stamp));
+        let cached =
+            CachedPeerClient { client: client.clone(), address: address.to_owned(), stamp };
+        open.insert((id, load), cached);
         Ok(client)
     }
 

@@ -228,7 +228,7 @@ impl ReplicationService for ReplicationHandler {
         let v1::InstallChunk { vote, position, last_event, last_hash, dedup_entries, .. } = first;
         let vote = wire::decode_vote(vote)?;
         let last = EventSeq(last_event);
-        let (last_log_id, last_membership, _) =
+        let codec::AppliedPosition { last_log_id, last_membership, .. } =
             codec::decode_applied_position(&position).map_err(error_status)?;
         self.receive_snapshot_events(parts, last, last_hash).await?;
 

@@ -76,7 +76,11 @@ impl EventStateMachine {
     pub fn open(store: Arc<RaftStore>) -> io::Result<Self> {
         let (applied, membership) = match store.get_meta(APPLIED_KEY)? {
             Some(bytes) => {
-                let (applied, membership, end) = codec::decode_applied_position(&bytes)?;
+                let codec::AppliedPosition {
+                    last_log_id: applied,
+                    last_membership: membership,
+                    last_event: end,
+                } = codec::decode_applied_position(&bytes)?;
                 // Discard the events of a snapshot transfer that was interrupted.
                 store.delete_events_after(end)?;
                 (applied, membership)
@@ -275,7 +279,8 @@ impl RaftStateMachine<Types> for EventStateMachine {
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let Some(bytes) = self.store.get_meta(SNAPSHOT_KEY)? else { return Ok(None) };
-        let (last_log_id, last_membership, last) = codec::decode_applied_position(&bytes)?;
+        let codec::AppliedPosition { last_log_id, last_membership, last_event: last } =
+            codec::decode_applied_position(&bytes)?;
         let meta = SnapshotMeta { last_log_id, last_membership };
         let store = Arc::clone(&self.store);
         let dedup_entries = self.dedup.to_bytes();

@@ -48,11 +48,15 @@ pub(crate) struct Examination {
     duration: Duration,
 }
 
-/// The epoch and the latest review, which together determine the groups, the policy and the items.
-type ExaminationBasis = (Epoch, Option<(u64, Timestamp)>);
+/// The values that together determine the groups, the policy and the items. A later state compares as greater.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+struct ExaminationBasis {
+    epoch: Epoch,
+    latest_review: Option<(u64, Timestamp)>,
+}
 
 fn basis_of(state: &ControlState) -> ExaminationBasis {
-    (state.epoch, state.log.reviews.latest)
+    ExaminationBasis { epoch: state.epoch, latest_review: state.log.reviews.latest }
 }
 
 impl Examination {

@@ -11,41 +11,91 @@ use crate::detectors::{checksums, formats, phones};
 use crate::numbers;
 use crate::tags::DataCategory;
 
-/// A value detector: the category, the test, the percentage of values that must pass, and the
-/// wording of the reason.
-type ValueRule = (DataCategory, fn(&str) -> bool, usize, &'static str);
+/// A detector that needs only a column's values.
+struct ValueRule {
+    category: DataCategory,
+    test: fn(&str) -> bool,
+    /// The percentage of the values that must pass the test.
+    percent_min: usize,
+    reason: &'static str,
+}
 
 const SSN_REASON: &str = "are social security numbers";
 
 /// The value detectors, in the order in which they are tried.
 const VALUE_RULES: [ValueRule; 12] = [
-    (
-        DataCategory::Password,
-        formats::is_password_hash,
-        HINTED_MATCH_PERCENT_MIN,
-        "are password hashes",
-    ),
-    (
-        DataCategory::Key,
-        formats::has_known_credential_format,
-        HINTED_MATCH_PERCENT_MIN,
-        "are keys or tokens",
-    ),
-    (DataCategory::Email, formats::is_email, HINTED_MATCH_PERCENT_MIN, "are e-mail addresses"),
-    (DataCategory::Iban, checksums::is_iban, MATCH_PERCENT_MIN, "are IBANs with a valid checksum"),
-    (DataCategory::NationalId, formats::is_ssn, MATCH_PERCENT_MIN, SSN_REASON),
-    (DataCategory::Phone, formats::is_phone, MATCH_PERCENT_MIN, "are telephone numbers"),
-    (DataCategory::Address, formats::is_street_address, 60, "are postal addresses"),
-    (DataCategory::Diagnosis, formats::is_icd_10_code, CHECKSUM_PERCENT_MIN, "are diagnosis codes"),
-    (DataCategory::Password, formats::is_plaintext_password, 70, "are plaintext passwords"),
-    (
-        DataCategory::BankAccount,
-        checksums::is_aba_routing_number,
-        CHECKSUM_PERCENT_MIN,
-        "are bank routing numbers",
-    ),
-    (DataCategory::Key, formats::is_random_token, CHECKSUM_PERCENT_MIN, "are long random tokens"),
-    (DataCategory::HealthRecord, formats::is_blood_group, CHECKSUM_PERCENT_MIN, "are blood groups"),
+    ValueRule {
+        category: DataCategory::Password,
+        test: formats::is_password_hash,
+        percent_min: HINTED_MATCH_PERCENT_MIN,
+        reason: "are password hashes",
+    },
+    ValueRule {
+        category: DataCategory::Key,
+        test: formats::has_known_credential_format,
+        percent_min: HINTED_MATCH_PERCENT_MIN,
+        reason: "are keys or tokens",
+    },
+    ValueRule {
+        category: DataCategory::Email,
+        test: formats::is_email,
+        percent_min: HINTED_MATCH_PERCENT_MIN,
+        reason: "are e-mail addresses",
+    },
+    ValueRule {
+        category: DataCategory::Iban,
+        test: checksums::is_iban,
+        percent_min: MATCH_PERCENT_MIN,
+        reason: "are IBANs with a valid checksum",
+    },
+    ValueRule {
+        category: DataCategory::NationalId,
+        test: formats::is_ssn,
+        percent_min: MATCH_PERCENT_MIN,
+        reason: SSN_REASON,
+    },
+    ValueRule {
+        category: DataCategory::Phone,
+        test: formats::is_phone,
+        percent_min: MATCH_PERCENT_MIN,
+        reason: "are telephone numbers",
+    },
+    ValueRule {
+        category: DataCategory::Address,
+        test: formats::is_street_address,
+        percent_min: 60,
+        reason: "are postal addresses",
+    },
+    ValueRule {
+        category: DataCategory::Diagnosis,
+        test: formats::is_icd_10_code,
+        percent_min: CHECKSUM_PERCENT_MIN,
+        reason: "are diagnosis codes",
+    },
+    ValueRule {
+        category: DataCategory::Password,
+        test: formats::is_plaintext_password,
+        percent_min: 70,
+        reason: "are plaintext passwords",
+    },
+    ValueRule {
+        category: DataCategory::BankAccount,
+        test: checksums::is_aba_routing_number,
+        percent_min: CHECKSUM_PERCENT_MIN,
+        reason: "are bank routing numbers",
+    },
+    ValueRule {
+        category: DataCategory::Key,
+        test: formats::is_random_token,
+        percent_min: CHECKSUM_PERCENT_MIN,
+        reason: "are long random tokens",
+    },
+    ValueRule {
+        category: DataCategory::HealthRecord,
+        test: formats::is_blood_group,
+        percent_min: CHECKSUM_PERCENT_MIN,
+        reason: "are blood groups",
+    },
 ];
 
 /// Detects categories that can be recognized from the values alone.
@@ -61,24 +111,24 @@ pub(crate) fn detect_by_value(
         return checked;
     }
 
-    for (kind, test, least, what) in VALUE_RULES {
+    for ValueRule { category, test, percent_min, reason } in VALUE_RULES {
         let found = percent_matching(values, test);
         // The dashes of a social security number are distinctive. The other formats need enough
         // distinct values.
-        let weak = what != SSN_REASON
+        let weak = reason != SSN_REASON
             && matches!(
-                kind,
+                category,
                 DataCategory::Diagnosis
                     | DataCategory::HealthRecord
                     | DataCategory::BankAccount
                     | DataCategory::NationalId
             );
-        let proven = match kind {
+        let proven = match category {
             DataCategory::HealthRecord => distinct > 2 && values.len() >= CHECKSUM_VALUES_MIN,
             _ => distinct >= WEAK_CHECK_VALUES_MIN,
         };
-        if found >= least && (!weak || hint == Some(kind) || proven) {
-            return Some(assessment_from_match_rate(kind, found, what, hint));
+        if found >= percent_min && (!weak || hint == Some(category) || proven) {
+            return Some(assessment_from_match_rate(category, found, reason, hint));
         }
     }
 

@@ -26,6 +26,7 @@ use crate::analyzer::StatementAnalyzer;
 pub use crate::analyzer::may_read_server_activity;
 use crate::catalog::MysqlCatalog;
 pub use crate::column_flows::ColumnFlows;
+use crate::masking::Edit;
 pub use crate::masking::{
     SERVER_COUNTERS_COLUMN, SERVER_DATA_COLUMN, SERVER_STATISTICS_COLUMN, masks_user_data,
 };
@@ -168,7 +169,11 @@ impl StatementAnalysis {
     /// Returns the SQL with `?` in place of each literal, or `None` if the SQL could not be read.
     #[must_use]
     pub fn sql_without_literals(&self) -> Option<String> {
-        let edits = self.literals.as_ref()?.iter().map(|range| (range.clone(), "?".to_owned()));
+        let edits = self
+            .literals
+            .as_ref()?
+            .iter()
+            .map(|range| Edit { range: range.clone(), sql: "?".to_owned() });
         Some(String::from_utf8_lossy(&masking::splice(&self.sql, edits.collect())).into_owned())
     }
 
@@ -250,7 +255,9 @@ fn cap_lock_waits(tokens: &syntax::lexer::Tokens, max: u64) -> Option<Vec<u8>> {
     };
 
     let numbers = (1..tokens.len()).filter(is_too_long);
-    let edits: Vec<_> = numbers.map(|at| (tokens.span(at..at + 1), format!(" {max} "))).collect();
+    let edits: Vec<_> = numbers
+        .map(|at| Edit { range: tokens.span(at..at + 1), sql: format!(" {max} ") })
+        .collect();
     (!edits.is_empty()).then(|| masking::splice(&tokens.sql, edits))
 }
 
@@ -281,7 +288,7 @@ pub fn qualify_tables(text: &[u8], version: ServerVersion, database: &str) -> Op
     };
     let edits = scan.tables.iter().filter(is_plain).map(|it| {
         let start = tokens.span(it.name.tokens.clone()).start;
-        (start..start, format!(" {}. ", quote_name(database)))
+        Edit { range: start..start, sql: format!(" {}. ", quote_name(database)) }
     });
     Some(masking::splice(&tokens.sql, edits.collect()))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use crate::masking::splice;
+use crate::masking::{Edit, splice};
 use crate::syntax::lexer::{ServerVersion, Tokens, tokenize};
 use crate::syntax::tokens::{before, quote_name};
 
@@ -29,7 +29,7 @@ pub fn replace_row_count(
         if items.contains(&call) {
             value += &format!(" AS {}", quote_name(&tokens.text(call.clone())));
         }
-        edits.push((tokens.span(call), value));
+        edits.push(Edit { range: tokens.span(call), sql: value });
     }
     Some(splice(&tokens.sql, edits))
 }

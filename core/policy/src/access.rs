@@ -190,7 +190,7 @@ fn permitting_rules<'p>(
     resource: &str,
     duration: DurationMs,
 ) -> Result<Vec<&'p CompiledRule>, Denial> {
-    let mut rules = match answer.map_err(|error| denial_from_build_error(&error).1)? {
+    let mut rules = match answer.map_err(|error| denial_from_build_error(&error).denial)? {
         AuthorizationResult::Yes(rules) => rules,
         AuthorizationResult::No(rules) if rules.is_empty() => {
             return Err(Denial {
@@ -200,9 +200,9 @@ fn permitting_rules<'p>(
                 ),
             });
         }
-        AuthorizationResult::No(rules) => return Err(denial_from_forbid_rules(&rules).1),
+        AuthorizationResult::No(rules) => return Err(denial_from_forbid_rules(&rules).denial),
         AuthorizationResult::Broken(rule, error) => {
-            return Err(evaluation_error_denial(rule, &error).1);
+            return Err(evaluation_error_denial(rule, &error).denial);
         }
     };
 

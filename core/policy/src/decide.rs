@@ -145,9 +145,9 @@ impl Policies {
                         require_permission
                     };
                     check(&asker, principal, &question, facts, tally).map_err(
-                        |(rules, mut denial)| {
+                        |PolicyDenial { rules, mut denial }| {
                             denial.reason = format!("{} (column {column})", denial.reason);
-                            (rules, denial)
+                            PolicyDenial { rules, denial }
                         },
                     )?;
                 }
@@ -187,7 +187,7 @@ impl Policies {
         let DecisionBuilder { rules, holds, strict, limits, .. } = tally;
         let (verdict, rules) =
             match (outcome, holds::combine_holds(holds, &s.database.owner, facts)) {
-                (Err((rules, denial)), _) => (Verdict::Deny(denial), rules),
+                (Err(PolicyDenial { rules, denial }), _) => (Verdict::Deny(denial), rules),
                 (Ok(()), Err(denial)) => (Verdict::Deny(denial), rules),
                 (Ok(()), Ok(Some(terms))) => (Verdict::Hold(terms), rules),
                 (Ok(()), Ok(None)) => (Verdict::Allow, rules),

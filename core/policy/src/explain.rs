@@ -9,7 +9,11 @@ use crate::decide::is_administrative;
 use crate::entities::BuildError;
 
 /// The denying rules and the message for the client.
-pub(crate) type PolicyDenial = (BTreeSet<RuleId>, Denial);
+#[derive(Debug, Clone)]
+pub(crate) struct PolicyDenial {
+    pub(crate) rules: BTreeSet<RuleId>,
+    pub(crate) denial: Denial,
+}
 
 pub(crate) fn denial_from_forbid_rules(rules: &[&CompiledRule]) -> PolicyDenial {
     let ids: BTreeSet<RuleId> = rules.iter().map(|r| r.id.clone()).collect();
@@ -20,12 +24,12 @@ pub(crate) fn denial_from_forbid_rules(rules: &[&CompiledRule]) -> PolicyDenial 
         next_step: first(|r| r.next_step.as_ref())
             .unwrap_or_else(|| "ask a policy author about the named rule".to_owned()),
     };
-    (ids, denial)
+    PolicyDenial { rules: ids, denial }
 }
 
 fn builtin_denial(rule: &str, reason: String, next_step: &str) -> PolicyDenial {
     let rules = rule.parse().into_iter().collect();
-    (rules, Denial { reason, next_step: next_step.to_owned() })
+    PolicyDenial { rules, denial: Denial { reason, next_step: next_step.to_owned() } }
 }
 
 /// Explains a default denial, in which no rule permits `action`. `resource` is the ID of the
@@ -161,13 +165,13 @@ fn explain_untrusted_code(detail: &str) -> (String, &'static str) {
 }
 
 pub(crate) fn evaluation_error_denial(rule: Option<RuleId>, error: &str) -> PolicyDenial {
-    let (mut rules, denial) = builtin_denial(
+    let PolicyDenial { mut rules, denial } = builtin_denial(
         "closed.error",
         format!("a policy could not be evaluated, so the request is denied: {error}"),
         "ask a policy author to correct the named rule",
     );
     rules.extend(rule);
-    (rules, denial)
+    PolicyDenial { rules, denial }
 }
 
 pub(crate) fn denial_from_build_error(error: &BuildError) -> PolicyDenial {

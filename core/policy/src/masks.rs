@@ -24,7 +24,7 @@ impl Policies {
         c: &RequestContext,
         sensitive: &[ColumnSensitivity],
     ) -> Result<ColumnMasks, Denial> {
-        self.evaluate_masks(s, c, sensitive).map_err(|(_, denial)| denial)
+        self.evaluate_masks(s, c, sensitive).map_err(|error| error.denial)
     }
 
     pub(crate) fn evaluate_masks(

@@ -465,7 +465,7 @@ impl Session {
                     .quota
                     .reserve_session_state_memory(name.len() + self.settings.size_bytes())?;
                 let settings = self.settings.clone();
-                self.ensure_transaction().add_savepoint(name, (settings, kept))?;
+                self.ensure_transaction().add_savepoint(name, settings, kept)?;
             }
             SessionCommand::Release(name) => self.ensure_transaction().release_savepoint(name)?,
             SessionCommand::RollbackTo(name) => {

@@ -89,8 +89,11 @@ fn strip_name_suffixes_from_explain(plans: &RecordBatch) -> Result<RecordBatch> 
     Ok(RecordBatch::try_new(plans.schema(), plans.columns().iter().map(plain).collect())?)
 }
 
-/// The first batch of a result, and the stream of the remaining ones.
-type StartedResult = (Option<RecordBatch>, SendableRecordBatchStream);
+/// A result whose first batch has been computed.
+struct StartedResult {
+    first_batch: Option<RecordBatch>,
+    rest: SendableRecordBatchStream,
+}
 
 /// Runs a plan up to its first batch. If `planned` is `None`, DataFusion creates the physical plan.
 fn run_to_first_batch<'p>(
@@ -114,7 +117,8 @@ fn run_to_first_batch<'p>(
                 rest.map(|it| strip_name_suffixes_from_explain(&it?)),
             ));
         }
-        Ok((rest.try_next().await?, rest))
+        let first_batch = rest.try_next().await?;
+        Ok(StartedResult { first_batch, rest })
     };
     catch_panic(run).boxed()
 }
@@ -152,7 +156,8 @@ impl ResultRows {
 
             let (batch, rest) = match std::mem::replace(&mut self.source, ResultSource::Ended) {
                 ResultSource::Waiting(query) => {
-                    start_plan_retrying_join_oom(query.0, query.1, caller).await?
+                    let started = start_plan_retrying_join_oom(query.0, query.1, caller).await?;
+                    (started.first_batch, started.rest)
                 }
                 ResultSource::Running(mut rest) => (rest.try_next().await?, rest),
                 ResultSource::Ended => return Ok(None),

@@ -28,7 +28,16 @@ pub(super) struct Transaction {
     pub(super) snapshot: Option<SerializedSnapshot>,
     /// The settings that a rollback restores.
     pub(super) initial_settings: SessionSettings,
-    savepoints: Vec<(String, (SessionSettings, RetainedMemory))>,
+    savepoints: Vec<Savepoint>,
+}
+
+#[derive(Debug)]
+struct Savepoint {
+    name: String,
+    /// The settings that a rollback to it restores.
+    settings: SessionSettings,
+    /// Its share of the session's quota, which is released with it.
+    _memory: RetainedMemory,
 }
 
 impl Transaction {
@@ -62,7 +71,8 @@ impl Transaction {
     pub(super) fn add_savepoint(
         &mut self,
         name: &str,
-        settings: (SessionSettings, RetainedMemory),
+        settings: SessionSettings,
+        memory: RetainedMemory,
     ) -> Result<()> {
         self.require_explicit_block("SAVEPOINT")?;
         if self.savepoints.len() >= SAVEPOINTS_MAX {
@@ -71,13 +81,13 @@ impl Transaction {
                 format!("a transaction may have at most {SAVEPOINTS_MAX} savepoints; release some"),
             ));
         }
-        self.savepoints.push((name.to_owned(), settings));
+        self.savepoints.push(Savepoint { name: name.to_owned(), settings, _memory: memory });
         Ok(())
     }
 
     fn savepoint_index(&self, name: &str) -> Result<usize> {
         self.require_explicit_block("a savepoint")?;
-        let found = self.savepoints.iter().rposition(|(its, _)| its == name);
+        let found = self.savepoints.iter().rposition(|it| it.name == name);
         found.ok_or_else(|| {
             pg_error(
                 SqlState("3B001"),
@@ -96,6 +106,6 @@ impl Transaction {
         let at = self.savepoint_index(name)?;
         self.savepoints.truncate(at + 1);
         self.status = TransactionStatus::Transaction;
-        Ok(self.savepoints[at].1.0.clone())
+        Ok(self.savepoints[at].settings.clone())
     }
 }

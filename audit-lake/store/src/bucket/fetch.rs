@@ -81,7 +81,7 @@ pub fn fetch(
     }
 
     let log = log::replay(&lake.join(RECORDS_FILE), |_| ());
-    let log = log.map_err(|(path, source)| StoreError::File { path, source })?;
+    let log = log.map_err(|log::FileError { path, source }| StoreError::File { path, source })?;
     // Fetch the checkpoints that were written in the meantime and that commits refer to.
     for name in (1..=log.checkpoint).rev().map(checkpoints::file_name) {
         let name = format!("{CHECKPOINTS}/{name}");

@@ -26,7 +26,8 @@ pub fn copy_from_bucket(
     }
 
     let table = lake.join(RECORDS_FILE);
-    let log = log::open(&table).map_err(|(path, source)| StoreError::File { path, source })?;
+    let log = log::open(&table)
+        .map_err(|log::FileError { path, source }| StoreError::File { path, source })?;
     if let Some(finding) =
         log.findings.iter().find(|it| !matches!(it, crate::verify::Finding::LogForeign { .. }))
     {

@@ -112,12 +112,17 @@ pub(crate) fn is_leftover_temp_file(name: &str) -> bool {
     name.contains('#') || name.ends_with(".tmp")
 }
 
-/// A path and the I/O error that occurred on it.
-type FileError = (PathBuf, std::io::Error);
+/// An I/O error, and the path on which it occurred.
+#[derive(Debug)]
+pub(crate) struct FileError {
+    pub(crate) path: PathBuf,
+    pub(crate) source: std::io::Error,
+}
 
 /// Loads the current state of the table in `table` from its newest snapshot and the later commits.
 pub(crate) fn open(table: &Path) -> Result<DeltaLog, FileError> {
-    let newest = snapshots::read_newest(table).map_err(|error| (table.to_owned(), error))?;
+    let newest = snapshots::read_newest(table)
+        .map_err(|source| FileError { path: table.to_owned(), source })?;
     let mut log = replay_remaining_commits(table, newest.unwrap_or_default(), |_| ())?;
     log.steps.clear();
     Ok(log)
@@ -132,8 +137,8 @@ pub(crate) fn replay(
     let mut begin = DeltaLog::default();
     if !first.exists() {
         // The lake removes old commits, and a snapshot replaces them.
-        let versions =
-            snapshots::list_versions(table).map_err(|error| (table.to_owned(), error))?;
+        let versions = snapshots::list_versions(table)
+            .map_err(|source| FileError { path: table.to_owned(), source })?;
         for version in versions {
             match snapshots::read(table, version) {
                 Ok(snapshot) => {
@@ -163,7 +168,9 @@ fn replay_remaining_commits(
         check(&mut log);
     }
 
-    for name in sorted_file_names(&directory).map_err(|error| (directory.clone(), error))? {
+    for name in sorted_file_names(&directory)
+        .map_err(|source| FileError { path: directory.clone(), source })?
+    {
         let Some(version) = version_from_name(&name) else {
             if is_leftover_temp_file(&name) {
                 log.leftovers.push(format!("{DIRECTORY}/{name}"));
@@ -184,7 +191,7 @@ fn replay_remaining_commits(
         }
 
         let path = directory.join(&name);
-        let bytes = std::fs::read(&path).map_err(|error| (path, error))?;
+        let bytes = std::fs::read(&path).map_err(|source| FileError { path, source })?;
         log.replay_commit(version, &bytes);
         check(&mut log);
         next = version + 1;

@@ -47,7 +47,8 @@ impl LogFollower {
 
 impl FollowerState {
     fn load(table: &Path) -> Result<Self, StoreError> {
-        let log = log::open(table).map_err(|(path, source)| StoreError::File { path, source })?;
+        let log = log::open(table)
+            .map_err(|log::FileError { path, source }| StoreError::File { path, source })?;
         let mut seen = Self { log, files: Arc::default() };
         seen.refresh_visible_files()?;
         Ok(seen)

@@ -243,8 +243,8 @@ impl RecordsTable {
             create_table(&directory)?;
         }
 
-        let mut log =
-            log::open(&directory).map_err(|(path, source)| StoreError::File { path, source })?;
+        let mut log = log::open(&directory)
+            .map_err(|log::FileError { path, source }| StoreError::File { path, source })?;
         for finding in std::mem::take(&mut log.findings) {
             // Files of other programs are ignored here, and `writ audit verify` reports them.
             if !matches!(finding, Finding::LogForeign { .. }) {

@@ -233,8 +233,8 @@ fn read_verified_file(
         return Err(format!("its SHA-256 is not the one that {MANIFEST_FILE} says"));
     }
 
-    let (batches, claims) = records::decode_file(&bytes, schema)?;
-    claims?;
+    let records::DecodedFile { batches, metadata_check } = records::decode_file(&bytes, schema)?;
+    metadata_check?;
     let found = concat_batches(schema, &batches).map_err(|error| error.to_string())?;
     if found.num_rows() as u64 != stored.rows {
         return Err(format!(

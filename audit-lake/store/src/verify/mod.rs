@@ -181,7 +181,7 @@ pub fn verify_lake(
 
     let mut log = retry_if_files_vanish(|| {
         let log = log::replay(&table, |log| check_log_snapshots(&table, log));
-        log.map_err(|(path, source)| VerifyError::File { path, source })
+        log.map_err(|log::FileError { path, source }| VerifyError::File { path, source })
     })?;
     for version in snapshots.into_iter().filter(|version| *version > log.version) {
         let reason =

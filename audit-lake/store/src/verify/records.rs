@@ -152,8 +152,12 @@ fn parallel_map_ordered<T: Sync, R: Send>(
     });
 }
 
-/// A file's rows, if it is readable, and its findings.
-type FileReadResult = (Option<Vec<RecordBatch>>, Vec<Finding>);
+/// The result of reading a data file.
+struct FileReadResult {
+    /// `None` if the file cannot be read.
+    rows: Option<Vec<RecordBatch>>,
+    findings: Vec<Finding>,
+}
 
 fn read_and_check_file(
     table: &Path,
@@ -167,11 +171,14 @@ fn read_and_check_file(
             let path = file.path.clone();
             let first = file.first;
             let last = last_record_index(file);
-            return (None, vec![Finding::FileMissing { path, first, last }]);
+            return FileReadResult {
+                rows: None,
+                findings: vec![Finding::FileMissing { path, first, last }],
+            };
         }
         Err(error) => {
             altered(error.to_string());
-            return (None, findings);
+            return FileReadResult { rows: None, findings };
         }
     };
 
@@ -185,17 +192,18 @@ fn read_and_check_file(
     }
 
     let rows = match decode_file(&bytes, &columns::schema()) {
-        Ok((rows, Ok(()))) => Some(rows),
-        Ok((rows, Err(reason))) => {
-            altered(reason);
-            Some(rows)
+        Ok(DecodedFile { batches, metadata_check }) => {
+            if let Err(reason) = metadata_check {
+                altered(reason);
+            }
+            Some(batches)
         }
         Err(reason) => {
             altered(reason);
             None
         }
     };
-    (rows, findings)
+    FileReadResult { rows, findings }
 }
 
 fn altered_file_finding(file: &DataFile, reason: String) -> Finding {
@@ -211,7 +219,7 @@ impl RecordVerifier<'_> {
     fn verify_file(
         &mut self,
         CommittedFile { file, .. }: &CommittedFile,
-        (rows, findings): FileReadResult,
+        FileReadResult { rows, findings }: FileReadResult,
     ) {
         let before = self.report.findings.len();
         self.report.findings.extend(findings);
@@ -480,8 +488,12 @@ fn describe_chain_error(error: &ChainError) -> String {
     }
 }
 
-/// A file's rows, and the result of checking its metadata against them.
-pub(super) type DecodedFile = (Vec<RecordBatch>, Result<(), String>);
+/// The contents of a Parquet file.
+pub(super) struct DecodedFile {
+    pub(super) batches: Vec<RecordBatch>,
+    /// The result of checking the file's metadata against its rows.
+    pub(super) metadata_check: Result<(), String>,
+}
 
 /// Reads a file that should have the schema `expected`.
 pub(super) fn decode_file(bytes: &Bytes, expected: &Schema) -> Result<DecodedFile, String> {
@@ -495,8 +507,8 @@ pub(super) fn decode_file(bytes: &Bytes, expected: &Schema) -> Result<DecodedFil
         let schema = Arc::clone(reader.schema());
         let reader = reader.build().map_err(|error| text(&error))?;
         let batches = reader.collect::<Result<Vec<_>, _>>().map_err(|error| text(&error))?;
-        let claims = parquet_metadata::check(bytes, &metadata, &schema, &batches, expected);
-        Ok((batches, claims))
+        let metadata_check = parquet_metadata::check(bytes, &metadata, &schema, &batches, expected);
+        Ok(DecodedFile { batches, metadata_check })
     };
     // The Parquet reader panics on some damaged files. Report that as a finding.
     catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|_| Err(text(&"its structure is damaged")))

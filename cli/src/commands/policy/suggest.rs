@@ -71,11 +71,8 @@ impl SuggestedRule {
     }
 
     /// Returns the rule in Cedar, whose strings are written as Rust's `Debug` writes them.
-    fn to_cedar(
-        &self,
-        service: &PrincipalId,
-        (environment, database, permission): &RuleKey,
-    ) -> String {
+    fn to_cedar(&self, service: &PrincipalId, key: &RuleKey) -> String {
+        let RuleKey { environment, database, permission } = key;
         let mut conditions = vec![format!("context.environment == {environment:?}")];
         let (name, annotation, action, resource) = match permission {
             SuggestedPermission::Call(function) => {
@@ -123,8 +120,13 @@ impl SuggestedRule {
     }
 }
 
-/// The environment, the database and the permission.
-type RuleKey = (String, String, SuggestedPermission);
+/// The database and the permission that one rule is about.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RuleKey {
+    environment: String,
+    database: String,
+    permission: SuggestedPermission,
+}
 
 /// Returns six digits that keep the names of different suggestions apart.
 fn short_digest(text: &str) -> String {
@@ -166,9 +168,12 @@ fn suggest_rules(
         permissions.extend(exemption);
 
         for permission in permissions {
-            all.entry((environment.to_owned(), database.to_owned(), permission))
-                .or_default()
-                .add_statement_group(group, facts);
+            let key = RuleKey {
+                environment: environment.to_owned(),
+                database: database.to_owned(),
+                permission,
+            };
+            all.entry(key).or_default().add_statement_group(group, facts);
         }
     }
 
@@ -179,7 +184,7 @@ fn suggest_rules(
         };
         if traffic.facts_for_group(group).is_some_and(|(facts, _)| creates(facts)) {
             let here = all.iter_mut().filter(|(key, _)| {
-                key.0 == group.inputs.environment && key.1 == group.inputs.database
+                key.environment == group.inputs.environment && key.database == group.inputs.database
             });
             here.for_each(|(_, rule)| rule.extend_to_future_schemas());
         }

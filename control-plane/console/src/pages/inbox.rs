@@ -44,15 +44,25 @@ pub(crate) struct InboxQuery {
     search: String,
 }
 
-/// A kind of request, with its name in URLs, its label and its icon.
-type RequestKind = (&'static str, &'static str, &'static str);
+/// A kind of request.
+struct RequestKind {
+    /// Its name in URLs.
+    name: &'static str,
+    label: &'static str,
+    icon: &'static str,
+}
 
-const STATEMENT: RequestKind = ("statement", "Statement", icons::QUERY);
-const ACCESS: RequestKind = ("access", "Access", icons::KEY);
-const EMERGENCY: RequestKind = ("emergency", "Emergency access", icons::WARNING);
-const TEMPLATE: RequestKind = ("template", "Template", icons::REPEAT);
-const DEPLOYMENT: RequestKind = ("deployment", "Deployment", icons::UPLOAD);
-const CONFIGURATION: RequestKind = ("configuration", "Configuration", icons::SLIDERS);
+const STATEMENT: RequestKind =
+    RequestKind { name: "statement", label: "Statement", icon: icons::QUERY };
+const ACCESS: RequestKind = RequestKind { name: "access", label: "Access", icon: icons::KEY };
+const EMERGENCY: RequestKind =
+    RequestKind { name: "emergency", label: "Emergency access", icon: icons::WARNING };
+const TEMPLATE: RequestKind =
+    RequestKind { name: "template", label: "Template", icon: icons::REPEAT };
+const DEPLOYMENT: RequestKind =
+    RequestKind { name: "deployment", label: "Deployment", icon: icons::UPLOAD };
+const CONFIGURATION: RequestKind =
+    RequestKind { name: "configuration", label: "Configuration", icon: icons::SLIDERS };
 const KINDS: [RequestKind; 6] = [STATEMENT, ACCESS, EMERGENCY, TEMPLATE, DEPLOYMENT, CONFIGURATION];
 
 fn kind_of(approval: &v1::Approval) -> RequestKind {
@@ -69,10 +79,10 @@ fn kind_of(approval: &v1::Approval) -> RequestKind {
 
 /// Renders the icon of a request's kind. It is red while a dangerous request is pending.
 pub(super) fn render_kind_icon(approval: &v1::Approval) -> Markup {
-    let (_, label, path) = kind_of(approval);
+    let RequestKind { label, icon, .. } = kind_of(approval);
     let is_dangerous = approval.status() == v1::ApprovalStatus::Pending
         && (!approval.danger.is_empty() || approval.awaits_review());
-    html! { span.tile.bad[is_dangerous] role="img" aria-label=(label) title=(label) { (icons::icon(path)) } }
+    html! { span.tile.bad[is_dangerous] role="img" aria-label=(label) title=(label) { (icons::icon(icon)) } }
 }
 
 impl InboxQuery {
@@ -100,7 +110,7 @@ impl InboxQuery {
             let texts = [&approval.summary, &it.statement_text, &it.reason, &it.database];
             // Access and configuration apply to every environment.
             let is_everywhere = it.access.is_some() || it.config.is_some();
-            (self.kind.is_empty() || self.kind == kind_of(approval).0)
+            (self.kind.is_empty() || self.kind == kind_of(approval).name)
                 && (self.environment.is_empty()
                     || self.environment == it.environment
                     || is_everywhere)
@@ -118,7 +128,7 @@ impl InboxQuery {
         html! {
             form.filters action="/inbox" role="search" data-submit-on-change {
                 input type="hidden" name="view" value=(view.slug_and_label().0);
-                (view::select("Kind", "kind", &self.kind, all.clone().chain(KINDS.map(|(name, label, _)| (name, label)))))
+                (view::select("Kind", "kind", &self.kind, all.clone().chain(KINDS.map(|it| (it.name, it.label)))))
                 (view::select("Environment", "environment", &self.environment, all.chain(environments.into_iter().map(|it| (it, it)))))
                 (view::input("Person, table or SQL", "search", "search", &self.search))
                 button { "Filter" }

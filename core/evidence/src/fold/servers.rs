@@ -20,8 +20,12 @@ const PRESUMED_DEAD_AFTER_US: i64 = 5 * 60 * 1_000_000;
 /// An upper bound larger than any real count.
 const UNBOUNDED_COUNT: i64 = 1 << 60;
 
-/// Identifies an edge process by edge name and start time.
-type ProcessId = (String, i64);
+/// Identifies an edge process.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct ProcessId {
+    edge: String,
+    started_at_micros: i64,
+}
 
 /// One reading of a session counter.
 #[derive(Debug, Clone)]
@@ -73,7 +77,7 @@ impl ServerFold {
         let edge = source.split('#').next().unwrap_or(source).to_owned();
         server.readings.push(CounterReading {
             at,
-            process: (edge, body.process_since.0),
+            process: ProcessId { edge, started_at_micros: body.process_since.0 },
             server_count: body.server_count,
             stats_reset_at: body.counted_since.map(|since| since.0),
             opened_count: saturating_i64(body.opened_count),
@@ -253,7 +257,7 @@ fn edge_connection_count_bounds(
             most += reading.opened_max;
             continue;
         }
-        if process.1 > reading.at.micros() {
+        if process.started_at_micros > reading.at.micros() {
             continue;
         }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use writ_model::{ColumnMasks, OpaqueReason, StatementFacts, StatementKind};
 
-use super::{StatementMasker, TableMasks, expressions, ignore_index_hint, refusal};
+use super::{Edit, StatementMasker, TableMasks, expressions, ignore_index_hint, refusal};
 use crate::analyzer::UsedTable;
 use crate::catalog::MysqlTable;
 use crate::column_uses::columns_named;
@@ -72,8 +72,10 @@ impl StatementMasker<'_, '_> {
         let reference = &used.reference;
         if change.verb == ChangeVerb::Update || !change.delete_targets.is_empty() {
             let kept = tokens.span(reference.tokens.start..reference.hints_start);
-            self.edits
-                .push((kept.end..tokens.span(reference.tokens.clone()).end, format!("{hint} ")));
+            self.edits.push(Edit {
+                range: kept.end..tokens.span(reference.tokens.clone()).end,
+                sql: format!("{hint} "),
+            });
             return Ok(());
         }
         // A single-table DELETE takes no hint. It can only choose an index whose first column it may name.

@@ -41,7 +41,10 @@ const ALIAS_BYTES_MAX: usize = 255;
 type TableMasks = BTreeMap<String, ColumnMask>;
 
 /// A range of bytes, and the SQL that replaces it.
-type Edit = (Range<usize>, String);
+pub(crate) struct Edit {
+    pub(crate) range: Range<usize>,
+    pub(crate) sql: String,
+}
 
 /// Returns true if a column of a user's table is masked.
 #[must_use]
@@ -51,10 +54,10 @@ pub fn masks_user_data(masks: &ColumnMasks) -> bool {
 
 /// Applies edits that do not overlap.
 pub(crate) fn splice(sql: &[u8], mut edits: Vec<Edit>) -> Vec<u8> {
-    edits.sort_by_key(|(range, _)| (range.start, range.end));
+    edits.sort_by_key(|edit| (edit.range.start, edit.range.end));
     let mut result = Vec::with_capacity(sql.len());
     let mut position = 0;
-    for (range, text) in edits {
+    for Edit { range, sql: text } in edits {
         result.extend_from_slice(sql.get(position..range.start).unwrap_or_default());
         result.extend_from_slice(text.as_bytes());
         position = range.end;
@@ -206,7 +209,7 @@ impl<'m> StatementMasker<'m, '_> {
         self.shorten_column_names();
         self.keep_result_names();
 
-        match self.edits.iter().any(|(_, sql)| analyzer.names.is_latin1 && !sql.is_ascii()) {
+        match self.edits.iter().any(|edit| analyzer.names.is_latin1 && !edit.sql.is_ascii()) {
             true => Err(OpaqueReason::Rewrite(
                 "a table has a name outside ASCII, so the session must use utf8mb4".into(),
             )),
@@ -245,15 +248,18 @@ impl<'m> StatementMasker<'m, '_> {
                 }
             };
             let pattern = if words.len() > 1 { " AND Variable_name LIKE " } else { "" };
-            self.edits.push((
-                analyzer.tokens.span(words),
-                format!("STATUS WHERE {STATISTICS_CONDITION}{pattern}"),
-            ));
+            self.edits.push(Edit {
+                range: analyzer.tokens.span(words),
+                sql: format!("STATUS WHERE {STATISTICS_CONDITION}{pattern}"),
+            });
         }
 
         if analyzer.shows_process_list {
             let whole = analyzer.tokens.span(0..analyzer.tokens.len());
-            self.edits.push((whole, process_list::show_query(analyzer.catalog.version)));
+            self.edits.push(Edit {
+                range: whole,
+                sql: process_list::show_query(analyzer.catalog.version),
+            });
         }
         Ok(())
     }
@@ -329,7 +335,7 @@ impl<'m> StatementMasker<'m, '_> {
     fn replace_reference(&mut self, reference: &TableReference, query: &str) {
         let select = if reference.is_table_statement { "SELECT * FROM " } else { "" };
         let sql = format!(" {select}({query}) AS {} ", quote_name(&reference.alias));
-        self.edits.push((self.analyzer.tokens.span(reference.tokens.clone()), sql));
+        self.edits.push(Edit { range: self.analyzer.tokens.span(reference.tokens.clone()), sql });
     }
 
     fn replace_table(&mut self, used: &UsedTable<'_>, masks: &TableMasks) {
@@ -401,7 +407,7 @@ impl<'m> StatementMasker<'m, '_> {
             if named.filter(is_replaced).is_some()
                 && self.analyzer.scan.place(at).clause != Clause::TableName
             {
-                self.edits.push((tokens.span(at..at + 2), " ".to_owned()));
+                self.edits.push(Edit { range: tokens.span(at..at + 2), sql: " ".to_owned() });
             }
         }
     }
@@ -429,15 +435,17 @@ impl<'m> StatementMasker<'m, '_> {
             let span = tokens.span(item.clone());
             let has_no_alias =
                 matches!(tokens.kind(item.end - 1), TokenKind::Symbol(b')') | TokenKind::Number);
-            if has_no_alias && self.edits.iter().any(|(range, _)| span.contains(&range.start)) {
+            if has_no_alias && self.edits.iter().any(|edit| span.contains(&edit.range.start)) {
                 let name: String = tokens
                     .text(item)
                     .chars()
                     .map(|it| if it.is_ascii() && it != '\0' { it } else { '?' })
                     .take(ALIAS_BYTES_MAX)
                     .collect();
-                self.edits
-                    .push((span.end..span.end, format!(" AS {} ", quote_name(name.trim_end()))));
+                self.edits.push(Edit {
+                    range: span.end..span.end,
+                    sql: format!(" AS {} ", quote_name(name.trim_end())),
+                });
             }
         }
     }

@@ -2,15 +2,19 @@
 
 use writ_model::{Decision, Denial, SessionChannel, StatementFacts, StatementKind, Verdict};
 
-/// A rule ID, the reason and the next step.
-type Refusal = (&'static str, &'static str, &'static str);
+/// A built-in rule that refuses a statement, and its message.
+struct ChannelRefusal {
+    rule: &'static str,
+    reason: &'static str,
+    next_step: &'static str,
+}
 
 /// Returns the rule ID and denial if the channel does not accept this kind of statement.
 pub(crate) fn channel_denial(
     channel: SessionChannel,
     facts: &StatementFacts,
 ) -> Option<(&'static str, Denial)> {
-    let (rule, reason, next_step) = match channel {
+    let ChannelRefusal { rule, reason, next_step } = match channel {
         SessionChannel::Native | SessionChannel::Script { .. } => None,
         SessionChannel::Query | SessionChannel::ProposeChange => mcp_tool_refusal(channel, facts),
         SessionChannel::Console | SessionChannel::ConsoleExport => console_refusal(channel, facts),
@@ -19,7 +23,7 @@ pub(crate) fn channel_denial(
 }
 
 /// Each run has a session of its own. A `BEGIN` or a `SET` would seem to apply to the next run, and would not (E10).
-fn console_refusal(channel: SessionChannel, facts: &StatementFacts) -> Option<Refusal> {
+fn console_refusal(channel: SessionChannel, facts: &StatementFacts) -> Option<ChannelRefusal> {
     use StatementKind as K;
     let has = |kinds: &[K]| facts.kinds.iter().any(|it| kinds.contains(it));
     let changes_session = has(&[K::SetRole, K::Transaction, K::Cursor, K::Prepare, K::Discard])
@@ -27,59 +31,69 @@ fn console_refusal(channel: SessionChannel, facts: &StatementFacts) -> Option<Re
         || has(&[K::Set]) && !facts.session.is_empty();
 
     Some(match channel {
-        _ if facts.statements > 1 => (
-            "console.one-statement",
-            "the query page runs one statement at a time",
-            "select one statement, and run it",
-        ),
-        _ if changes_session => (
-            "console.no-session-state",
-            "settings, transactions and cursors are not available on the query page, because each statement has a session of its own and commits at once",
-            "qualify names with their schema, or use a database client",
-        ),
-        SessionChannel::Console if has(&[K::CopyIn, K::CopyOut]) => (
-            "console.no-copy",
-            "COPY is not available on the query page",
-            "run a SELECT and choose Export CSV, or use a database client",
-        ),
-        SessionChannel::ConsoleExport if facts.may_write() && !has(&[K::Unknown]) => (
-            "console.export-reads-only",
-            "an export runs its statement again, so the statement must not change anything",
-            "export a SELECT",
-        ),
+        _ if facts.statements > 1 => ChannelRefusal {
+            rule: "console.one-statement",
+            reason: "the query page runs one statement at a time",
+            next_step: "select one statement, and run it",
+        },
+        _ if changes_session => ChannelRefusal {
+            rule: "console.no-session-state",
+            reason: "settings, transactions and cursors are not available on the query page, because each statement has a session of its own and commits at once",
+            next_step: "qualify names with their schema, or use a database client",
+        },
+        SessionChannel::Console if has(&[K::CopyIn, K::CopyOut]) => ChannelRefusal {
+            rule: "console.no-copy",
+            reason: "COPY is not available on the query page",
+            next_step: "run a SELECT and choose Export CSV, or use a database client",
+        },
+        SessionChannel::ConsoleExport if facts.may_write() && !has(&[K::Unknown]) => {
+            ChannelRefusal {
+                rule: "console.export-reads-only",
+                reason: "an export runs its statement again, so the statement must not change anything",
+                next_step: "export a SELECT",
+            }
+        }
         _ => return None,
     })
 }
 
 /// A call is one statement, and it leaves no state behind. Calls can therefore share a session.
-fn mcp_tool_refusal(channel: SessionChannel, facts: &StatementFacts) -> Option<Refusal> {
+fn mcp_tool_refusal(channel: SessionChannel, facts: &StatementFacts) -> Option<ChannelRefusal> {
     use StatementKind as K;
     let is_stateful = |kind: &K| {
         matches!(kind, K::Set | K::SetRole | K::Transaction | K::Cursor | K::Prepare | K::Discard)
     };
 
     Some(match channel {
-        _ if facts.statements > 1 => (
-            "mcp.one-statement",
-            "a call runs exactly one statement",
-            "send each statement in a call of its own, without BEGIN and COMMIT",
-        ),
+        _ if facts.statements > 1 => ChannelRefusal {
+            rule: "mcp.one-statement",
+            reason: "a call runs exactly one statement",
+            next_step: "send each statement in a call of its own, without BEGIN and COMMIT",
+        },
         _ if facts.kinds.iter().any(is_stateful)
             || !facts.settings.is_empty()
             || facts.affects_other_sessions() =>
         {
-            (
-                "mcp.no-session-state",
-                "settings, transactions, cursors, locks and notifications are not available in a call",
-                "send the statement by itself, qualify names with their schema, and read a setting with current_setting()",
-            )
+            ChannelRefusal {
+                rule: "mcp.no-session-state",
+                reason: "settings, transactions, cursors, locks and notifications are not available in a call",
+                next_step: "send the statement by itself, qualify names with their schema, and read a setting with current_setting()",
+            }
         }
         _ if facts.kinds.contains(&K::CopyIn) || facts.kinds.contains(&K::CopyOut) => {
-            ("mcp.no-copy", "COPY is not available in a call", "use SELECT or INSERT")
+            ChannelRefusal {
+                rule: "mcp.no-copy",
+                reason: "COPY is not available in a call",
+                next_step: "use SELECT or INSERT",
+            }
         }
         // Policy explains a statement that cannot be analyzed, such as one with a syntax error.
         SessionChannel::Query if facts.may_write() && !facts.kinds.contains(&K::Unknown) => {
-            ("mcp.read-only", "the tool query is read-only", "send changes with propose_change")
+            ChannelRefusal {
+                rule: "mcp.read-only",
+                reason: "the tool query is read-only",
+                next_step: "send changes with propose_change",
+            }
         }
         _ => return None,
     })

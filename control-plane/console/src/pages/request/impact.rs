@@ -25,8 +25,11 @@ const COLUMNS_MAX: usize = 4;
 const NODE_SIZE: (usize, usize) = (164, 46);
 const NODE_SPACING: (usize, usize) = (208, 58);
 
-/// The id of a request, and the list of its tables' users. One query serves all updates of the page.
-pub(crate) type RecentUsersLookup = (String, Shared<BoxFuture<'static, Option<Markup>>>);
+/// The query for the users of a request's tables. One query serves all updates of the page.
+pub(crate) struct RecentUsersLookup {
+    request_id: String,
+    list: Shared<BoxFuture<'static, Option<Markup>>>,
+}
 
 /// A table, a view or a sensitive column in the graph.
 struct GraphNode {
@@ -189,19 +192,19 @@ pub(super) async fn render_recent_table_users(
 
     let lookup = {
         let mut known = user.session.recent_users.lock();
-        let (_, lookup) = match known.take().filter(|(id, _)| *id == approval.id) {
+        let lookup = match known.take().filter(|it| it.request_id == approval.id) {
             Some(same) => known.insert(same),
             None => {
                 let user = user.clone();
                 let task =
                     tokio::spawn(async move { query_and_render_users(&user, query).await.ok() });
-                known.insert((
-                    approval.id.clone(),
-                    task.map(|done| done.ok().flatten()).boxed().shared(),
-                ))
+                known.insert(RecentUsersLookup {
+                    request_id: approval.id.clone(),
+                    list: task.map(|done| done.ok().flatten()).boxed().shared(),
+                })
             }
         };
-        lookup.clone()
+        lookup.list.clone()
     };
 
     let list = tokio::time::timeout(LAKE_WAIT, lookup).await.ok()?;

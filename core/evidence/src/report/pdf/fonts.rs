@@ -53,18 +53,28 @@ const SUCCESS_COLOR: Colour = "0.11 0.478 0.271";
 const WARNING_COLOR: Colour = "0.541 0.353 0";
 
 /// A font and a color.
-pub(super) type TextPen = (Font, Colour);
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct TextPen {
+    font: Font,
+    colour: Colour,
+}
+
+impl TextPen {
+    pub(super) const fn new(font: Font, colour: Colour) -> Self {
+        Self { font, colour }
+    }
+}
 
 /// Returns the font and color for a style, or `plain` for unstyled text.
 fn pen_for_style(tone: TextStyle, plain: TextPen) -> TextPen {
     match tone {
         TextStyle::Plain => plain,
-        TextStyle::Strong => (Font::Bold, TEXT_COLOR),
-        TextStyle::Good => (Font::Bold, SUCCESS_COLOR),
-        TextStyle::Bad => (Font::Bold, FAILURE_COLOR),
-        TextStyle::Look => (Font::Bold, WARNING_COLOR),
-        TextStyle::Soft => (Font::Regular, MUTED_COLOR),
-        TextStyle::Code => (Font::Fixed, TEXT_COLOR),
+        TextStyle::Strong => TextPen::new(Font::Bold, TEXT_COLOR),
+        TextStyle::Good => TextPen::new(Font::Bold, SUCCESS_COLOR),
+        TextStyle::Bad => TextPen::new(Font::Bold, FAILURE_COLOR),
+        TextStyle::Look => TextPen::new(Font::Bold, WARNING_COLOR),
+        TextStyle::Soft => TextPen::new(Font::Regular, MUTED_COLOR),
+        TextStyle::Code => TextPen::new(Font::Fixed, TEXT_COLOR),
     }
 }
 
@@ -96,7 +106,7 @@ impl Letter {
     }
 
     fn glyph_width(&self) -> u32 {
-        self.pen.0.glyph_width(self.code)
+        self.pen.font.glyph_width(self.code)
     }
 }
 
@@ -138,7 +148,7 @@ pub(super) fn wrap_text(
 pub(super) fn pdf_operators_for_line(line: &[Letter], size: u32) -> String {
     let mut out = String::new();
     for run in line.chunk_by(|one, next| one.pen == next.pen) {
-        let Some(Letter { pen: (font, colour), .. }) = run.first() else { continue };
+        let Some(Letter { pen: TextPen { font, colour }, .. }) = run.first() else { continue };
         let _ = write!(out, "/{} {size} Tf {colour} rg (", font.resource_name());
         for Letter { code, .. } in run {
             let _ = match code {
@@ -162,7 +172,7 @@ mod tests {
         let text = format!("Ünder the \u{202e}sun {long} and so on, … to 日");
         let mut line = plain_text(&text);
         line.push(styled_span(TextStyle::Code, "a-hash-that-goes-on"));
-        let lines = wrap_text(&line, (Font::Regular, TEXT_COLOR), 900, 12_000);
+        let lines = wrap_text(&line, TextPen::new(Font::Regular, TEXT_COLOR), 900, 12_000);
         assert!(lines.len() > 10);
         for line in &lines {
             let seen = line.split_last().filter(|(last, _)| last.is_blank());

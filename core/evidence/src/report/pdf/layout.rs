@@ -23,10 +23,15 @@ const BORDER_COLOR: Colour = "0.875 0.894 0.918";
 const SHADING_COLOR: Colour = "0.969 0.973 0.98";
 const WHITE: Colour = "1 1 1";
 
-/// A font size and the default font and color.
-type TypeStyle = (u32, TextPen);
-const BODY_TEXT: TypeStyle = (900, (Font::Regular, TEXT_COLOR));
-const NOTE_TEXT: TypeStyle = (760, (Font::Regular, MUTED_COLOR));
+/// A font size, and the pen for text without a style of its own.
+#[derive(Clone, Copy)]
+struct TypeStyle {
+    size: u32,
+    pen: TextPen,
+}
+
+const BODY_TEXT: TypeStyle = TypeStyle { size: 900, pen: TextPen::new(Font::Regular, TEXT_COLOR) };
+const NOTE_TEXT: TypeStyle = TypeStyle { size: 760, pen: TextPen::new(Font::Regular, MUTED_COLOR) };
 
 /// The spacing and decoration of a box.
 #[derive(Debug, Clone, Copy)]
@@ -107,8 +112,8 @@ impl LayoutBox {
         texts: impl IntoIterator<Item = (TypeStyle, &'l RichText)>,
     ) -> Self {
         let mut down = self.style.space_above;
-        for ((size, plain), text) in texts {
-            for line in wrap_text(text, plain, size, width) {
+        for (TypeStyle { size, pen }, text) in texts {
+            for line in wrap_text(text, pen, size, width) {
                 self.texts.push(PlacedText {
                     x,
                     y_offset: down + size,
@@ -121,8 +126,8 @@ impl LayoutBox {
         self
     }
 
-    fn full_width(frame: BoxStyle, its: TypeStyle, text: &RichText) -> Self {
-        Self::new(frame).with_column(0, CONTENT_WIDTH, [(its, text)])
+    fn full_width(frame: BoxStyle, style: TypeStyle, text: &RichText) -> Self {
+        Self::new(frame).with_column(0, CONTENT_WIDTH, [(style, text)])
     }
 }
 
@@ -134,28 +139,37 @@ pub(super) fn layout_footer(text: String) -> LayoutBox {
 /// Lays out the whole report.
 pub(super) fn layout_report(report: &Report) -> Vec<LayoutBox> {
     let alarm = |text: &String| {
-        let texts = [((1_050, (Font::Bold, WHITE)), &plain_text(text))];
+        let texts =
+            [(TypeStyle { size: 1_050, pen: TextPen::new(Font::Bold, WHITE) }, &plain_text(text))];
         LayoutBox::new(ALERT_BOX).with_column(INDENT, CONTENT_WIDTH - 2 * INDENT, texts)
     };
     let mut strips: Vec<LayoutBox> = report.integrity_warning.iter().map(alarm).collect();
 
     strips.push(LayoutBox::full_width(
         OPENING_BOX,
-        (1_700, (Font::Bold, TEXT_COLOR)),
+        TypeStyle { size: 1_700, pen: TextPen::new(Font::Bold, TEXT_COLOR) },
         &plain_text(&report.title),
     ));
 
     let heading = |frame, text: String| {
-        LayoutBox::full_width(frame, (1_200, (Font::Bold, TEXT_COLOR)), &plain_text(text))
+        LayoutBox::full_width(
+            frame,
+            TypeStyle { size: 1_200, pen: TextPen::new(Font::Bold, TEXT_COLOR) },
+            &plain_text(text),
+        )
     };
     strips.push(LayoutBox::full_width(
         OPENING_BOX,
-        (1_050, BODY_TEXT.1),
+        TypeStyle { size: 1_050, pen: BODY_TEXT.pen },
         &plain_text(INTRODUCTION),
     ));
     strips.extend(report.identification.iter().map(layout_summary_field));
     strips.push(heading(HEADING_BOX, "Conclusion".to_owned()));
-    strips.push(LayoutBox::full_width(OPENING_BOX, (1_050, BODY_TEXT.1), &report.conclusion));
+    strips.push(LayoutBox::full_width(
+        OPENING_BOX,
+        TypeStyle { size: 1_050, pen: BODY_TEXT.pen },
+        &report.conclusion,
+    ));
     strips.extend(report.results.iter().map(layout_summary_field));
 
     for (number, section) in (1..).zip(&report.sections) {
@@ -179,12 +193,12 @@ fn layout_summary_field((label, line): &SummaryField) -> LayoutBox {
     let label = LayoutBox::new(SUMMARY_FIELD_BOX).with_column(
         INDENT,
         LABEL_WIDTH,
-        [((950, NOTE_TEXT.1), &plain_text(*label))],
+        [(TypeStyle { size: 950, pen: NOTE_TEXT.pen }, &plain_text(*label))],
     );
     label.with_column(
         INDENT + LABEL_WIDTH,
         CONTENT_WIDTH - INDENT - LABEL_WIDTH - COLUMN_GAP,
-        [((950, BODY_TEXT.1), line)],
+        [(TypeStyle { size: 950, pen: BODY_TEXT.pen }, line)],
     )
 }
 
@@ -209,7 +223,10 @@ fn layout_table_rows(table: &ReportTable) -> Vec<LayoutBox> {
         strip.with_column(
             x,
             width,
-            [((NOTE_TEXT.0, (Font::Bold, MUTED_COLOR)), &plain_text(*name))],
+            [(
+                TypeStyle { size: NOTE_TEXT.size, pen: TextPen::new(Font::Bold, MUTED_COLOR) },
+                &plain_text(*name),
+            )],
         )
     };
     let head = places.clone().zip(table.header).fold(LayoutBox::new(TABLE_HEADER_BOX), name);
