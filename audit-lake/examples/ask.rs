@@ -118,7 +118,7 @@ async fn main() -> Result<(), Error> {
 
     println!("{:>2}  {:<18} {:>10} {:>8} {:>12}", "", "question", "time", "rows", "memory");
     let mut logarithms = 0.0;
-    let mut asked = Vec::new();
+    let mut questions = Vec::new();
     for (place, question) in QUESTIONS.iter().enumerate() {
         let mut values: Vec<(&str, &str)> =
             question.parameters.iter().filter_map(required_argument).collect();
@@ -129,7 +129,7 @@ async fn main() -> Result<(), Error> {
         let rows: usize = rows.iter().map(RecordBatch::num_rows).sum();
         let name = question.name;
         let seconds = best.as_secs_f64();
-        asked.push(
+        questions.push(
             serde_json::json!({ "name": name, "sql": sql, "seconds": seconds, "rows": rows }),
         );
         logarithms += best.as_secs_f64().ln();
@@ -144,8 +144,8 @@ async fn main() -> Result<(), Error> {
     let mean = Duration::from_secs_f64((logarithms / QUESTIONS.len() as f64).exp());
     println!("geometric mean {mean:.1?}");
 
-    let asked = serde_json::json!({ "questions": asked, "events": EVENTS, "views": VIEWS });
-    std::fs::write(directory.join("asked.json"), serde_json::to_vec(&asked)?)?;
+    let document = serde_json::json!({ "questions": questions, "events": EVENTS, "views": VIEWS });
+    std::fs::write(directory.join("asked.json"), serde_json::to_vec(&document)?)?;
     for table in SMALL {
         let file = directory.join(format!("{table}.parquet"));
         let copy = format!("COPY {table} TO '{}'", file.display());

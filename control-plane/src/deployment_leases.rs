@@ -61,15 +61,15 @@ impl DeploymentLeases {
             it.is_deploying() || (it.request.deployment().is_some() && it.status.can_expire())
         };
 
-        let mut heard = self.0.lock();
-        heard.retain(|id, _| state.approvals.get(id).is_some_and(is_open));
+        let mut renewals = self.0.lock();
+        renewals.retain(|id, _| state.approvals.get(id).is_some_and(is_open));
 
         let mut reason = |approval: &Approval| match &approval.run {
             Some(run) if run.until <= now => Some("it reached its time limit"),
             Some(_) if active_deployment_delegation(state, approval, now).is_none() => {
                 Some("its token or its requester's login was revoked")
             }
-            _ => (heard.entry(approval.id.clone()).or_insert_with(Instant::now).elapsed()
+            _ => (renewals.entry(approval.id.clone()).or_insert_with(Instant::now).elapsed()
                 > LEASE_DURATION)
                 .then_some("`writ migrate` was killed, or lost the control plane"),
         };

@@ -167,7 +167,7 @@ pub fn start_follower(
 
     let (config, config_seen) = watch::channel(Arc::new(EdgeConfig::default()));
     let (identity, identity_seen) = watch::channel(Arc::new(identity));
-    let (last_heard, last_heard_seen) = watch::channel(LastContact::never());
+    let (contact_sender, contact_receiver) = watch::channel(LastContact::never());
     let (removed, removed_seen) = watch::channel(None);
     let (commands, commands_seen) = mpsc::channel(QUEUED_COMMANDS_MAX);
     let (give, answers) = mpsc::channel(QUEUED_REPLIES_MAX);
@@ -182,7 +182,7 @@ pub fn start_follower(
         contact_file,
         config,
         identity,
-        last_contact: last_heard,
+        last_contact: contact_sender,
         removed,
         commands,
         replies: answers,
@@ -194,7 +194,7 @@ pub fn start_follower(
     Ok(FollowerHandle {
         config: config_seen,
         identity: identity_seen,
-        last_contact: last_heard_seen,
+        last_contact: contact_receiver,
         removed: removed_seen,
         commands: commands_seen,
         replies: CommandReplies(give),
@@ -225,8 +225,8 @@ impl ConfigFollower {
         match loaded {
             Ok(issued_at) => {
                 let now = (self.ports.clock)();
-                let heard = self.contact_file.load_for_epoch(self.store.epoch(), issued_at, now);
-                self.last_contact.send_replace(heard);
+                let contact = self.contact_file.load_for_epoch(self.store.epoch(), issued_at, now);
+                self.last_contact.send_replace(contact);
                 tracing::info!(epoch = %self.store.epoch(), "started from the last known good configuration");
             }
             // Treat a damaged or forged file as missing: fail closed until the control plane
@@ -460,9 +460,9 @@ impl ConfigFollower {
         // E5: contact only counts if the node has the current configuration. A rejected or missing
         // update must not keep old permissions in effect beyond the environment's staleness limit.
         if is_newest || matches!(answer, Some((_, Ok(())))) {
-            let heard = LastContact::just_now((self.ports.clock)());
-            self.last_contact.send_replace(heard);
-            self.contact_file.save_if_due(self.store.epoch(), heard);
+            let contact = LastContact::just_now((self.ports.clock)());
+            self.last_contact.send_replace(contact);
+            self.contact_file.save_if_due(self.store.epoch(), contact);
         }
 
         match answer {

@@ -81,12 +81,12 @@ impl LastContactFile {
 
     /// Writes the contact to disk, unless this epoch was written recently. A failed write only
     /// makes the configuration appear older after a restart.
-    pub(super) fn save_if_due(&mut self, epoch: Epoch, heard: LastContact) {
+    pub(super) fn save_if_due(&mut self, epoch: Epoch, contact: LastContact) {
         let lately = |(of, at): &(Epoch, Instant)| *of == epoch && at.elapsed() < SAVE_INTERVAL;
         if self.last_saved.as_ref().is_some_and(lately) {
             return;
         }
-        let row = StoredContact { epoch: epoch.0, at_micros: heard.at.0 };
+        let row = StoredContact { epoch: epoch.0, at_micros: contact.at.0 };
         // No fsync: a partial file is treated as missing.
         if let Err(error) = std::fs::write(&self.path, row.encode_to_vec()) {
             tracing::debug!(%error, "could not save the time of the last control plane contact");
@@ -124,8 +124,8 @@ mod tests {
 
     #[test]
     fn a_wall_clock_that_ran_ahead_does_not_hide_staleness() {
-        let heard = LastContact::just_now(NOW.plus(HOUR));
-        assert!(heard.effective_time(NOW) <= NOW, "it was right again afterwards");
+        let contact = LastContact::just_now(NOW.plus(HOUR));
+        assert!(contact.effective_time(NOW) <= NOW, "it was right again afterwards");
         assert_eq!(
             LastContact::just_now(NOW).effective_time(NOW.plus(HOUR)),
             NOW,
@@ -160,13 +160,13 @@ mod tests {
     fn last_contact_writes_are_throttled_unless_the_epoch_changes() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut keeper = LastContactFile::new(dir.path().join("last-contact.pb"));
-        let heard = |keeper: &LastContactFile, epoch| {
+        let contact_time = |keeper: &LastContactFile, epoch| {
             keeper.load_for_epoch(epoch, Timestamp(0), NOW.plus(HOUR)).at
         };
         keeper.save_if_due(Epoch(1), LastContact::just_now(NOW));
         keeper.save_if_due(Epoch(1), LastContact::just_now(NOW.plus(HOUR)));
-        assert_eq!(heard(&keeper, Epoch(1)), NOW, "a moment ago");
+        assert_eq!(contact_time(&keeper, Epoch(1)), NOW, "a moment ago");
         keeper.save_if_due(Epoch(2), LastContact::just_now(NOW.plus(HOUR)));
-        assert_eq!(heard(&keeper, Epoch(2)), NOW.plus(HOUR), "of another one at once");
+        assert_eq!(contact_time(&keeper, Epoch(2)), NOW.plus(HOUR), "of another one at once");
     }
 }

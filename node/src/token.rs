@@ -313,10 +313,10 @@ impl TokenVerifier<'_> {
     pub fn verify(
         &self,
         token: &str,
-        asked: &Audience,
+        expected: &Audience,
         now: Timestamp,
     ) -> Result<VerifiedToken, TokenError> {
-        self.validate_claims(verify_signature(token, self.keys)?.1, asked, now)
+        self.validate_claims(verify_signature(token, self.keys)?.1, expected, now)
     }
 
     /// Like [`Self::verify`], but skips the signature check for tokens cached in `known`. All other
@@ -324,21 +324,21 @@ impl TokenVerifier<'_> {
     pub fn verify_cached(
         &self,
         token: &str,
-        asked: &Audience,
+        expected: &Audience,
         now: Timestamp,
         known: &SignatureCache,
     ) -> Result<VerifiedToken, TokenError> {
-        self.validate_claims(known.verified_claims(token, self.keys)?, asked, now)
+        self.validate_claims(known.verified_claims(token, self.keys)?, expected, now)
     }
 
     fn validate_claims(
         &self,
         claims: TokenClaims,
-        asked: &Audience,
+        expected: &Audience,
         now: Timestamp,
     ) -> Result<VerifiedToken, TokenError> {
-        if claims.aud != *asked {
-            return Err(TokenError::Audience { found: claims.aud, expected: asked.clone() });
+        if claims.aud != *expected {
+            return Err(TokenError::Audience { found: claims.aud, expected: expected.clone() });
         }
         let actor = claims.actor_if_valid(self.principals, now)?;
         Ok(VerifiedToken { claims, actor })
@@ -451,9 +451,9 @@ mod tests {
         /// Verifies a token, and asserts that the cached path gives the same result.
         fn verify(&self, token: &str, now: Timestamp) -> Result<VerifiedToken, TokenError> {
             let verifier = TokenVerifier::from(&self.config);
-            let asked = edge_audience("prod");
-            let anew = verifier.verify(token, &asked, now);
-            assert_eq!(verifier.verify_cached(token, &asked, now, &self.cache), anew);
+            let expected = edge_audience("prod");
+            let anew = verifier.verify(token, &expected, now);
+            assert_eq!(verifier.verify_cached(token, &expected, now, &self.cache), anew);
             anew
         }
 

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use prost::Message;
-use v1::control_to_edge::Message as Said;
+use v1::control_to_edge::Message as ToEdge;
 
 use crate::v1;
 
@@ -32,7 +32,7 @@ pub fn split_into_chunks(message: v1::ControlToEdge) -> Vec<v1::ControlToEdge> {
     while !rest.is_empty() {
         let bytes = rest.split_to(rest.len().min(CHUNK_BYTES_MAX));
         let part = v1::Chunk { bytes, is_last: rest.is_empty() };
-        parts.push(v1::ControlToEdge { message: Some(Said::Chunk(part)) });
+        parts.push(v1::ControlToEdge { message: Some(ToEdge::Chunk(part)) });
     }
     parts
 }
@@ -70,7 +70,7 @@ impl ChunkAssembler {
         let message = v1::ControlToEdge::decode(whole.as_slice());
         let message = message.map_err(ChunkError::Undecodable)?;
         match message.message {
-            Some(Said::Chunk(_)) => Err(ChunkError::Nested),
+            Some(ToEdge::Chunk(_)) => Err(ChunkError::Nested),
             _ => Ok(Some(message)),
         }
     }

@@ -67,9 +67,9 @@ mod tests {
             let mut bytes = Vec::new();
             auditor.write(&mut bytes).await.expect("said");
             bytes.extend(b"and what the client says");
-            let mut heard = bytes.as_slice();
-            assert_eq!(AuditorHeader::read(&mut heard).await.expect("heard"), auditor);
-            assert_eq!(heard, b"and what the client says");
+            let mut received = bytes.as_slice();
+            assert_eq!(AuditorHeader::read(&mut received).await.expect("heard"), auditor);
+            assert_eq!(received, b"and what the client says");
         }
     }
 }

@@ -203,13 +203,13 @@ async fn handle_connection(
     match opened {
         LoginResult::Cancel(packet, client) => {
             // Cancel requests are unauthenticated, so the connection keeps its pending-login slot.
-            let heard =
+            let forwarded =
                 login.evicted.run_until_cancelled(forward_cancel_request(&packet, ports)).await;
             if let Some(mut client) = client {
                 // libpq reports a failure if the connection closes without a TLS shutdown.
                 client.shutdown().await?;
             }
-            heard.unwrap_or(Ok(()))
+            forwarded.unwrap_or(Ok(()))
         }
         LoginResult::Refused(refused) => {
             drop(login);
@@ -232,13 +232,13 @@ async fn forward_cancel_request(packet: &[u8], ports: &PgPorts) -> io::Result<()
         session.write_all(packet).await?;
         session.read_to_end(&mut Vec::new()).await
     };
-    let mut heard = Vec::new();
+    let mut requests = Vec::new();
     for way in ports.connector.active_endpoints() {
-        heard.push(tell(way));
+        requests.push(tell(way));
     }
-    let heard =
-        tokio::time::timeout(CANCEL_REQUEST_TIME_MAX, futures::future::join_all(heard)).await?;
-    heard.into_iter().try_for_each(|heard| heard.map(drop))
+    let results =
+        tokio::time::timeout(CANCEL_REQUEST_TIME_MAX, futures::future::join_all(requests)).await?;
+    results.into_iter().try_for_each(|result| result.map(drop))
 }
 
 async fn run_session(

@@ -155,7 +155,7 @@ pub(super) async fn send_refusal_and_close(
 ) -> io::Error {
     ports.usage.refused.fetch_add(1, Ordering::Relaxed);
     // The client may already have disconnected.
-    let _told = client.write_all(&refusal.to_message()).await;
+    let _written = client.write_all(&refusal.to_message()).await;
     let _closed = client.shutdown().await;
     io::Error::new(io::ErrorKind::PermissionDenied, refusal.text.clone())
 }

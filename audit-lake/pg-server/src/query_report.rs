@@ -166,9 +166,9 @@ impl QueryReporter {
     }
 
     /// Marks the start of a statement.
-    pub(super) fn begin_statement(&self, asked: QueryReport) {
+    pub(super) fn begin_statement(&self, report: QueryReport) {
         let _of_the_last = self.read_flag.take();
-        self.state.lock().current = Some(asked);
+        self.state.lock().current = Some(report);
     }
 
     /// Marks the end of a statement, after any report for it has been queued.
@@ -188,20 +188,20 @@ impl QueryReporter {
             return None;
         }
         let mut state = self.state.lock();
-        let asked = state.current.clone()?;
+        let report = state.current.clone()?;
         state
-            .remember_unless_recently_reported(&asked, Instant::now())
-            .then(|| asked.to_notification_response())
+            .remember_unless_recently_reported(&report, Instant::now())
+            .then(|| report.to_notification_response())
     }
 }
 
 impl QueryReporterState {
-    fn remember_unless_recently_reported(&mut self, asked: &QueryReport, now: Instant) -> bool {
-        let (text, from) = match &asked.tail_position {
+    fn remember_unless_recently_reported(&mut self, report: &QueryReport, now: Instant) -> bool {
+        let (text, from) = match &report.tail_position {
             Some(TailPosition(digest, from)) => (Ok(digest), *from),
-            None => (Err(&asked.text), 0),
+            None => (Err(&report.text), 0),
         };
-        let shape = serde_json::to_vec(&(text, &asked.zone, &asked.settings, &asked.binds))
+        let shape = serde_json::to_vec(&(text, &report.zone, &report.settings, &report.binds))
             .unwrap_or_default();
         let shape: [u8; 32] = Sha256::digest(shape).into();
         let is_known =
@@ -269,13 +269,13 @@ mod tests {
     #[test]
     fn query_report_round_trips_through_its_message() {
         let values = [None, Some(Bytes::from_static(b"it's")), Some(Bytes::from_static(&[0, 1]))];
-        let asked = QueryReport::new("SELECT 'a\0\u{1}'", &values, "");
+        let report = QueryReport::new("SELECT 'a\0\u{1}'", &values, "");
         let mut encoded = bytes::BytesMut::new();
-        asked.to_notification_response().encode(&mut encoded).expect("encoded");
-        assert_eq!((encoded[0], QueryReport::decode(&encoded[5..])), (b'A', Some(asked.clone())));
+        report.to_notification_response().encode(&mut encoded).expect("encoded");
+        assert_eq!((encoded[0], QueryReport::decode(&encoded[5..])), (b'A', Some(report.clone())));
         let binary = BindValue::Binary(vec![0, 1]);
         let expected = vec![BindValue::Null, BindValue::Text("it's".into()), binary];
-        assert_eq!(asked.bind_values(), BindValues::Clear(expected));
+        assert_eq!(report.bind_values(), BindValues::Clear(expected));
         assert_eq!(QueryReport::decode(b"\0\0\0\0\0{}\0"), None);
     }
 
@@ -298,12 +298,12 @@ mod tests {
 
     #[test]
     fn settings_are_quoted_so_they_cannot_forge_the_recorded_sql() {
-        let mut asked = QueryReport::new("SELECT 2", &[], "");
-        asked.set_settings_and_tail_position(
+        let mut report = QueryReport::new("SELECT 2", &[], "");
+        report.set_settings_and_tail_position(
             vec![("a.b\" = 1; --".to_owned(), "'; --".to_owned())],
             None,
         );
-        assert_eq!(asked.sql_with_set_statements(), r#"SET "a.b"" = 1; --" = '''; --'; SELECT 2"#);
+        assert_eq!(report.sql_with_set_statements(), r#"SET "a.b"" = 1; --" = '''; --'; SELECT 2"#);
     }
 
     #[test]
@@ -311,15 +311,15 @@ mod tests {
         let mut state = QueryReporterState::default();
         let begun = Instant::now();
         let mut is_new = |text: &str, value: &str, after: u64| {
-            let mut asked =
+            let mut report =
                 QueryReport::new(text, &[Some(Bytes::copy_from_slice(value.as_bytes()))], "");
-            asked.set_settings_and_tail_position(
+            report.set_settings_and_tail_position(
                 Vec::new(),
                 detect_log_tailing_query(
                     &writ_lake_pg_dialect::tokens::parse_query(text).expect(text),
                 ),
             );
-            state.remember_unless_recently_reported(&asked, begun + Duration::from_secs(after))
+            state.remember_unless_recently_reported(&report, begun + Duration::from_secs(after))
         };
         assert!(is_new("SELECT * FROM access", "user:dana", 0));
         assert!(!is_new("SELECT * FROM access", "user:dana", 60));

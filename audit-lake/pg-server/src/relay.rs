@@ -82,7 +82,7 @@ pub(super) async fn relay<C: AsyncRead + AsyncWrite>(
     };
 
     if let Some(refusal) = &refusal {
-        let _unheard = tokio::time::timeout(
+        let _delivery = tokio::time::timeout(
             FINAL_ERROR_SEND_TIME_MAX,
             answers.close_with_error(&mut to_client, refusal),
         )
@@ -264,19 +264,19 @@ mod tests {
         let (mut client, relayed) = duplex(1024);
         let (theirs, ours) = UnixStream::pair().expect("a pair");
         let client = async {
-            let mut heard = Vec::new();
-            client.read_buf(&mut heard).await.expect("it is ready");
+            let mut received = Vec::new();
+            client.read_buf(&mut received).await.expect("it is ready");
             for message in messages {
                 client.write_all(message).await.expect("said");
-                client.read_buf(&mut heard).await.expect("an answer");
+                client.read_buf(&mut received).await.expect("an answer");
             }
-            let _rest = client.read_to_end(&mut heard).await.expect("the end");
-            heard
+            let _rest = client.read_to_end(&mut received).await.expect("the end");
+            received
         };
         let right = AuthorizationOnly(may_go_on);
         let relaying = relay(relayed, ours, b"start", &right);
-        let (refusal, heard, ()) = tokio::join!(relaying, client, answer(theirs));
-        (refusal.expect("no broken connection"), heard)
+        let (refusal, received, ()) = tokio::join!(relaying, client, answer(theirs));
+        (refusal.expect("no broken connection"), received)
     }
 
     async fn echo(mut session: UnixStream) {
@@ -298,11 +298,11 @@ mod tests {
             if left.get() > 0 { Ok(()) } else { Err(lost) }
         };
         let query = encode_message(b'Q', b"SELECT 1\0");
-        let (refusal, heard) = run_relay(&vec![query.clone(); 3], echo, right).await;
+        let (refusal, received) = run_relay(&vec![query.clone(); 3], echo, right).await;
         let refusal = refusal.expect("refused");
         assert_eq!(refusal.text, "no auditor any more");
         let all = [encode_message(b'Z', b"I"), query.clone(), query, refusal.to_message()].concat();
-        assert_eq!(heard, all);
+        assert_eq!(received, all);
     }
 
     #[tokio::test]
@@ -314,9 +314,9 @@ mod tests {
                 session.write_all(&answer).await.expect("said");
             };
             let lost = || FatalError::new(AUTHENTICATION, "no auditor any more");
-            let (_, heard) =
+            let (_, received) =
                 run_relay(&[], late, || if is_lost { Err(lost()) } else { Ok(()) }).await;
-            assert_eq!(heard.starts_with(&answer), !is_lost);
+            assert_eq!(received.starts_with(&answer), !is_lost);
         }
     }
 
@@ -326,10 +326,10 @@ mod tests {
             session.read_exact(&mut [0; 5]).await.expect("the start");
             session.write_all(&encode_message(b'Z', b"I")).await.expect("ready");
         };
-        let (refusal, heard) = run_relay(&[], dying, || Ok(())).await;
+        let (refusal, received) = run_relay(&[], dying, || Ok(())).await;
         let refusal = refusal.expect("it is said");
         assert_eq!(refusal.state, CONNECTION_FAILURE);
-        assert!(heard.ends_with(&refusal.to_message()));
+        assert!(received.ends_with(&refusal.to_message()));
         // It ended because its client said so.
         let in_order = async |mut session: UnixStream| {
             session.write_all(&encode_message(b'Z', b"I")).await.expect("ready");
@@ -358,10 +358,10 @@ mod tests {
             ];
             session.write_all(&output.concat()).await.expect("said");
         };
-        let (refusal, heard) = run_relay(&[], session, || Ok(())).await;
+        let (refusal, received) = run_relay(&[], session, || Ok(())).await;
         let refusal = refusal.expect("refused");
         assert_eq!(refusal.text, "it cannot be recorded");
-        assert_eq!(heard, [encode_message(b'D', b"an answer"), refusal.to_message()].concat());
+        assert_eq!(received, [encode_message(b'D', b"an answer"), refusal.to_message()].concat());
     }
 
     #[tokio::test]

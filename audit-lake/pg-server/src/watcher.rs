@@ -48,7 +48,7 @@ impl SessionWatcher<'_> {
         }
     }
 
-    fn build_query_audit_record(&self, asked: &QueryReport) -> LakeQuery {
+    fn build_query_audit_record(&self, report: &QueryReport) -> LakeQuery {
         let actor = self.identity.token.actor();
         LakeQuery {
             principal: actor.principal.id.clone(),
@@ -57,8 +57,8 @@ impl SessionWatcher<'_> {
             application_name: self.application
                 [..self.application.floor_char_boundary(NAME_BYTES_MAX)]
                 .to_owned(),
-            binds: asked.bind_values(),
-            text: TextValue::Clear(asked.sql_with_set_statements()),
+            binds: report.bind_values(),
+            text: TextValue::Clear(report.sql_with_set_statements()),
         }
     }
 }
@@ -96,7 +96,7 @@ impl RelayHooks for SessionWatcher<'_> {
             FatalError::new(UNAVAILABLE, text)
         };
 
-        let asked = QueryReport::decode(question)
+        let report = QueryReport::decode(question)
             .ok_or_else(|| refusal("the query could not be decoded"))?;
 
         let recorder = &self.ports.recorder;
@@ -109,7 +109,7 @@ impl RelayHooks for SessionWatcher<'_> {
         }
 
         recorder
-            .record_query(self.build_query_audit_record(&asked))
+            .record_query(self.build_query_audit_record(&report))
             .await
             .map_err(|error| refusal(&error.to_string()))?;
         self.ports.usage.queries.fetch_add(1, Ordering::Relaxed);

@@ -189,20 +189,20 @@ mod tests {
         .concat();
         for size in 1..=stream.len() {
             let mut frames = FrameTracker::default();
-            let mut heard = Vec::new();
-            let mut asked = Vec::new();
+            let mut received = Vec::new();
+            let mut questions = Vec::new();
             for output in
                 stream.chunks(size).flat_map(|chunk| frames.split_query_reports_from_output(chunk))
             {
                 match output {
-                    SessionOutput::Answer(bytes) => heard.extend(bytes),
+                    SessionOutput::Answer(bytes) => received.extend(bytes),
                     // Where it stands among the answers.
-                    SessionOutput::Question(text) => asked.push((heard.len(), text)),
+                    SessionOutput::Question(text) => questions.push((received.len(), text)),
                 }
             }
-            assert_eq!(heard, answer, "{size}");
+            assert_eq!(received, answer, "{size}");
             let expected = [(6, b"one".to_vec()), (6, b"two".to_vec()), (41, Vec::new())];
-            assert_eq!(asked, expected, "{size}");
+            assert_eq!(questions, expected, "{size}");
         }
     }
 }

@@ -206,8 +206,9 @@ impl LakeTableProvider {
         filters: &[Expr],
     ) -> Result<LongValueSizes> {
         let is_read = |at: usize, name: &String| {
-            let is_asked = |filter: &Expr| filter.column_refs().iter().any(|it| it.name == *name);
-            projection.is_none_or(|wanted| wanted.contains(&at)) || filters.iter().any(is_asked)
+            let uses_column =
+                |filter: &Expr| filter.column_refs().iter().any(|it| it.name == *name);
+            projection.is_none_or(|wanted| wanted.contains(&at)) || filters.iter().any(uses_column)
         };
         let mut columns = self.schema.fields().iter().enumerate();
         if !columns.any(|(at, column)| may_have_long_values(column) && is_read(at, column.name())) {

@@ -56,18 +56,18 @@ impl StuckWorkDetector {
     /// Blocks until this process is running abandoned work, is unresponsive, or has grown too
     /// large.
     pub(super) fn wait_until_stuck(&self, runtime: &tokio::runtime::Handle) {
-        let mut asked = (runtime.spawn(async {}), Instant::now());
+        let mut probe = (runtime.spawn(async {}), Instant::now());
         let is_too_large = || {
             resident_memory::resident_bytes(std::process::id())
                 .is_some_and(|bytes| bytes > PROCESS_BYTES_MAX)
         };
         while !self.has_overdue_abandoned_work()
-            && asked.1.elapsed() < UNRESPONSIVE_TIME_MAX
+            && probe.1.elapsed() < UNRESPONSIVE_TIME_MAX
             && !is_too_large()
         {
             std::thread::sleep(5 * MEMORY_CHECK_INTERVAL);
-            if asked.0.is_finished() {
-                asked = (runtime.spawn(async {}), Instant::now());
+            if probe.0.is_finished() {
+                probe = (runtime.spawn(async {}), Instant::now());
             }
         }
     }

@@ -52,15 +52,15 @@ impl World {
         let pkcs8 = pair.to_pkcs8().expect("pkcs8");
         let token = issue(&claims, "t1", pkcs8.as_ref()).expect("issued");
         let (config, config_seen) = watch::channel(Arc::new(config));
-        let (heard, last_heard) = watch::channel(LastContact::just_now(NOW));
+        let (contact_sender, contact_receiver) = watch::channel(LastContact::just_now(NOW));
         let (removed, removed_seen) = watch::channel(None);
         let authenticator = TokenAuthenticator {
             config: config_seen,
-            last_contact: last_heard,
+            last_contact: contact_receiver,
             removed: removed_seen,
             mirror: None,
         };
-        Self { config, last_contact: heard, removed, authenticator, token }
+        Self { config, last_contact: contact_sender, removed, authenticator, token }
     }
 
     /// Changes Erin's principal in the configuration.

@@ -73,8 +73,9 @@ async fn drain(
 
     if wait {
         // An earlier heartbeat may describe a previous drain, or miss the newest session.
-        let said_before = draining_edge_status(&mut admin, &edge).await?.last_seen_micros;
-        while !is_drained(&mut admin, &edge, said_before).await? {
+        let previous_report_micros =
+            draining_edge_status(&mut admin, &edge).await?.last_seen_micros;
+        while !is_drained(&mut admin, &edge, previous_report_micros).await? {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -85,11 +86,15 @@ async fn drain(
     Ok(CommandOutcome::Done)
 }
 
-/// Returns true if a heartbeat after `said_before` reports that the edge is draining and has no
+/// Returns true if a heartbeat after `previous_report_micros` reports that the edge is draining and has no
 /// sessions.
-async fn is_drained(admin: &mut client::AdminClient, edge: &str, said_before: i64) -> Result<bool> {
+async fn is_drained(
+    admin: &mut client::AdminClient,
+    edge: &str,
+    previous_report_micros: i64,
+) -> Result<bool> {
     let status = draining_edge_status(admin, edge).await?;
-    let news = status.last_seen_micros > said_before;
+    let news = status.last_seen_micros > previous_report_micros;
     Ok(news && status.connected && status.draining && status.sessions == 0)
 }
 

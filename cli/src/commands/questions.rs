@@ -164,11 +164,12 @@ mod tests {
 
     #[test]
     fn a_question_fetches_one_row_beyond_its_limit() {
-        let asked = prepare_question("gaps", &["limit=7".to_owned()]).expect("a question");
+        let prepared = prepare_question("gaps", &["limit=7".to_owned()]).expect("a question");
         assert!(
-            asked.query.ends_with("\nLIMIT 7") && asked.query_with_extra_row.ends_with("\nLIMIT 8")
+            prepared.query.ends_with("\nLIMIT 7")
+                && prepared.query_with_extra_row.ends_with("\nLIMIT 8")
         );
-        assert_eq!(asked.limit, 7);
+        assert_eq!(prepared.limit, 7);
     }
 
     #[test]

@@ -121,7 +121,7 @@ pub(super) async fn run_server(file: LakeFile) -> Result<CommandOutcome> {
                 let clock = clock();
                 tokio::select! {
                     promoted = standby::follow_until_promoted(&config, &clock) => standby_lock = Some(promoted.map_err(lake_failure)?),
-                    asked = wait_for_stop_signal() => return asked.map(|()| CommandOutcome::Done),
+                    signal = wait_for_stop_signal() => return signal.map(|()| CommandOutcome::Done),
                 }
             }
             started => break started.map_err(lake_failure)?,
@@ -130,7 +130,7 @@ pub(super) async fn run_server(file: LakeFile) -> Result<CommandOutcome> {
     let was_standby = standby_lock.take().is_some();
     sd_notify::notify_ready();
     let ended = tokio::select! {
-        asked = wait_for_stop_signal() => asked,
+        signal = wait_for_stop_signal() => signal,
         error = running.wait_superseded() => {
             // After a promotion, the former writer's last commit may still arrive.
             if was_standby || matches!(error, StoreError::NotTheWriter(_)) {

@@ -130,7 +130,7 @@ async fn run_until_shutdown(mut running: RunningPlane) -> Result<CommandOutcome>
     #[cfg(feature = "server")]
     sd_notify::notify_ready();
     let ended = tokio::select! {
-        asked = wait_for_stop_signal() => Ok(asked?),
+        signal = wait_for_stop_signal() => Ok(signal?),
         retired = running.wait_until_replaced() => retired,
     };
     running.shutdown().await;

@@ -77,8 +77,9 @@ impl Caller {
     ) -> Result<Self, Status> {
         let text = bearer_token(metadata)?;
         let verifier = TokenVerifier { keys: &state.token_keys, principals: state };
-        let verify =
-            |asked| verifier.verify_cached(text, asked, leader.now(), leader.signature_cache());
+        let verify = |expected| {
+            verifier.verify_cached(text, expected, leader.now(), leader.signature_cache())
+        };
 
         let own = verify(&Audience::ControlPlane);
         let token = match &own {

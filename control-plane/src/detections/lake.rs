@@ -104,9 +104,9 @@ impl LakeAccess {
         let mut cache = self.position.lock().await;
         if cache.attempt.as_ref().is_none_or(|(at, _)| at.elapsed() > POSITION_AGE_MAX) {
             let known = cache.position.clone();
-            let asked =
+            let reply =
                 self.with_connection(LAKE_TIMEOUT, async |it| read_position(it, known).await);
-            let result = asked.await.and_then(|it| it.ok_or_else(timed_out));
+            let result = reply.await.and_then(|it| it.ok_or_else(timed_out));
             let result = result.map(|it| cache.position = Some(it));
             let mut outage = self.outage.lock();
             let (attempts, is_reported) =
@@ -132,8 +132,8 @@ impl LakeAccess {
     pub(super) async fn first_recent_record(&self) -> Result<Option<u64>, LakeError> {
         let query =
             "SELECT min(lake_index) FROM records WHERE received_at > now() - INTERVAL '1 hour'";
-        let asked = self.with_connection(LAKE_TIMEOUT, async |it| it.query_number(query).await);
-        asked.await?.ok_or_else(timed_out)
+        let reply = self.with_connection(LAKE_TIMEOUT, async |it| it.query_number(query).await);
+        reply.await?.ok_or_else(timed_out)
     }
 
     /// Runs a rule over some records. A rule that `has_failed` cannot delay the others.

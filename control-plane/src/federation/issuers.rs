@@ -187,10 +187,10 @@ impl IssuerClient {
 
     /// Returns the result of a download that finishes after this call began.
     async fn reload_metadata(&self) -> Result<Arc<IssuerMetadata>, LoginError> {
-        let asked_at = Instant::now();
+        let started_at = Instant::now();
         let mut last = self.last_download.lock().await;
         match &*last {
-            Some(Download { finished_at, result }) if *finished_at > asked_at => {
+            Some(Download { finished_at, result }) if *finished_at > started_at => {
                 return result.clone();
             }
             Some(Download { finished_at, .. }) => {

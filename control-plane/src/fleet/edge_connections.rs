@@ -110,11 +110,11 @@ impl EdgeConnections {
     /// sent to that edge.
     pub(crate) fn deliver_reply(&self, edge: &EdgeId, number: u64, answer: FromEdge) {
         let mut open = self.open.lock();
-        if open.queries.get(&number).is_some_and(|asked| asked.edge == *edge)
-            && let Some(asked) = open.queries.remove(&number)
+        if open.queries.get(&number).is_some_and(|pending| pending.edge == *edge)
+            && let Some(pending) = open.queries.remove(&number)
         {
             // The receiver is gone if the reply came too late.
-            let _ = asked.answer.send(answer);
+            let _ = pending.answer.send(answer);
         }
     }
 
@@ -160,21 +160,23 @@ impl EdgeConnections {
             return EdgeReplies { answers: Vec::new(), problem };
         }
 
-        let asked = waiting.len();
+        let process_count = waiting.len();
         let deadline = tokio::time::Instant::now() + REPLY_TIMEOUT;
-        let mut answers = Vec::with_capacity(asked);
+        let mut answers = Vec::with_capacity(process_count);
         for mut one in waiting {
             if let Ok(Ok(answer)) = tokio::time::timeout_at(deadline, &mut one.answer).await {
                 answers.push(answer);
             }
         }
 
-        let silent = asked - answers.len();
+        let silent = process_count - answers.len();
         let within = REPLY_TIMEOUT.as_millis();
         let problem = match silent {
             0 => String::new(),
-            _ if asked == 1 => format!("did not answer within {within} ms"),
-            _ => format!("{silent} of its {asked} processes did not answer within {within} ms"),
+            _ if process_count == 1 => format!("did not answer within {within} ms"),
+            _ => format!(
+                "{silent} of its {process_count} processes did not answer within {within} ms"
+            ),
         };
         EdgeReplies { answers, problem }
     }
@@ -211,7 +213,7 @@ mod tests {
         let (_one, mut to_one) = lines.register(&edge("e"));
         let (_two, mut to_two) = lines.register(&edge("e"));
         let (_other, mut to_other) = lines.register(&edge("f"));
-        let heard = async {
+        let responder = async {
             let one = next_query_number(&mut to_one).await;
             let two = next_query_number(&mut to_two).await;
             lines.deliver_reply(&edge("f"), one, reply_message(one));
@@ -220,9 +222,9 @@ mod tests {
             lines.deliver_reply(&edge("e"), 1, reply_message(1));
         };
         let e = edge("e");
-        let (heard, ()) = tokio::join!(lines.query_edge(&e, query_message), heard);
-        assert_eq!(heard.answers.len(), 1, "another edge's answer does not count");
-        assert_eq!(heard.problem, "1 of its 2 processes did not answer within 2000 ms");
+        let (replies, ()) = tokio::join!(lines.query_edge(&e, query_message), responder);
+        assert_eq!(replies.answers.len(), 1, "another edge's answer does not count");
+        assert_eq!(replies.problem, "1 of its 2 processes did not answer within 2000 ms");
         assert!(to_other.try_recv().is_err(), "nobody else was asked");
         assert!(lines.open.lock().queries.is_empty(), "nothing is left behind");
     }
@@ -232,8 +234,8 @@ mod tests {
         let lines = Arc::new(EdgeConnections::new(0));
         let (line, _messages) = lines.register(&edge("e"));
         drop(line);
-        let heard = lines.query_edge(&edge("e"), query_message).await;
-        assert_eq!(heard.problem, "is not connected to this node of the control plane");
+        let replies = lines.query_edge(&edge("e"), query_message).await;
+        assert_eq!(replies.problem, "is not connected to this node of the control plane");
         assert!(lines.open.lock().senders.is_empty());
     }
 }

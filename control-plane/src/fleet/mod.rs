@@ -130,9 +130,9 @@ impl NodeReports {
     fn merged_report(&self) -> ProcessReport {
         let all = || self.connections.values().flatten().map(|report| &**report);
         let newest = all().map(|report| report.last_seen).max().unwrap_or_default();
-        let heard =
+        let recent =
             all().filter(|report| newest.since(report.last_seen).0 <= PROCESS_SILENCE_MS_MAX);
-        let merged = heard.fold(None, |all: Option<ProcessReport>, report| {
+        let merged = recent.fold(None, |all: Option<ProcessReport>, report| {
             Some(all.map_or_else(|| report.clone(), |all| all.merge(report)))
         });
         ProcessReport {

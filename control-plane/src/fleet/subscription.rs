@@ -494,9 +494,9 @@ impl Subscription {
         };
 
         self.push_approved_templates(changes).await?;
-        let is_told =
+        let is_sent =
             self.progress.config_sent && self.progress.held_version == Some(set.version());
-        if is_told || !self.progress.hello_received || self.progress.ahead_version.is_some() {
+        if is_sent || !self.progress.hello_received || self.progress.ahead_version.is_some() {
             return Some(());
         }
 
@@ -538,9 +538,9 @@ impl Subscription {
 
     /// Sends an edge the approved templates, unless they are unchanged since they were last sent.
     async fn push_approved_templates(&mut self, changes: Arc<v1::ApprovedTemplates>) -> Option<()> {
-        let is_told =
+        let is_sent =
             self.progress.sent_changes.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, &changes));
-        if self.subscriber.kind != NodeKind::Edge || is_told {
+        if self.subscriber.kind != NodeKind::Edge || is_sent {
             return Some(());
         }
         let message = ToEdge::Templates((*changes).clone());

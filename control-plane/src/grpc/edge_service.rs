@@ -149,8 +149,8 @@ impl EdgeHandler {
     }
 
     /// Validates the host names that a node requests and returns them in canonical form.
-    fn validate_host_names(&self, asked: &[String]) -> Result<Vec<String>, Status> {
-        let names = host_names::validate_and_canonicalize(asked)
+    fn validate_host_names(&self, requested: &[String]) -> Result<Vec<String>, Status> {
+        let names = host_names::validate_and_canonicalize(requested)
             .map_err(|refusal| invalid_argument(&refusal))?;
         match names.iter().find(|name| self.is_own_host_name(name)) {
             None => Ok(names),

@@ -284,7 +284,7 @@ impl LeaderForwarder {
     {
         let (mut parts, body) = request.into_parts();
         let client = parts.extensions.get::<OriginalClient>().cloned().unwrap_or_default();
-        let mut asked = if routing == Routing::LeaderStream {
+        let mut request_body = if routing == Routing::LeaderStream {
             ForwardedBody::Stream(Some(body))
         } else {
             ForwardedBody::Whole(read_body(body, bytes_max).await?)
@@ -305,7 +305,7 @@ impl LeaderForwarder {
                 id.map_err(|_| Status::internal("could not create a request id"))?,
             );
         }
-        let id = match &asked {
+        let id = match &request_body {
             ForwardedBody::Whole(body) => request_dedup_key(&parts, &client, body),
             // A stream is never retried.
             ForwardedBody::Stream(_) => {
@@ -314,14 +314,21 @@ impl LeaderForwarder {
         };
 
         let answer = self
-            .retry_until_leader_replies(&mut service, &parts, &mut asked, &id, &client, give_up)
+            .retry_until_leader_replies(
+                &mut service,
+                &parts,
+                &mut request_body,
+                &id,
+                &client,
+                give_up,
+            )
             .await;
         if !is_status || !is_retryable(&answer) {
             return Ok(answer);
         }
 
         parts.extensions.insert(NoLeaderMarker);
-        let request = http::Request::from_parts(parts, asked.clone_or_take_body());
+        let request = http::Request::from_parts(parts, request_body.clone_or_take_body());
         Ok(self.serve_locally(&mut service, request, &id).await)
     }
 
@@ -330,7 +337,7 @@ impl LeaderForwarder {
         &self,
         service: &mut S,
         parts: &http::request::Parts,
-        asked: &mut ForwardedBody,
+        request_body: &mut ForwardedBody,
         id: &RequestDigest,
         client: &OriginalClient,
         give_up: Instant,
@@ -345,7 +352,8 @@ impl LeaderForwarder {
                 Err(status) => return fate.final_response(status.into_http()),
             };
 
-            let request = http::Request::from_parts(parts.clone(), asked.clone_or_take_body());
+            let request =
+                http::Request::from_parts(parts.clone(), request_body.clone_or_take_body());
             let answer = async {
                 match leader == self.connector.identity.id {
                     true => self.serve_as_leader(service, request, id).await,
@@ -368,7 +376,7 @@ impl LeaderForwarder {
 
             fate.record_failure(&answer);
             if client.relayed
-                || matches!(asked, ForwardedBody::Stream(_))
+                || matches!(request_body, ForwardedBody::Stream(_))
                 || Instant::now() >= give_up
             {
                 return fate.final_response(answer);

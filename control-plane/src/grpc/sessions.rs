@@ -70,10 +70,10 @@ fn can_edge_have_session(state: &ControlState, edge: &EdgeId, session: &v1::Live
 fn merge_edge_replies(
     state: &ControlState,
     edge: &EdgeId,
-    heard: EdgeReplies,
+    replies: EdgeReplies,
     sight: &SessionVisibility,
 ) -> v1::EdgeSessions {
-    let EdgeReplies { answers, problem } = heard;
+    let EdgeReplies { answers, problem } = replies;
     let mut all = v1::EdgeSessions { edge: edge.to_string(), problem, ..Default::default() };
 
     for answer in answers {
@@ -103,7 +103,7 @@ impl AdminHandler {
         sight: &SessionVisibility,
     ) -> Vec<v1::EdgeSessions> {
         let state = &self.leader.state();
-        let asked = edges.iter().map(|edge| async move {
+        let queries = edges.iter().map(|edge| async move {
             let ask = |number| {
                 let session = session.to_owned();
                 let sql_visible_databases = sight.owned_databases_at_edge(state, edge).to_vec();
@@ -111,7 +111,7 @@ impl AdminHandler {
             };
             merge_edge_replies(state, edge, self.connections.query_edge(edge, ask).await, sight)
         });
-        join_all(asked).await
+        join_all(queries).await
     }
 
     pub(crate) async fn visible_sessions(
@@ -190,20 +190,20 @@ impl AdminHandler {
             let reason = reason.to_owned();
             ToEdge::EndSession(v1::EndSession { number, session, ended_by, reason, event })
         };
-        let heard = self.connections.query_edge(&at, order).await;
+        let replies = self.connections.query_edge(&at, order).await;
 
         let ended = |answer: &FromEdge| {
             matches!(answer, FromEdge::SessionEnded(v1::SessionEnded { found: true, .. }))
         };
-        if heard.answers.iter().any(ended) {
+        if replies.answers.iter().any(ended) {
             return Ok(v1::KillSessionReply { edge, session: Some(live), event });
         }
-        Err(Status::aborted(if heard.problem.is_empty() {
+        Err(Status::aborted(if replies.problem.is_empty() {
             format!("session {session} ended on its own before it could be killed (event {event})")
         } else {
             format!(
                 "the kill of session {session} was recorded as event {event}, but {edge} {}; check with `writ edges top` and try again",
-                heard.problem
+                replies.problem
             )
         }))
     }

@@ -41,7 +41,7 @@ pub(super) async fn watch_edges(leader: &LeaderHandle, fleet: &FleetTracker) {
             let (last_seen, gap) = fleet.last_report_and_audit_gap_times(name);
             let is_overdue = now.since(*expected_since.entry(edge.clone()).or_insert(now))
                 > EDGE_SILENCE_TIMEOUT;
-            let is_heard = last_seen.is_some_and(|at| now.since(at) <= EDGE_SILENCE_TIMEOUT);
+            let is_reporting = last_seen.is_some_and(|at| now.since(at) <= EDGE_SILENCE_TIMEOUT);
 
             if let Some(at) = gap.filter(|at| known.gaps.get(name) != Some(at))
                 && !gap_alerts.contains_key(name)
@@ -51,9 +51,9 @@ pub(super) async fn watch_edges(leader: &LeaderHandle, fleet: &FleetTracker) {
             }
 
             match known.silent_edges.contains(name) {
-                true if is_heard => commands.push(NotificationCommand::ReportRecovery { edge }),
+                true if is_reporting => commands.push(NotificationCommand::ReportRecovery { edge }),
                 // A drained edge is expected to stop.
-                false if is_overdue && !is_heard && node.drain.is_none() => {
+                false if is_overdue && !is_reporting && node.drain.is_none() => {
                     commands.push(NotificationCommand::ReportSilence { edge });
                 }
                 _ => {}

@@ -313,11 +313,12 @@ mod tests {
     #[test]
     fn issued_certificate_takes_only_the_public_key_from_the_csr() {
         let key = KeyPair::generate().expect("a key");
-        let mut asked = CertificateParams::new(vec!["bank.example".to_owned()]).expect("params");
+        let mut requested =
+            CertificateParams::new(vec!["bank.example".to_owned()]).expect("params");
         let uri = "writ://edge/other".try_into().expect("a uri");
-        asked.subject_alt_names.push(SanType::URI(uri));
-        asked.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let csr = asked.serialize_request(&key).expect("a request").pem().expect("pem");
+        requested.subject_alt_names.push(SanType::URI(uri));
+        requested.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let csr = requested.serialize_request(&key).expect("a request").pem().expect("pem");
         let csr = SigningRequest::from_pem(&csr).expect("signed by its key");
         let subject = CertificateSubject::Node(NodeKind::Edge, "edge-1".parse().expect("id"));
         let signed =

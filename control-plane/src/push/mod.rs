@@ -161,8 +161,8 @@ impl ConfigPublisher {
     fn refresh_feeds(&self, state: &ControlState) -> Option<Option<EnvironmentName>> {
         let feeds = self.feeds.lock();
         // Skip feeds without subscribers. They are brought up to date when a node subscribes.
-        let heard = feeds.iter().filter(|(_, feed)| feed.receiver_count() > 0);
-        let outdated = heard.filter_map(|(environment, feed)| {
+        let subscribed = feeds.iter().filter(|(_, feed)| feed.receiver_count() > 0);
+        let outdated = subscribed.filter_map(|(environment, feed)| {
             feed.send_if_modified(|feed| feed.refresh(state, environment.as_ref()));
             let feed = feed.borrow();
             let epoch = feed.set.as_ref().map(|set| set.version().epoch);

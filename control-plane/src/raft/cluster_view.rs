@@ -85,9 +85,10 @@ pub(crate) fn replication_progress(raft: &Raft, id: u64) -> ReplicationProgress 
     }
     let copies = metrics.replication.as_ref();
     let has = copies.and_then(|copies| copies.get(&id).cloned().flatten()).map_or(0, |at| at.index);
-    let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(&id).cloned().flatten());
-    let is_heard = heard.is_some_and(|at| at.elapsed() < 2 * leader_loss_timeout(raft));
-    ReplicationProgress { lag: last.saturating_sub(has), is_silent: !is_heard }
+    let last_heartbeat = metrics.heartbeat.as_ref().and_then(|all| all.get(&id).cloned().flatten());
+    let is_responsive =
+        last_heartbeat.is_some_and(|at| at.elapsed() < 2 * leader_loss_timeout(raft));
+    ReplicationProgress { lag: last.saturating_sub(has), is_silent: !is_responsive }
 }
 
 /// Returns the time since a majority last acknowledged this node as the leader, or `None` if none

@@ -115,11 +115,12 @@ impl PeerNetwork {
         id: u64,
         address: &str,
     ) -> Option<(PeerReport, Timestamp)> {
-        let asked = (self.connector.clock)();
+        let sent_at = (self.connector.clock)();
         let ask = |load| self.probe(id, address, load, PROBE_TIMEOUT);
         let (held, _) = tokio::join!(ask(TrafficClass::Small), ask(TrafficClass::Large));
         let v1::ProbeReply { level, now_micros, last_backup_micros, .. } = held?.ok()?;
-        let report = PeerReport::new(level, Timestamp(now_micros), asked, (self.connector.clock)());
+        let report =
+            PeerReport::new(level, Timestamp(now_micros), sent_at, (self.connector.clock)());
         Some((report, Timestamp(last_backup_micros)))
     }
 

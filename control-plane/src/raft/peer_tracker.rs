@@ -38,10 +38,15 @@ pub(crate) struct PeerReport {
 }
 
 impl PeerReport {
-    /// Builds the report of a peer whose clock read `now` between the local times `asked` and
-    /// `answered`. A slow reply never counts as clock skew.
-    pub(crate) fn new(level: u32, now: Timestamp, asked: Timestamp, answered: Timestamp) -> Self {
-        let nearest = now.max(asked).min(answered);
+    /// Builds the report of a peer whose clock read `now` between the local times `sent_at` and
+    /// `received_at`. A slow reply never counts as clock skew.
+    pub(crate) fn new(
+        level: u32,
+        now: Timestamp,
+        sent_at: Timestamp,
+        received_at: Timestamp,
+    ) -> Self {
+        let nearest = now.max(sent_at).min(received_at);
         let ahead = now.0.saturating_sub(nearest.0);
         Self { level, clock_ahead_ms: ahead / 1_000 }
     }

@@ -176,8 +176,8 @@ impl ReplicationService for ReplicationHandler {
         let v1::HandOverRequest { call: _, vote, last, next } = request.into_inner();
         let vote = wire::decode_vote(vote)?;
         let last = last.map(wire::decode_log_id);
-        let asked = TransferLeaderRequest::new(vote, next, last);
-        let taken = self.raft.handle_transfer_leader(asked).await.map_err(error_status)?;
+        let transfer = TransferLeaderRequest::new(vote, next, last);
+        let taken = self.raft.handle_transfer_leader(transfer).await.map_err(error_status)?;
         let refused = taken.err().map(|error| error.to_string()).unwrap_or_default();
         Ok(Response::new(v1::HandOverReply { refused }))
     }

@@ -128,12 +128,12 @@ impl LogActivity {
             duration: it.duration,
         });
 
-        if let Some(asked) = access.or(deployment) {
+        if let Some(requested) = access.or(deployment) {
             self.principals
                 .entry(request.principal.clone())
                 .or_default()
                 .requests
-                .insert(asked, at);
+                .insert(requested, at);
         }
     }
 

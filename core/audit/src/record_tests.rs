@@ -108,13 +108,13 @@ fn hot_path_intent_encoding_matches_record_encoding() {
     let session = EncodedSession::from(&session_profile());
     let profile = EncodedStatement::from(&statement_profile(text.clone()));
     let header = RecordHeader { source: "edge-1", seq: 9, at: Timestamp(5) };
-    let asked = EncodedInputs::new(&facts(vec![]), |facts| inputs(facts, Some(9)));
+    let encoded_inputs = EncodedInputs::new(&facts(vec![]), |facts| inputs(facts, Some(9)));
     let mut out = Vec::new();
     let both = |(binds, borrowed): (BindValues, _)| {
-        [(binds.clone(), borrowed, None), (binds, borrowed, Some(&asked))]
+        [(binds.clone(), borrowed, None), (binds, borrowed, Some(&encoded_inputs))]
     };
-    for (binds, borrowed, asked) in cases.into_iter().flat_map(both) {
-        let inputs = asked.map(|asked| inputs(asked.digest(), Some(9)));
+    for (binds, borrowed, encoded_inputs) in cases.into_iter().flat_map(both) {
+        let inputs = encoded_inputs.map(|it| inputs(it.digest(), Some(9)));
         let intent = Intent { inputs, ..intent(text.clone(), binds) };
         let fast = IntentRef {
             statement: "st-1",
@@ -127,7 +127,7 @@ fn hot_path_intent_encoding_matches_record_encoding() {
             text: b"",
             approval: intent.approval.as_ref(),
             binds: borrowed,
-            inputs: asked,
+            inputs: encoded_inputs,
         };
         out.clear();
         encode_intent(header, &fast, SaltedDigest::for_intent(&fast, SALT).as_ref(), &mut out);
@@ -146,9 +146,9 @@ fn hot_path_intent_encoding_matches_record_encoding() {
         assert_eq!(out, Record { body, ..slow }.to_bytes(SALT));
     }
     out.clear();
-    encode_facts(header, &asked, &mut out);
+    encode_facts(header, &encoded_inputs, &mut out);
     let body = RecordBody::Facts(facts(vec![]));
-    assert_eq!(asked.digest(), facts(vec![]).digest());
+    assert_eq!(encoded_inputs.digest(), facts(vec![]).digest());
     assert_eq!(
         out,
         Record { source: "edge-1".into(), seq: 9, at: Timestamp(5), body }.to_bytes(NO_SALT)

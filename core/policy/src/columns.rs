@@ -79,10 +79,10 @@ impl Policies {
                         masked,
                         through_view: true,
                     };
-                    let (resource, asked) =
+                    let (resource, column_actions) =
                         round.entry(column.clone()).or_insert((resource, BTreeSet::new()));
                     resource.through_view &= table.through_view;
-                    asked.extend(&actions);
+                    column_actions.extend(&actions);
                 }
             }
         }

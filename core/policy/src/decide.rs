@@ -274,14 +274,14 @@ fn required_permissions(
     use StatementKind as K;
     let database = database_uid(s)?;
     let has = |wanted: &[K]| facts.kinds.iter().any(|k| wanted.contains(k));
-    let mut asked = Vec::new();
+    let mut permissions = Vec::new();
 
     if facts.kinds.iter().any(|k| is_administrative(*k)) {
-        asked.push(RequiredPermission::new("Administer", database.clone()));
+        permissions.push(RequiredPermission::new("Administer", database.clone()));
     }
     // E2: these are opaque even where the analysis gave no reason.
     if !facts.opaque.is_empty() || has(&[K::Unknown, K::Do, K::Call]) {
-        asked.push(RequiredPermission::new("RunOpaque", database.clone()));
+        permissions.push(RequiredPermission::new("RunOpaque", database.clone()));
     }
 
     if has(&[K::Create, K::Alter, K::Drop, K::AlterNew, K::Maintenance]) {
@@ -290,20 +290,21 @@ fn required_permissions(
             None => Ok(database.clone()),
         };
         for schema in &facts.ddl.schemas {
-            asked.push(RequiredPermission::new("Define", place(schema)?));
+            permissions.push(RequiredPermission::new("Define", place(schema)?));
         }
         if facts.ddl.schemas.is_empty() {
-            asked.push(RequiredPermission::new("Define", database.clone()));
+            permissions.push(RequiredPermission::new("Define", database.clone()));
         }
     }
 
     let writes_kind = has(&[K::Insert, K::Update, K::Delete, K::Merge, K::Truncate, K::CopyIn])
         || !facts.are_writes_bounded();
     if writes_kind && facts.writes.is_empty() {
-        asked.push(RequiredPermission::new("Write", database.clone()));
+        permissions.push(RequiredPermission::new("Write", database.clone()));
     }
     for table in &facts.writes {
-        asked.push(RequiredPermission::new("Write", table_uid(s, &table.schema, &table.name)?));
+        permissions
+            .push(RequiredPermission::new("Write", table_uid(s, &table.schema, &table.name)?));
     }
 
     let read = |action, table: &RelationUse| {
@@ -311,22 +312,22 @@ fn required_permissions(
         Ok(RequiredPermission { action, resource, unless_forbidden: table.through_view })
     };
     for table in &facts.reads {
-        asked.push(read("Read", table)?);
+        permissions.push(read("Read", table)?);
     }
 
     if has(&[K::CopyOut]) {
         for table in &facts.reads {
-            asked.push(read("Export", table)?);
+            permissions.push(read("Export", table)?);
         }
         if facts.reads.is_empty() {
-            asked.push(RequiredPermission::new("Export", database.clone()));
+            permissions.push(RequiredPermission::new("Export", database.clone()));
         }
     }
 
-    if asked.is_empty() {
-        asked.push(RequiredPermission::new("Read", database));
+    if permissions.is_empty() {
+        permissions.push(RequiredPermission::new("Read", database));
     }
-    Ok(asked)
+    Ok(permissions)
 }
 
 /// Returns the `WithoutApproval` requests: one per table that the statement uses, and one for the

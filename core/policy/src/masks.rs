@@ -41,12 +41,12 @@ impl Policies {
         let principals = principal_chain_uids(s).map_err(|e| denial_from_build_error(&e))?;
         let mut by_tag: BTreeMap<&Tag, Option<MaskDecision>> = BTreeMap::new();
         for found in split_into_unique_column_batches(sensitive) {
-            let asked = self.columns_to_evaluate(&found);
-            let tables = asked
+            let candidates = self.columns_to_evaluate(&found);
+            let tables = candidates
                 .iter()
                 .map(|f| (f.column.schema.as_str(), f.column.relation.as_str()))
                 .collect();
-            let entities = build_entities(s, &tables, &asked, &ExtraEntities::default())
+            let entities = build_entities(s, &tables, &candidates, &ExtraEntities::default())
                 .map_err(|e| denial_from_build_error(&e))?;
             let asker = PolicyEvaluator {
                 policies: self,

@@ -5,12 +5,12 @@ use writ_proto::chunking::{
     CHUNK_BYTES_MAX, ChunkAssembler, UNCHUNKED_BYTES_MAX, split_into_chunks,
 };
 use writ_proto::v1;
-use writ_proto::v1::control_to_edge::Message as Said;
+use writ_proto::v1::control_to_edge::Message as ToEdge;
 
 fn snapshot(bytes: usize) -> v1::ControlToEdge {
     let resource = v1::KeyedResource { key: "policies".into(), resource: vec![7; bytes] };
     let snapshot = v1::Snapshot { signed: None, resources: vec![resource] };
-    v1::ControlToEdge { message: Some(Said::Snapshot(snapshot)) }
+    v1::ControlToEdge { message: Some(ToEdge::Snapshot(snapshot)) }
 }
 
 #[test]
@@ -27,7 +27,7 @@ fn assert_round_trip(large: &v1::ControlToEdge) {
     let mut joined = ChunkAssembler::default();
     let mut whole = Vec::new();
     for part in parts {
-        let Some(Said::Chunk(part)) = part.message else { panic!("a large one is in parts") };
+        let Some(ToEdge::Chunk(part)) = part.message else { panic!("a large one is in parts") };
         whole.extend(joined.add(&part).expect("joined"));
     }
     assert_eq!(whole, std::slice::from_ref(large));
@@ -35,7 +35,7 @@ fn assert_round_trip(large: &v1::ControlToEdge) {
 
 #[test]
 fn a_chunk_nested_in_a_chunk_is_rejected() {
-    let inner = v1::ControlToEdge { message: Some(Said::Chunk(v1::Chunk::default())) };
+    let inner = v1::ControlToEdge { message: Some(ToEdge::Chunk(v1::Chunk::default())) };
     let part = v1::Chunk { bytes: inner.encode_to_vec().into(), is_last: true };
     assert!(ChunkAssembler::default().add(&part).is_err());
 }

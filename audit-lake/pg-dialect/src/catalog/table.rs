@@ -140,10 +140,10 @@ impl CatalogTable {
     /// Adds a row from space-separated `column=value` pairs. Omitted numbers are zero, omitted
     /// booleans are false, and other omitted columns are NULL.
     pub(super) fn add_row_from_pairs(&mut self, pairs: &str) -> Result<()> {
-        let unsaid = |(_, kind): &(String, PgType)| {
+        let default_value = |(_, kind): &(String, PgType)| {
             PgValue::from((kind.is_number() || *kind == PgType::Bool).then_some(0))
         };
-        let mut row: Vec<PgValue<'static>> = self.columns.iter().map(unsaid).collect();
+        let mut row: Vec<PgValue<'static>> = self.columns.iter().map(default_value).collect();
         for (column, value) in pairs.split_whitespace().filter_map(|pair| pair.split_once('=')) {
             if let Some(at) = self.column_index(column) {
                 row[at] =

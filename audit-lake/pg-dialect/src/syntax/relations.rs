@@ -213,9 +213,9 @@ pub(super) fn expand_table_function_or_view(table: &mut TableFactor) -> Result<(
         };
     }
 
-    let unsaid = columns.into_iter().skip(alias.columns.len());
+    let unaliased = columns.into_iter().skip(alias.columns.len());
     alias.columns.extend(
-        unsaid.map(|name| TableAliasColumnDef { name: quoted_ident(name), data_type: None }),
+        unaliased.map(|name| TableAliasColumnDef { name: quoted_ident(name), data_type: None }),
     );
 
     *table = TableFactor::Derived {

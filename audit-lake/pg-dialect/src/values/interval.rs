@@ -238,14 +238,14 @@ fn parse_postgres_format(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
             ]);
             rest = after;
         } else {
-            let unsaid = if rest.is_empty() {
+            let implied_unit = if rest.is_empty() {
                 Some(DateTimeUnit::Second)
             } else {
                 split_leading_number(rest).0.contains(':').then_some(DateTimeUnit::Day)
             };
             parts.push((
                 count.parse().ok()?,
-                if unit.is_empty() { unsaid? } else { DateTimeUnit::from_name(unit)? },
+                if unit.is_empty() { implied_unit? } else { DateTimeUnit::from_name(unit)? },
             ));
         }
 

@@ -482,7 +482,7 @@ impl CommandParser<'_> {
         }
 
         let name = self.parse_setting_name()?;
-        let _is_said = self.eat_keywords("to") || self.eat_token(&Token::Eq);
+        let _has_separator = self.eat_keywords("to") || self.eat_token(&Token::Eq);
         let value = match self.eat_keywords("default")
             || name == "timezone" && self.eat_keywords("local")
         {

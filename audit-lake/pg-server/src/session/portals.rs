@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use datafusion::error::{DataFusionError, Result};
 use pgwire::api::Type;
-use pgwire::messages::PgWireBackendMessage as Said;
+use pgwire::messages::PgWireBackendMessage as BackendMessage;
 use pgwire::messages::extendedquery::PortalSuspended;
 use pgwire::messages::response::{EmptyQueryResponse, TransactionStatus};
 use writ_lake_pg_dialect::error::{pg_error, quote_for_error};
@@ -357,7 +357,9 @@ impl Session {
         let tag = match &statement.command {
             SessionCommand::Empty => {
                 return {
-                    self.client.queue_message(&Said::EmptyQueryResponse(EmptyQueryResponse::new()));
+                    self.client.queue_message(&BackendMessage::EmptyQueryResponse(
+                        EmptyQueryResponse::new(),
+                    ));
                     Ok(())
                 };
             }
@@ -379,8 +381,9 @@ impl Session {
                 match (self.send_rows(portal, most, RowEncoding::Rows(formats)).await?, purpose) {
                     (count, _) if Some(count) == most => {
                         return {
-                            self.client
-                                .queue_message(&Said::PortalSuspended(PortalSuspended::new()));
+                            self.client.queue_message(&BackendMessage::PortalSuspended(
+                                PortalSuspended::new(),
+                            ));
                             Ok(())
                         };
                     }

@@ -16,7 +16,9 @@ use pgwire::messages::extendedquery::{
 use pgwire::messages::response::{ReadyForQuery, TransactionStatus};
 use pgwire::messages::simplequery::MESSAGE_TYPE_BYTE_QUERY;
 use pgwire::messages::startup::ParameterStatus;
-use pgwire::messages::{PgWireBackendMessage as Said, PgWireFrontendMessage as Heard};
+use pgwire::messages::{
+    PgWireBackendMessage as BackendMessage, PgWireFrontendMessage as FrontendMessage,
+};
 use writ_lake_pg_dialect::error::{PgError, pg_error, quote_for_error, unsupported};
 use writ_lake_pg_dialect::now_micros;
 use writ_lake_pg_dialect::values::PgType;
@@ -44,14 +46,14 @@ impl Session {
         let mut is_skipping = false;
         while let Some(next) = self.next_message(is_skipping).await? {
             match next {
-                ClientInput::Message(Heard::Terminate(_)) => break,
-                ClientInput::Message(Heard::Sync(_)) => {
+                ClientInput::Message(FrontendMessage::Terminate(_)) => break,
+                ClientInput::Message(FrontendMessage::Sync(_)) => {
                     is_skipping = false;
                     self.send_ready_for_query();
                 }
-                ClientInput::Message(Heard::Flush(_)) => self.client.flush().await?,
+                ClientInput::Message(FrontendMessage::Flush(_)) => self.client.flush().await?,
                 ClientInput::Skipped => {}
-                ClientInput::Message(Heard::Query(query)) => {
+                ClientInput::Message(FrontendMessage::Query(query)) => {
                     let done = self.handle_simple_query(query.query).await;
                     self.send_error_and_abort_if_failed(done);
                     self.send_ready_for_query();
@@ -125,13 +127,13 @@ impl Session {
         }
         for (name, value) in self.settings.parameter_status_settings() {
             if self.reported.insert(name, value.to_owned()).as_deref() != Some(value) {
-                self.client.queue_message(&Said::ParameterStatus(ParameterStatus::new(
+                self.client.queue_message(&BackendMessage::ParameterStatus(ParameterStatus::new(
                     name.to_owned(),
                     value.replace('\0', ""),
                 )));
             }
         }
-        self.client.queue_message(&Said::ReadyForQuery(ReadyForQuery::new(status)));
+        self.client.queue_message(&BackendMessage::ReadyForQuery(ReadyForQuery::new(status)));
     }
 
     /// Refuses a command that is not allowed because the transaction has failed.
@@ -219,12 +221,12 @@ impl Session {
         self.execute_portal(&mut portal, None).await
     }
 
-    async fn handle_extended_message(&mut self, message: Heard) -> Result<()> {
+    async fn handle_extended_message(&mut self, message: FrontendMessage) -> Result<()> {
         match message {
-            Heard::Parse(parse) => self.handle_parse(parse).await?,
-            Heard::Bind(bind) => self.handle_bind(bind).await?,
-            Heard::Describe(describe) => self.handle_describe(describe)?,
-            Heard::Execute(execute) => {
+            FrontendMessage::Parse(parse) => self.handle_parse(parse).await?,
+            FrontendMessage::Bind(bind) => self.handle_bind(bind).await?,
+            FrontendMessage::Describe(describe) => self.handle_describe(describe)?,
+            FrontendMessage::Execute(execute) => {
                 let name = execute.name.unwrap_or_default();
                 // A portal that fails or is cancelled is not put back.
                 let mut portal =
@@ -236,13 +238,13 @@ impl Session {
                 .await?;
                 self.portals.entry(name).or_insert(portal);
             }
-            Heard::Close(close) => {
+            FrontendMessage::Close(close) => {
                 let name = close.name.unwrap_or_default();
                 match close.target_type {
                     TARGET_TYPE_BYTE_STATEMENT => drop(self.statements.remove(&name)),
                     _ => drop(self.portals.remove(&name)),
                 }
-                self.client.queue_message(&Said::CloseComplete(CloseComplete::new()));
+                self.client.queue_message(&BackendMessage::CloseComplete(CloseComplete::new()));
             }
             _ => {
                 return Err(pg_error(
@@ -299,7 +301,7 @@ impl Session {
 
         statement.reservation = Some(self.charge_memory_to_quota(&name, statement.size_bytes())?);
         self.statements.insert(name, Arc::new(statement));
-        self.client.queue_message(&Said::ParseComplete(ParseComplete::new()));
+        self.client.queue_message(&BackendMessage::ParseComplete(ParseComplete::new()));
         Ok(())
     }
 
@@ -352,7 +354,7 @@ impl Session {
         }
 
         self.store_portal(name, portal)?;
-        self.client.queue_message(&Said::BindComplete(BindComplete::new()));
+        self.client.queue_message(&BackendMessage::BindComplete(BindComplete::new()));
         Ok(())
     }
 
@@ -360,9 +362,9 @@ impl Session {
         let name = describe.name.unwrap_or_default();
         let (columns, formats) = if describe.target_type == TARGET_TYPE_BYTE_STATEMENT {
             let statement = self.prepared_statement(&name)?;
-            self.client.queue_message(&Said::ParameterDescription(ParameterDescription::new(
-                statement.oids.clone(),
-            )));
+            self.client.queue_message(&BackendMessage::ParameterDescription(
+                ParameterDescription::new(statement.oids.clone()),
+            ));
             (
                 self.columns_for_fetch(&statement.command)
                     .ok()
@@ -377,7 +379,7 @@ impl Session {
 
         match columns {
             Some(columns) => self.client.send_row_description(&columns, &formats),
-            None => self.client.queue_message(&Said::NoData(NoData::new())),
+            None => self.client.queue_message(&BackendMessage::NoData(NoData::new())),
         }
         Ok(())
     }

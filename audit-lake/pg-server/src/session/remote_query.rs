@@ -357,7 +357,7 @@ impl RemoteQuery {
         client: &mut ClientConnection,
     ) -> Result<u64> {
         let Some(mut call) = self.connection.take() else { return Ok(0) };
-        let mut unsaid = LakeReadGuard(Some(&self.dispatcher.read_flag));
+        let mut read_guard = LakeReadGuard(Some(&self.dispatcher.read_flag));
         let mut losses = LOST_RUNNER_RETRIES_MAX;
 
         let reply = loop {
@@ -375,7 +375,7 @@ impl RemoteQuery {
             }
         };
 
-        unsaid.0 = None;
+        read_guard.0 = None;
         let RunnerReply::Sent(count) = reply else { return Err(failure_from_reply(reply).into()) };
         self.has_sent_rows |= count > 0;
         self.connection = (fetch.rows_max == Some(count)).then_some(call);

@@ -23,11 +23,11 @@ struct RemovalBacklog {
 
 impl FileRemover {
     pub(crate) fn start() -> io::Result<Self> {
-        let (queue, asked) = mpsc::channel::<RemovalJob>();
+        let (queue, jobs) = mpsc::channel::<RemovalJob>();
         let remover = Self { queue, backlog: Arc::default() };
         let backlog = Arc::clone(&remover.backlog);
         std::thread::Builder::new().name("writ-remover".to_owned()).spawn(move || {
-            for remove in asked {
+            for remove in jobs {
                 remove();
                 *backlog.files.lock() -= 1;
                 backlog.shrink_signal.notify_all();

@@ -191,9 +191,9 @@ impl ScanPredicate {
             .sum();
         let each = bytes.saturating_mul(1_000) / (group.row_count() as u64).max(1)
             + ROW_BASE_COST_BYTES * 1_000;
-        let [asked, removed] =
+        let [evaluated, removed] =
             [&self.rows_evaluated, &self.removed].map(|it| it.load(Ordering::Relaxed));
-        each.saturating_mul(asked) / removed.max(1)
+        each.saturating_mul(evaluated) / removed.max(1)
     }
 
     /// Returns the `wanted` rows that satisfy the predicate. Other rows are evaluated too, so an

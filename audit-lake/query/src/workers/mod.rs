@@ -210,9 +210,9 @@ impl WorkerPool {
 
     /// Checks a worker's health. Returns the reason if it cannot take work.
     async fn check_health(&self, url: &Url) -> Option<String> {
-        let asked =
+        let health_check =
             async { self.client_for_worker(url)?.get_worker_info(GetWorkerInfoRequest {}).await };
-        match tokio::time::timeout(HEALTH_CHECK_TIMEOUT, asked).await {
+        match tokio::time::timeout(HEALTH_CHECK_TIMEOUT, health_check).await {
             Ok(Ok(reply)) if reply.version == VERSION => None,
             Ok(Ok(reply)) => Some(format!("it runs version {}, not {VERSION}", reply.version)),
             Ok(Err(error)) => {

@@ -69,8 +69,8 @@ impl SourceCache {
             && !known.environments.contains(environment)
         {
             known.environments.insert(environment.to_owned());
-            let unsaid = self.unrecorded.entry(source.to_owned()).or_default();
-            unsaid.insert(environment.to_owned());
+            let environments = self.unrecorded.entry(source.to_owned()).or_default();
+            environments.insert(environment.to_owned());
         }
     }
 

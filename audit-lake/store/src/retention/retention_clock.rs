@@ -91,7 +91,7 @@ impl RetentionClock {
     /// hardware clock, which boot with a time far in the past.
     pub(crate) fn corrected_receive_time(&self, now: Timestamp) -> Timestamp {
         match self.source_time {
-            Some(heard) if heard >= self.reached => now.max(self.reached),
+            Some(source_time) if source_time >= self.reached => now.max(self.reached),
             _ => now,
         }
     }
@@ -104,20 +104,20 @@ impl RetentionClock {
     /// Advances towards the system time `now`, and returns a time that has certainly passed.
     pub(crate) fn advance(&mut self, uptime: Duration, now: Timestamp) -> Timestamp {
         let mut clock = minus_safety_margin(now);
-        if let Some(heard) = self.source_time.take() {
-            let most = Timestamp(heard.0.saturating_add(CLOCK_AHEAD_US_MAX));
+        if let Some(source_time) = self.source_time.take() {
+            let most = Timestamp(source_time.0.saturating_add(CLOCK_AHEAD_US_MAX));
             if most < now {
-                let days = (now.0 - heard.0) / DAY_US;
+                let days = (now.0 - source_time.0) / DAY_US;
                 tracing::warn!(
                     days,
                     "the system clock is ahead of all sources; retention ignores it"
                 );
                 // The records may just be late, so this never moves the clock back.
                 clock = clock.min(minus_safety_margin(most).max(self.reached));
-            } else if now.max(heard) < self.reached {
+            } else if now.max(source_time) < self.reached {
                 // The system clock and all sources are earlier, so the clock was wrong when this
                 // lake started.
-                self.reached = minus_safety_margin(now.max(heard));
+                self.reached = minus_safety_margin(now.max(source_time));
             }
         }
 

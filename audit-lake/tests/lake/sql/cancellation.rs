@@ -254,8 +254,8 @@ async fn query_is_recorded_while_it_is_still_running() {
     let service = filled_service().await;
     let client = as_erin(&service).await;
     let recorded = async {
-        let asked = "SELECT count(*) FROM questions WHERE question LIKE 'SELECT count(*) FROM records a JOIN%'";
-        while service.psql_ok(&[asked]).await.trim() != "1" {}
+        let count_query = "SELECT count(*) FROM questions WHERE question LIKE 'SELECT count(*) FROM records a JOIN%'";
+        while service.psql_ok(&[count_query]).await.trim() != "1" {}
     };
     tokio::select! {
         ended = client.simple_query(JOIN) => panic!("it has no end: {ended:?}"),

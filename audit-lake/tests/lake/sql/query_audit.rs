@@ -21,12 +21,12 @@ async fn lake_queries_are_recorded_with_binds_and_repeats_are_deduplicated() {
     driver.simple_query("SELECT count(*) FROM statements").await.expect("answered");
     let sql = "SELECT count(*) FROM access WHERE actor_user = $1";
     driver.query_one(sql, &[&"user:dana"]).await.expect("answered");
-    let asked = "SELECT actor_user, question, bind_values FROM questions ORDER BY seq";
+    let audit_query = "SELECT actor_user, question, bind_values FROM questions ORDER BY seq";
     let expected = [
         "user:erin|SELECT count(*) FROM statements|",
         r#"user:erin|SELECT count(*) FROM access WHERE actor_user = $1|["user:dana"]"#,
     ];
-    let found = service.psql_ok(&[asked]).await;
+    let found = service.psql_ok(&[audit_query]).await;
     assert_eq!(found.lines().take(2).collect::<Vec<_>>(), expected);
     // Tools ask the same again and again.
     for n in 0..3 {
@@ -162,10 +162,10 @@ async fn recorded_query_is_the_statement_that_actually_ran() {
     // An error tells something, too.
     let sql = "SELECT count(*) AS six FROM questions WHERE question::int = 7";
     driver.simple_query(sql).await.expect_err("no number");
-    let asked =
+    let audit_query =
         "SELECT count(DISTINCT question) FROM questions WHERE question LIKE concat('% AS ',";
     for (name, times) in [("one", 1), ("two", 1), ("three", 1), ("five", 2), ("six", 1)] {
-        let sql = format!("{asked} '{name} %')");
+        let sql = format!("{audit_query} '{name} %')");
         assert_eq!(service.psql_ok(&[&sql]).await.trim(), times.to_string(), "{name}");
     }
 }
@@ -193,9 +193,9 @@ async fn truncated_message_gets_a_protocol_violation_error() {
     let service = Service::start().await;
     let mut client = Client::log_in(&service).await;
     client.0.write_all(&message(b'B', b"\0\0\x7f")).await.expect("said");
-    let mut heard = Vec::new();
-    let _closed = client.0.read_to_end(&mut heard).await;
-    assert!(String::from_utf8_lossy(&heard).contains("C08P01"), "{heard:?}");
+    let mut received = Vec::new();
+    let _closed = client.0.read_to_end(&mut received).await;
+    assert!(String::from_utf8_lossy(&received).contains("C08P01"), "{received:?}");
 }
 
 /// Moves an intent record to the environment `name`.

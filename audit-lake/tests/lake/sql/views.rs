@@ -106,7 +106,7 @@ async fn statements_link_to_their_deduplicated_policy_facts() {
         rows_last_hour: None,
         bytes_last_hour: None,
     };
-    let asked = |id: &str| match intent(id, "DELETE FROM orders", DecisionKind::Allow) {
+    let delete_intent = |id: &str| match intent(id, "DELETE FROM orders", DecisionKind::Allow) {
         RecordBody::Intent(intent) => {
             RecordBody::Intent(Intent { inputs: Some(inputs.clone()), ..intent })
         }
@@ -116,8 +116,8 @@ async fn statements_link_to_their_deduplicated_policy_facts() {
     let framed = Source::new("edge-1").records([
         before,
         RecordBody::Facts(facts.clone()),
-        asked("st-1"),
-        asked("st-2"),
+        delete_intent("st-1"),
+        delete_intent("st-2"),
         RecordBody::Facts(facts),
     ]);
     append(&lake, "edge-1", framed).await.expect("appended");

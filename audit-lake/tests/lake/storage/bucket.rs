@@ -111,8 +111,8 @@ async fn slow_bucket_write_faults_neither_lose_nor_duplicate_records() {
             place.0.set_fault(Some((part, fault)));
             let first = edge.statements(1);
             let answer = append(&lake, "edge-1", first.clone()).await;
-            let is_told = fault != Fault::Refused && fault != Fault::Late;
-            assert!(is_told || part == "checkpoints" || answer.is_err(), "{part} {fault:?}");
+            let may_succeed = fault != Fault::Refused && fault != Fault::Late;
+            assert!(may_succeed || part == "checkpoints" || answer.is_err(), "{part} {fault:?}");
             assert!(fault != Fault::Twice || answer.is_ok(), "{part}: {answer:?}");
             while *place.0.faults.lock() == 0 {
                 tokio::task::yield_now().await;

@@ -32,9 +32,9 @@ async fn four_hour_lake() -> Files {
 #[tokio::test]
 async fn verifying_since_a_time_skips_older_files_and_checks_newer_ones() {
     let files = four_hour_lake().await;
-    let heard = Cell::new((0, 0));
+    let last_progress = Cell::new((0, 0));
     let check = |hours: Option<i64>| -> VerifyReport {
-        let progress = |done, all| heard.set((done, all));
+        let progress = |done, all| last_progress.set((done, all));
         let since = hours.map(|hours| Timestamp(NOW.0 + hours * HOUR_US));
         let extent = VerifyOptions { since, progress: &progress, ..VerifyOptions::default() };
         verify_with(&files.lake(), &[files.public_key()], extent).expect("verified")
@@ -44,7 +44,7 @@ async fn verifying_since_a_time_skips_older_files_and_checks_newer_ones() {
         assert!(report.is_intact(), "{hours:?}: {report}");
         assert_eq!((report.skipped, report.records), (skipped, 16 - skipped), "{hours:?}");
     }
-    assert_eq!(heard.get(), (16, 16));
+    assert_eq!(last_progress.get(), (16, 16));
     let damage = |file: usize| {
         let path = &parquet_files(&files.lake())[file];
         let mut bytes = std::fs::read(path).expect("a file");

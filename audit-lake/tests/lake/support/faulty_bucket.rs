@@ -55,7 +55,7 @@ impl ObjectStore for Unreliable {
         let Some((_, fault)) = fault else {
             let late = std::mem::take(&mut *self.delayed_puts.lock());
             for (to, bytes, how) in late {
-                let _unheard = self.objects.put_opts(&to, bytes, how).await;
+                let _result = self.objects.put_opts(&to, bytes, how).await;
             }
             return put(how).await;
         };

@@ -33,10 +33,10 @@ pub(crate) struct VisibilityQuery {
 /// requested and it is not readable unmasked.
 pub(crate) async fn run(
     settings: &ClientSettings,
-    asked: VisibilityQuery,
+    query: VisibilityQuery,
 ) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
-    let VisibilityQuery { principal, database, column, policies } = asked;
+    let VisibilityQuery { principal, database, column, policies } = query;
     let database = installation::fetch_database(&mut admin, &database).await?;
     let known = installation::fetch_classifications(&mut admin, &database).await?;
     let policies = files::compile(&files::read_or_fetch_active(&mut admin, &policies).await?)?;

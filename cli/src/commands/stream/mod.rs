@@ -86,7 +86,7 @@ pub(super) async fn run(settings: &ClientSettings, stream: &StreamArgs) -> Resul
     };
 
     tokio::select! {
-        asked = wait_for_stop_signal() => asked.map(|()| CommandOutcome::Done),
+        signal = wait_for_stop_signal() => signal.map(|()| CommandOutcome::Done),
         never = send => never,
     }
 }

@@ -49,8 +49,9 @@ impl RuleUsage {
         self.denied += usize::from(is_denied);
         let denied_at = if is_denied { request.time("last_event_at") } else { None };
         let decided_at = granted_at.or(denied_at);
-        self.waits_us
-            .extend(decided_at.zip(request.time("time")).map(|(decided, asked)| decided - asked));
+        self.waits_us.extend(
+            decided_at.zip(request.time("time")).map(|(decided, requested)| decided - requested),
+        );
     }
 
     fn median_wait(&self) -> Option<i64> {

@@ -122,16 +122,16 @@ impl AppListener {
         let mut socket = open_socket(&url, allow_private).await?;
 
         let mut pings = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
-        let mut heard = Instant::now();
+        let mut last_message_at = Instant::now();
         loop {
             let outgoing = tokio::select! {
-                _ = pings.tick() => match heard.elapsed() < SILENCE_TIMEOUT {
+                _ = pings.tick() => match last_message_at.elapsed() < SILENCE_TIMEOUT {
                     true => Some(Message::Ping(Default::default())),
                     false => return Err("Slack has stopped answering".to_owned()),
                 },
                 Some(done) = self.handlers.join_next() => done.ok().flatten().map(|it| Message::text(it.to_string())),
                 frame = socket.next(), if self.handlers.len() < HANDLERS_MAX => {
-                    heard = Instant::now();
+                    last_message_at = Instant::now();
                     let frame = frame.ok_or("Slack closed the connection")?.map_err(|it| it.to_string())?;
                     let Message::Text(text) = frame else { continue };
                     let envelope: Value = serde_json::from_str(&text).unwrap_or_default();

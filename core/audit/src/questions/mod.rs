@@ -201,9 +201,9 @@ impl AuditQuestion {
 
     /// Splits `table=public.customers` into a schema and a table, unless a schema was given.
     fn split_qualified_table<'a>(&self, values: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
-        let is_said = values.iter().any(|(name, _)| *name == "schema");
+        let has_schema = values.iter().any(|(name, _)| *name == "schema");
         let split = |(name, value): (&'a str, &'a str)| match value.split_once('.') {
-            Some((schema, table)) if name == "table" && !is_said => {
+            Some((schema, table)) if name == "table" && !has_schema => {
                 vec![("schema", schema), (name, table)]
             }
             _ => vec![(name, value)],

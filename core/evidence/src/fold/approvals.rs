@@ -33,11 +33,11 @@ fn json_bytes_to_hex(value: Option<&Value>) -> Option<SharedStr> {
 
 fn parse_waiting_statement(value: &Value, path: &str) -> (String, WaitingStatement) {
     let part = |name: &str| format!("{path}/{name}");
-    let asked = WaitingStatement {
+    let statement = WaitingStatement {
         session: json_str_at(value, &part("session")).into(),
         digest: json_bytes_to_hex(value.pointer(&part("binding_digest"))),
     };
-    (json_str_at(value, &part("idempotency_key")).to_owned(), asked)
+    (json_str_at(value, &part("idempotency_key")).to_owned(), statement)
 }
 
 fn approval_from_request(
@@ -124,32 +124,32 @@ pub(super) fn approval_rows(
         let id = json_str_at(&payload, "/id").to_owned();
         match event.body.kind.as_str() {
             "approval_requested" => {
-                let (key, asked) = parse_waiting_statement(&payload, "/request");
+                let (key, statement) = parse_waiting_statement(&payload, "/request");
                 waiting.insert(
                     id.clone(),
                     WaitingStatement {
-                        session: asked.session.clone(),
-                        digest: asked.digest.clone(),
+                        session: statement.session.clone(),
+                        digest: statement.digest.clone(),
                     },
                 );
-                waiting.insert(key, asked);
+                waiting.insert(key, statement);
                 known.insert(id, approval_from_request(event, &payload, names));
                 continue;
             }
             "approval_joined" => {
-                let (key, asked) = parse_waiting_statement(&payload, "/session");
-                waiting.insert(key, asked);
+                let (key, statement) = parse_waiting_statement(&payload, "/session");
+                waiting.insert(key, statement);
             }
             "approval_used" if event.at >= settings.period_start => {
                 let key = json_str_at(&payload, "/key");
                 // The start of a deployment has no statement id.
-                let asked = waiting.get(if key.is_empty() { id.as_str() } else { key });
+                let statement = waiting.get(if key.is_empty() { id.as_str() } else { key });
                 uses.push(ApprovalUse {
                     approval_id: id.as_str().into(),
-                    session_id: asked.map(|asked| asked.session.clone()).unwrap_or_default(),
+                    session_id: statement.map(|it| it.session.clone()).unwrap_or_default(),
                     statement_id: key.into(),
                     used_at: event.at,
-                    approved_digest: asked.and_then(|asked| asked.digest.clone()),
+                    approved_digest: statement.and_then(|it| it.digest.clone()),
                     used_digest: json_bytes_to_hex(payload.pointer("/binding_digest")),
                 });
             }

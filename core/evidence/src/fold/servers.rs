@@ -328,10 +328,10 @@ fn reconcile_daily_connections(
     // Contradictory bounds indicate a pooler between the edges and the server.
     if begin.lower > begin.upper_bound || end.lower > end.upper_bound {
         let opened = end.opened_count - begin.opened_count;
-        let is_told = counted < opened;
+        let is_pooled = counted < opened;
         return ServerDay {
             opened_by_edges: Some(opened),
-            counter_reset: is_told.then_some(false),
+            counter_reset: is_pooled.then_some(false),
             ..known
         };
     }

@@ -350,7 +350,7 @@ fn lake_with_all_events() -> (Lake, writ_audit::SignedCheckpoint, writ_audit::Si
     lake.run_approved_delete(1, "user:ada");
     lake.add_event("approval_revoked", "user:ada", json!({"id": "apr-1"}));
     lake.run_approved_delete(2, "user:dana");
-    let asked = LakeQuery {
+    let query = LakeQuery {
         principal: "user:ada".parse().expect("a principal"),
         on_behalf_of: vec![],
         client_address: "10.0.0.7:1".to_owned(),
@@ -358,7 +358,7 @@ fn lake_with_all_events() -> (Lake, writ_audit::SignedCheckpoint, writ_audit::Si
         text: TextValue::Clear("SELECT 1".to_owned()),
         binds: BindValues::None,
     };
-    lake.add_record("lake:lake-7", RecordBody::Question(asked));
+    lake.add_record("lake:lake-7", RecordBody::Question(query));
     lake.record_failed_login("root");
     lake.advance_to("2026-07-01T08:00");
     lake.run_statement(intent("after", "user:dana"), 1);

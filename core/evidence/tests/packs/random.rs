@@ -55,14 +55,14 @@ fn random_approval_event(dice: &mut Dice) -> (String, Value) {
     let id = format!("apr-{}", dice.below(12));
     let key = format!("held-{}", dice.below(6));
     let digest = vec![dice.below(256); 32];
-    let asked = json!({"idempotency_key": key, "principal": dice.pick(PEOPLE), "on_behalf_of": dice.pick_texts(),
+    let request = json!({"idempotency_key": key, "principal": dice.pick(PEOPLE), "on_behalf_of": dice.pick_texts(),
         "session": dice.pick(TEXTS), "statement_text": dice.pick(TEXTS), "binding_digest": digest,
         "ticket_patterns": &TEXTS[..digest[0] as usize % 3], "ticket": TEXTS[digest[0] as usize % 2]});
     let ends = dice.pick(&["granted", "denied", "expired", "cancelled", "revoked"]);
     let vote = json!({"approver": dice.pick(PEOPLE), "approve": !dice.one_in(3)});
     let (step, payload) = match dice.below(10) {
-        0 | 1 => ("requested", json!({"id": id, "request": asked})),
-        2 => ("joined", json!({"id": id, "session": asked})),
+        0 | 1 => ("requested", json!({"id": id, "request": request})),
+        2 => ("joined", json!({"id": id, "session": request})),
         3..=5 => ("voted", json!({"id": id, "vote": vote})),
         6 if dice.one_in(3) => ("used", json!({ "id": id })),
         6 => ("used", json!({"id": id, "key": key, "binding_digest": digest})),

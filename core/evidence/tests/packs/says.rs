@@ -184,9 +184,9 @@ fn a_period_that_the_records_do_not_cover_is_not_complete() {
     setup.settings.period_end = crate::lake::hours_after("2026-07-02", 0);
     let (_, evidence) = Pack::export(&lake, &first, &last, &setup, [].into());
     let late = "a gateway has not reported since the period ended (edge-1)";
-    let untold = "connection counts could not be reconciled (shop 2026-07-01)";
+    let unreconciled = "connection counts could not be reconciled (shop 2026-07-01)";
     let unread = "a connection counter has not been read since the period ended (shop)";
-    assert_eq!(evidence.completeness_gaps(), [late, untold, unread]);
+    assert_eq!(evidence.completeness_gaps(), [late, unreconciled, unread]);
 }
 
 #[test]
