@@ -38,7 +38,8 @@ impl Bench {
         let (done, took) = thread::scope(|scope| {
             let work = || {
                 let of_session = || {
-                    let journal = self.journal.for_session(&writ_edge_testkit::workload::profile());
+                    let profile = writ_edge_testkit::workload::profile();
+                    let journal = self.journal.for_session(&profile, self.state.database.engine);
                     Hot::with_journal(journal, Arc::clone(&self.state), mode, true)
                 };
                 let mut sessions: Vec<_> = (0..SESSIONS).map(|_| of_session()).collect();

@@ -9,25 +9,24 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
-use writ_edge_postgres::policy_gate::VisibleColumn;
+use writ_decision::VisibleColumn;
 use writ_model::channel::CONSOLE_APPLICATION_NAME;
 use writ_model::text::format_thousands;
 use writ_model::{Relation, Secret, SessionChannel, sqlstate};
 use writ_node::NodeIdentity;
 use writ_node::peer::PeerRole;
+use writ_proto::v1;
 use writ_proto::v1::edge_service_client::EdgeServiceClient;
 use writ_proto::v1::query_update::Update;
-use writ_proto::v1::{self, query_work::Work};
+use writ_proto::v1::query_work::Work;
 
-use crate::accept::mysql::session_start::LocalLogin;
-use crate::accept::script_client::TokenCaller;
 use crate::local_client::caller_gate::CallerGate;
 use crate::local_client::collector::{Progress, ResultCollector, ResultLimits, to_wire_error};
 use crate::local_client::results::{FailureKind, StatementError};
-use crate::local_client::{LocalClient, LocalConnector, first_keyword};
+use crate::local_client::{LocalClient, LocalConnector, LocalLogin, first_keyword};
 use crate::login::delegation::{ClientOrigin, describe_client_for_policy};
 use crate::refusal::no_config_refusal;
-use crate::scripts::ScriptJob;
+use crate::scripts::{ScriptJob, TokenCaller};
 
 /// The most queries at once. Further offers are left to other edges.
 const QUERIES_MAX: usize = 64;
@@ -191,7 +190,8 @@ impl QueryRunner {
             CONSOLE_APPLICATION_NAME,
         );
         let now = (self.connector.acceptor.login.services.clock)();
-        CallerGate::connect(self.connector.ready_database(&user.database).await?, client, now)
+        let database = self.connector.ready_database(&user.database).await?;
+        self.connector.caller_gate(&database, client, now)
     }
 
     async fn is_script(
@@ -203,7 +203,7 @@ impl QueryRunner {
             return Ok(false);
         }
         let now = (self.connector.acceptor.login.services.clock)();
-        Ok(self.caller_gate(user).await?.is_script(&statement.sql, now))
+        Ok(self.caller_gate(user).await?.scripts().is_script(&statement.sql, now))
     }
 
     /// Requests or runs a script, and relays its progress. Returns the last update.
@@ -273,13 +273,14 @@ impl QueryRunner {
             },
             // The last row shows that there are more.
             rows_max: Some(limits.rows + 1),
+            statement_time_max: None,
             masked_columns: Some(report),
         };
 
-        let client = self.connector.connect(&user.database, login, &[]).await;
+        let client = self.connector.connect(&user.database, login).await;
         let mut client =
             client.map_err(|error| StatementError { kind: FailureKind::Rejected, ..error })?;
-        let result = run_until_stopped(&mut client, call, &sql, is_export, limits).await?;
+        let result = run_until_stopped(&mut *client, call, &sql, is_export, limits).await?;
 
         let is_partial = result.has_more_rows
             || result.rows.iter().flat_map(|it| &it.values).any(|it| it.is_truncated);
@@ -326,7 +327,7 @@ impl QueryRunner {
 
 /// Runs a statement, and cancels it when its user asks, its time is up, or no further row of a read would be shown.
 async fn run_until_stopped(
-    client: &mut LocalClient,
+    client: &mut dyn LocalClient,
     call: &mut RelayCall,
     sql: &str,
     is_export: bool,

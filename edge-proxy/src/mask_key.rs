@@ -1,5 +1,4 @@
-//! The HMAC key for hash masks. It is read from a file or generated once. Each database connection
-//! receives it in startup parameters that client statements cannot read.
+//! The HMAC key for hash masks. It is read from a file or generated once.
 
 use std::fs;
 use std::io;
@@ -9,7 +8,6 @@ use hmac::{Hmac, Mac};
 use sha2::Sha256;
 use writ_model::Secret;
 use writ_node::atomic_file::{self, FileAccess, PendingFile};
-use writ_postgres::MASK_KEY_SETTINGS;
 
 /// Minimum length of the secret, in bytes.
 const SECRET_BYTES_MIN: usize = 32;
@@ -41,10 +39,11 @@ pub enum MaskKeyError {
     Short(PathBuf),
 }
 
-/// The mask key, as the two settings that hold HMAC's inner and outer padded key blocks.
+/// The key for hash masks.
 #[derive(Debug, Clone)]
 pub struct MaskKey {
-    settings: [(&'static str, Secret<String>); 2],
+    /// HMAC's inner and outer padded key blocks, in hexadecimal digits.
+    pub(crate) blocks: [Secret<String>; 2],
 }
 
 impl MaskKey {
@@ -73,26 +72,12 @@ impl MaskKey {
 
     fn from_secret(secret: &[u8]) -> Self {
         let key = hmac(secret, KEY_DERIVATION_LABEL);
-        let settings = MASK_KEY_SETTINGS;
-        let [inner, outer] = [(settings[0], 0x36), (settings[1], 0x5c)].map(|(name, pad)| {
+        let blocks = [0x36, 0x5c].map(|pad| {
             let mut block = [pad; BLOCK_BYTES];
             block.iter_mut().zip(key).for_each(|(byte, key)| *byte ^= key);
-            (name, Secret::new(hex(&block)))
+            Secret::new(hex(&block))
         });
-        Self { settings: [inner, outer] }
-    }
-
-    /// Returns the startup parameters for a database connection. `hides` is true if the session has
-    /// masked columns.
-    pub fn startup_parameters(&self, hides: bool) -> impl Iterator<Item = (String, String)> + '_ {
-        let key = self.settings.iter().map(|(n, value)| ((*n).to_owned(), value.expose().clone()));
-        key.chain(Self::planner_settings_for_masking(hides))
-    }
-
-    /// Returns the planner settings alone, without the key. E3: index-only scans are disabled for
-    /// masked sessions, because their row order reveals the order of the indexed values.
-    pub fn planner_settings_for_masking(hides: bool) -> impl Iterator<Item = (String, String)> {
-        hides.then(|| ("enable_indexonlyscan".to_owned(), "off".to_owned())).into_iter()
+        Self { blocks }
     }
 }
 
@@ -126,8 +111,7 @@ fn hex(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::upstream::testing::{Postgres, query_one};
-    use crate::upstream::{ConnectLimits, connect};
+    use crate::engines::postgres::accept::mask_settings::mask_parameters;
 
     fn random(bytes: &mut [u8]) {
         bytes.fill(7);
@@ -144,7 +128,7 @@ mod tests {
             let padded = (0..64).map(|at| key.get(at).copied().unwrap_or(0) ^ pad);
             padded.map(|b| format!("{b:02x}")).collect::<String>()
         };
-        let parameters: Vec<_> = key.startup_parameters(false).collect();
+        let parameters: Vec<_> = mask_parameters(&key, false).collect();
         let expected = [
             ("writ.mask_key_inner".to_owned(), block(0x36)),
             ("writ.mask_key_outer".to_owned(), block(0x5c)),
@@ -157,15 +141,11 @@ mod tests {
     fn default_key_file_is_created_once_with_mode_0600() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().expect("a directory");
-        let one: Vec<_> = MaskKey::open(None, dir.path(), &random)
-            .expect("a key")
-            .startup_parameters(false)
-            .collect();
+        let key = MaskKey::open(None, dir.path(), &random).expect("a key");
+        let one: Vec<_> = mask_parameters(&key, false).collect();
         let other = |bytes: &mut [u8]| bytes.fill(8);
-        let two: Vec<_> = MaskKey::open(None, dir.path(), &other)
-            .expect("a key")
-            .startup_parameters(false)
-            .collect();
+        let key = MaskKey::open(None, dir.path(), &other).expect("a key");
+        let two: Vec<_> = mask_parameters(&key, false).collect();
         assert_eq!(one, two);
         let mode =
             fs::metadata(dir.path().join(DEFAULT_KEY_FILE)).expect("a file").permissions().mode();
@@ -181,31 +161,5 @@ mod tests {
         fs::write(&path, "short").expect("a file");
         let error = MaskKey::open(Some(&path), dir.path(), &random).expect_err("a short file");
         assert!(error.to_string().contains("less than 32 bytes"), "{error}");
-    }
-
-    /// An attacker who can insert ten rows could use the order of an index on a masked column to
-    /// read its values digit by digit.
-    #[tokio::test]
-    async fn index_only_scans_are_disabled_for_masked_sessions() {
-        let server = Postgres::start();
-        let mut admin = server.connect().await;
-        let table = "CREATE TABLE people (id int, ssn text); CREATE INDEX ON people (ssn);
-             INSERT INTO people SELECT n, md5(n::text) FROM generate_series(1, 1000) AS n";
-        admin.query(table).await.expect("a table");
-        admin.query("VACUUM ANALYZE people").await.expect("clean");
-        let dir = tempfile::tempdir().expect("a directory");
-        let key = MaskKey::open(None, dir.path(), &random).expect("a key");
-        for (hides, scan) in [(false, "Index Only Scan"), (true, "Seq Scan")] {
-            let parameters: Vec<_> = key.startup_parameters(hides).collect();
-            let limits = ConnectLimits::default();
-            let mut session =
-                connect(&server.database(), &parameters, &limits).await.expect("connected");
-            session
-                .query("SET enable_seqscan = off; SET enable_bitmapscan = off")
-                .await
-                .expect("set");
-            let plan = query_one(&mut session, "EXPLAIN SELECT 1 FROM people").await;
-            assert!(plan.starts_with(scan), "{hides}: {plan}");
-        }
     }
 }

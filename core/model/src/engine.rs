@@ -50,8 +50,6 @@ pub struct EngineProperties {
     pub has_policy_row_estimates: bool,
     /// True if the server counts the connections to each database, so that direct connections can be detected.
     pub has_session_census: bool,
-    /// True if the edge can find out that a deployment's locks block other clients.
-    pub has_lock_watch: bool,
 }
 
 const POSTGRESQL: EngineProperties = EngineProperties {
@@ -70,7 +68,6 @@ const POSTGRESQL: EngineProperties = EngineProperties {
     has_dry_runs: true,
     has_policy_row_estimates: true,
     has_session_census: true,
-    has_lock_watch: true,
 };
 
 const MYSQL: EngineProperties = EngineProperties {
@@ -89,7 +86,6 @@ const MYSQL: EngineProperties = EngineProperties {
     has_dry_runs: false,
     has_policy_row_estimates: false,
     has_session_census: false,
-    has_lock_watch: false,
 };
 
 impl DatabaseEngine {

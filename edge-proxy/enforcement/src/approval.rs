@@ -225,3 +225,14 @@ pub struct RequestContent {
     /// The full content shown to approvers.
     pub approver_view: ApproverView,
 }
+
+/// The facts about an approval request that only the control plane knows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RequestDetails {
+    /// The request's id.
+    pub id: String,
+    /// The URL of its page, if there is a console.
+    pub link: Option<String>,
+    /// The denial of the previous request for the same statement, such as "apr-1 was denied by user:dora: too broad".
+    pub earlier_denial: Option<String>,
+}

@@ -25,6 +25,7 @@ pub mod script;
 pub mod secrets;
 mod session_control;
 pub mod throttle;
+pub mod trace_context;
 pub mod usage;
 
 pub use admission::attempt::{
@@ -42,7 +43,7 @@ pub use admission::start::{ReadyRequest, RequestStart};
 pub use admission::{Admission, AdmissionOutcome};
 pub use approval::{
     ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, ApprovedTemplate, ApproverView,
-    RequestContent,
+    RequestContent, RequestDetails,
 };
 pub use authorization::connect_cache::ConnectCache;
 pub use authorization::{
@@ -54,7 +55,7 @@ pub use decision::{
 pub use diagnostic::{DiagnosticMessage, ReportedDecision};
 pub use end_reason::EndReason;
 pub use inputs::refresh::{EngineGate, RefreshInputs};
-pub use inputs::source::{EngineState, InputSource};
+pub use inputs::source::{CatalogFreshness, EngineState, InputSource};
 pub use inputs::{SessionInputs, staleness};
 pub use metering::cutoff::CutoffReason;
 pub use metering::meter::{MeterPlan, MeterStage, StatementMeter};

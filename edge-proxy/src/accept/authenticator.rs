@@ -1,38 +1,108 @@
 //! Verifies a token or a password and throttles failures, whichever protocol the client speaks.
 
+use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use writ_edge_postgres::auth::scram::ScramVerifier;
 use writ_enforcement::login::LoginMethod;
-use writ_enforcement::login::throttle::{LoginFailureKind, LoginVerdict, THROTTLE_DELAY};
-use writ_model::config::EdgeConfig;
+use writ_enforcement::login::throttle::{
+    LoginFailureKind, LoginThrottle, LoginVerdict, THROTTLE_DELAY,
+};
+use writ_model::config::{ActorError, EdgeConfig};
+use writ_model::password::KEY_BYTES;
 use writ_model::{Actor, PrincipalId, PrincipalKind, Secret, sqlstate};
-use writ_node::token::{TokenError, VerifiedToken};
+use writ_node::Clock;
+use writ_node::token::{Audience, SignatureCache, TokenError, TokenVerifier, VerifiedToken};
 
-use super::{Authenticator, inactive_actor_refusal};
 use crate::identity::CurrentConfigFn;
 use crate::identity::verified::{PresentedCredential, VerifiedIdentity};
+use crate::login::RandomSource;
 use crate::refusal::{ClientRefusal, no_config_refusal};
+use crate::telemetry::metrics::EdgeMetrics;
+
+/// The hint after a wrong password.
+pub(crate) const PASSWORD_HINT: &str = "check the service's name and password; an administrator can list passwords with `writ \
+    identities password list`; with a token, connect with user=NAME, without `service:`";
+
+/// Authenticates clients and throttles repeated failures.
+pub struct Authenticator {
+    pub(crate) clock: Clock,
+    pub(crate) random: RandomSource,
+    pub(crate) metrics: Arc<EdgeMetrics>,
+    throttle: Mutex<LoginThrottle>,
+    /// Fallback key for the mock SCRAM salts of unknown users. It is used only while no principal
+    /// has a password, when comparing edges reveals nothing.
+    mock_salt_key: Secret<[u8; KEY_BYTES]>,
+    /// An MCP client presents its token with every request.
+    signatures: SignatureCache,
+    /// The time that a client has to authenticate.
+    pub(crate) timeout: std::time::Duration,
+}
+
+impl Authenticator {
+    /// Creates an authenticator with no recorded failures.
+    #[must_use]
+    pub fn new(
+        clock: Clock,
+        random: RandomSource,
+        metrics: Arc<EdgeMetrics>,
+        timeout: std::time::Duration,
+    ) -> Self {
+        let mut mock_salt_key = [0; KEY_BYTES];
+        random(&mut mock_salt_key);
+
+        let number = || {
+            let mut bytes = [0; 8];
+            random(&mut bytes);
+            u64::from_ne_bytes(bytes)
+        };
+        let throttle = Mutex::new(LoginThrottle::new([number(), number(), number(), number()]));
+
+        let mock_salt_key = Secret::new(mock_salt_key);
+        Self {
+            clock,
+            random,
+            metrics,
+            throttle,
+            mock_salt_key,
+            signatures: SignatureCache::default(),
+            timeout,
+        }
+    }
+
+    /// Verifies a token for this edge's environment.
+    pub(crate) fn verify_token(
+        &self,
+        config: &EdgeConfig,
+        token: &str,
+    ) -> Result<VerifiedToken, TokenError> {
+        // Without an environment, there is no audience that a token could match.
+        let environment = config.environment.as_ref().map(|e| e.name.clone());
+        let asked = Audience::Edge(environment.ok_or(TokenError::Signature)?);
+        TokenVerifier::from(config).verify_cached(token, &asked, (self.clock)(), &self.signatures)
+    }
+}
 
 /// One client's attempt to log in.
-pub(in crate::accept) struct LoginAttempt<'a> {
-    pub(in crate::accept) authenticator: &'a Authenticator,
+pub(crate) struct LoginAttempt<'a> {
+    pub(crate) authenticator: &'a Authenticator,
     /// The user name that the client sent.
-    pub(in crate::accept) user: &'a str,
-    pub(in crate::accept) current_config: CurrentConfigFn<'a>,
+    pub(crate) user: &'a str,
+    pub(crate) current_config: CurrentConfigFn<'a>,
     /// The client's IP address.
-    pub(in crate::accept) address: IpAddr,
+    pub(crate) address: IpAddr,
 }
 
 impl LoginAttempt<'_> {
-    pub(super) fn config(&self) -> Result<Arc<EdgeConfig>, ClientRefusal> {
+    pub(crate) fn config(&self) -> Result<Arc<EdgeConfig>, ClientRefusal> {
         (self.current_config)().ok_or_else(no_config_refusal)
     }
 
     /// Verifies a token. Every login with a token goes through this function.
-    pub(super) async fn verify_token(
+    pub(crate) async fn verify_token(
         &self,
         token: &Secret<String>,
     ) -> Result<Result<VerifiedToken, TokenError>, ClientRefusal> {
@@ -49,7 +119,7 @@ impl LoginAttempt<'_> {
     ///
     /// Call it right before verifying a password, so that few concurrent attempts are verified before the first failures are
     /// counted. A token cannot be guessed, so call it only for an invalid one.
-    pub(super) async fn throttle_login(&self, kind: LoginFailureKind) -> Result<(), ClientRefusal> {
+    pub(crate) async fn throttle_login(&self, kind: LoginFailureKind) -> Result<(), ClientRefusal> {
         let verdict = || {
             self.authenticator.throttle.lock().decide_login_attempt(
                 self.user,
@@ -81,19 +151,19 @@ impl LoginAttempt<'_> {
         ))
     }
 
-    pub(super) fn record_failure(&self, what: LoginFailureKind) {
+    pub(crate) fn record_failure(&self, what: LoginFailureKind) {
         let now = (self.authenticator.clock)();
         self.authenticator.metrics.logins_failed.add(1);
         self.authenticator.throttle.lock().record_failure(what, self.user, self.address, now);
     }
 
-    pub(super) fn user_name_matches_principal(&self, principal: &PrincipalId) -> bool {
+    pub(crate) fn user_name_matches_principal(&self, principal: &PrincipalId) -> bool {
         self.user == principal.name() || self.user == principal.to_string()
     }
 
     /// Returns the SCRAM verifier for the user name, or a mock verifier if the user has no
     /// password.
-    pub(super) fn scram_verifier(&self) -> Result<ScramVerifier, ClientRefusal> {
+    pub(crate) fn scram_verifier(&self) -> Result<ScramVerifier, ClientRefusal> {
         let config = self.config()?;
         let known = self.user.parse::<PrincipalId>().ok();
         let passwords = known.and_then(|id| config.passwords.get(&id));
@@ -105,13 +175,13 @@ impl LoginAttempt<'_> {
     }
 
     /// Resets the failure count. Call it only after a login, because another principal's valid token must not reset it.
-    pub(super) fn record_success(&self) {
+    pub(crate) fn record_success(&self) {
         let now = (self.authenticator.clock)();
         self.authenticator.throttle.lock().record_success(self.user, self.address, now);
     }
 
     /// Returns the principal whose password was verified.
-    pub(super) fn named_actor(&self) -> Result<Actor, ClientRefusal> {
+    pub(crate) fn named_actor(&self) -> Result<Actor, ClientRefusal> {
         // Only a valid principal id can have a password, so parsing succeeds.
         let id = self.user.parse::<PrincipalId>().map_err(|_| self.wrong_password_refusal())?;
         self.config()?.actor(&id).map_err(inactive_actor_refusal)
@@ -119,10 +189,10 @@ impl LoginAttempt<'_> {
 
     fn wrong_password_refusal(&self) -> ClientRefusal {
         let reason = format!("password authentication failed for user {:?}", self.user);
-        ClientRefusal::new(sqlstate::BAD_PASSWORD, reason, super::PASSWORD_HINT)
+        ClientRefusal::new(sqlstate::BAD_PASSWORD, reason, PASSWORD_HINT)
     }
 
-    pub(super) async fn identity_from_token(
+    pub(crate) async fn identity_from_token(
         &self,
         token: &Secret<String>,
     ) -> Result<VerifiedIdentity, ClientRefusal> {
@@ -149,7 +219,7 @@ impl LoginAttempt<'_> {
 
     /// Verifies a password that the client has sent as it is: a service's own if the user is `service:NAME`, and
     /// otherwise a token.
-    pub(in crate::accept) async fn verify_clear_password(
+    pub(crate) async fn verify_clear_password(
         &self,
         password: &Secret<String>,
     ) -> Result<VerifiedIdentity, ClientRefusal> {
@@ -174,4 +244,29 @@ impl LoginAttempt<'_> {
         self.record_success();
         Ok(identity)
     }
+}
+
+pub(crate) fn authentication_timeout_refusal() -> ClientRefusal {
+    ClientRefusal::new(
+        sqlstate::AUTHENTICATION,
+        "authentication timed out",
+        "connect again, and have the token or password ready",
+    )
+}
+
+/// Returns the error for a principal that is authenticated but is not allowed to act.
+// The error is made here, and has no other use.
+#[allow(clippy::needless_pass_by_value)]
+pub(crate) fn inactive_actor_refusal(error: ActorError) -> ClientRefusal {
+    ClientRefusal::new(sqlstate::REFUSED, error.to_string(), "ask an administrator")
+}
+
+// The error is the connection's own, and says nothing that the client could still read.
+#[allow(clippy::needless_pass_by_value)]
+pub(crate) fn disconnected_refusal(_: io::Error) -> ClientRefusal {
+    ClientRefusal::new(
+        sqlstate::AUTHENTICATION,
+        "the connection closed during authentication",
+        "connect again; see the client's error message for the cause",
+    )
 }

@@ -1,14 +1,33 @@
-//! Accepts client connections: TLS, the startup handshake, authentication and admission.
+//! The parts of accepting a client that all engines share: listeners, the PROXY protocol, TLS and authentication.
 
-pub mod acceptor;
-pub mod authentication;
-pub mod handshake;
+pub mod authenticator;
+pub(crate) mod closing;
 pub(crate) mod listener;
-pub(crate) mod mysql;
 pub mod proxy_protocol;
-pub(crate) mod script_client;
-pub(crate) mod startup_parameters;
 pub mod tls;
+
+use std::sync::Arc;
+
+use self::authenticator::Authenticator;
+use crate::login::LoginService;
+use crate::mask_key::MaskKey;
+use crate::takeover::cancel_router::CancelRouter;
+
+/// The parts with which every engine accepts its clients.
+pub struct ClientAcceptor {
+    /// The steps that all engines share.
+    pub login: Arc<LoginService>,
+    /// TLS with the edge's own certificate.
+    pub tls: tls::ServerTlsProvider,
+    /// Authenticates clients.
+    pub authenticator: Authenticator,
+    /// The ways in which clients may connect.
+    pub transport: ClientTransport,
+    /// Routes cancel requests.
+    pub cancels: Arc<CancelRouter>,
+    /// The key for hash masks.
+    pub mask_key: MaskKey,
+}
 
 /// The ways in which clients may connect.
 #[derive(Debug, Clone)]

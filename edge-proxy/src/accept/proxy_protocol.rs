@@ -19,7 +19,7 @@ const V2_HEADER_BYTES_MAX: usize = 4_096;
 /// Consumes the header, if there is one. Returns the client's address, or the refusal for its login.
 ///
 /// Connections from `proxies` must start with a header. No other peer may send one.
-pub(super) async fn read_client_address(
+pub(crate) async fn read_client_address(
     proxies: &ProxyNetworks,
     tcp: &mut TcpStream,
     peer: SocketAddr,

@@ -8,8 +8,6 @@ use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
-use writ_edge_postgres::auth::scram::ChannelBindingData;
-use writ_edge_postgres::wire::startup::ALPN;
 use writ_node::NodeIdentity;
 
 use crate::identity::client_certificates::DeferredCertVerifier;
@@ -19,14 +17,15 @@ use crate::upstream::channel_binding_hash;
 pub struct ServerTls {
     without_client_cert: TlsAcceptor,
     with_client_cert: TlsAcceptor,
-    /// The SCRAM channel binding data of the certificate.
-    pub channel_binding: ChannelBindingData,
+    /// The certificate's hash for channel binding, if its signature algorithm has one.
+    pub certificate_hash: Option<Vec<u8>>,
     identity: Arc<NodeIdentity>,
 }
 
 /// Provides the `ServerTls` for the edge's newest certificate.
 pub struct ServerTlsProvider {
     identity: watch::Receiver<Arc<NodeIdentity>>,
+    alpn: &'static [u8],
     current: ArcSwap<ServerTls>,
 }
 
@@ -48,18 +47,17 @@ pub enum ServerTlsError {
 }
 
 impl ServerTls {
-    fn new(identity: Arc<NodeIdentity>) -> Result<Self, ServerTlsError> {
+    fn new(identity: Arc<NodeIdentity>, alpn: &[u8]) -> Result<Self, ServerTlsError> {
         let chain = CertificateDer::pem_slice_iter(identity.certificate_pem.as_bytes())
             .collect::<Result<Vec<_>, _>>()
             .map_err(ServerTlsError::InvalidCertificate)?;
         let leaf = chain.first().ok_or(ServerTlsError::NoCertificate)?;
-        let channel_binding = channel_binding_hash(leaf)
-            .map_or(ChannelBindingData::Unbound, ChannelBindingData::EndPoint);
+        let certificate_hash = channel_binding_hash(leaf);
         let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes())
             .map_err(ServerTlsError::InvalidKey)?;
-        let without_client_cert = build_acceptor(chain.clone(), key.clone_key(), false)?;
-        let with_client_cert = build_acceptor(chain, key, true)?;
-        Ok(Self { without_client_cert, with_client_cert, channel_binding, identity })
+        let without_client_cert = build_acceptor(chain.clone(), key.clone_key(), alpn, false)?;
+        let with_client_cert = build_acceptor(chain, key, alpn, true)?;
+        Ok(Self { without_client_cert, with_client_cert, certificate_hash, identity })
     }
 
     /// Returns the acceptor. If `asks` is true, it requests an optional client certificate.
@@ -72,6 +70,7 @@ impl ServerTls {
 fn build_acceptor(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
+    alpn: &[u8],
     asks: bool,
 ) -> Result<TlsAcceptor, ServerTlsError> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -83,15 +82,19 @@ fn build_acceptor(
         false => config.with_no_client_auth(),
     };
     let mut config = config.with_single_cert(chain, key).map_err(ServerTlsError::Rejected)?;
-    config.alpn_protocols = vec![ALPN.to_vec()];
+    config.alpn_protocols = vec![alpn.to_vec()];
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
 impl ServerTlsProvider {
-    /// Creates a provider that follows renewals of the edge's certificate.
-    pub fn new(identity: watch::Receiver<Arc<NodeIdentity>>) -> Result<Self, ServerTlsError> {
+    /// Creates a provider that follows renewals of the edge's certificate. `alpn` is the only protocol that
+    /// a client may ask for.
+    pub fn new(
+        identity: watch::Receiver<Arc<NodeIdentity>>,
+        alpn: &'static [u8],
+    ) -> Result<Self, ServerTlsError> {
         let newest = Arc::clone(&identity.borrow());
-        Ok(Self { identity, current: ArcSwap::from_pointee(ServerTls::new(newest)?) })
+        Ok(Self { identity, alpn, current: ArcSwap::from_pointee(ServerTls::new(newest, alpn)?) })
     }
 
     /// Returns the TLS configuration for the next connection. If a renewed certificate is unusable,
@@ -103,7 +106,7 @@ impl ServerTlsProvider {
         if Arc::ptr_eq(&current.identity, &newest) {
             return current;
         }
-        match ServerTls::new(newest) {
+        match ServerTls::new(newest, self.alpn) {
             Ok(renewed) => {
                 self.current.store(Arc::new(renewed));
                 self.current.load_full()
@@ -115,6 +118,3 @@ impl ServerTlsProvider {
         }
     }
 }
-
-#[cfg(test)]
-pub(crate) mod testing;

@@ -9,19 +9,23 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use writ_audit::UNNUMBERED_ID_BYTES;
 use writ_model::DatabaseName;
-use writ_model::config::{ColumnClassification, DatabaseEngine};
+use writ_model::config::{ColumnClassification, EdgeConfig};
 use writ_node::usage::process_name;
 use writ_node::{FollowPorts, NodeConfig, NodeIdentity, peer, start_follower};
 use writ_proto::v1;
 
-use crate::accept::acceptor::ClientAcceptor;
-use crate::accept::authentication::Authenticator;
+use super::sockets::EdgeSockets;
+use super::{EdgePorts, EdgeProcessConfig};
+use crate::accept::ClientAcceptor;
+use crate::accept::authenticator::Authenticator;
+use crate::accept::tls::ServerTlsProvider;
 use crate::control_plane::approvals::ApprovalClient;
 use crate::control_plane::commands::{CommandTargets, run_command_loop};
 use crate::control_plane::shared_usage::SharedUsage;
+use crate::database::CensusPorts;
 use crate::database::registry::DatabaseRegistry;
-use crate::database::{CensusPorts, classifier};
 use crate::drain::DrainController;
+use crate::engines::{self, ClientPort};
 use crate::health::{EdgeHealth, database_errors, databases_behind_pooler, unready_databases};
 use crate::limits::ResourceLimiter;
 use crate::login::{LoginService, PENDING_HANDSHAKES_MAX, SCRIPT_CHECKS_MAX};
@@ -30,18 +34,13 @@ use crate::open_sessions::registry::{SessionEvent, SessionRegistry};
 use crate::spool::directories::{self, SpoolDirectories};
 use crate::spool::journal::SpoolJournal;
 use crate::spool::shipper::{self, ShipPorts, ShipStatus};
-use crate::spool::{Spool, backlog};
+use crate::spool::{Spool, SpoolRecoveryReport, backlog};
 use crate::start_error::StartError;
 use crate::supervision::SessionServices;
 use crate::takeover::cancel_router::CancelRouter;
 use crate::telemetry::metrics::EdgeMetrics;
 use crate::telemetry::{SpanExporter, Telemetry};
 use crate::upstream::CredentialSources;
-
-use super::sockets::EdgeSockets;
-use super::{EdgePorts, EdgeProcessConfig};
-use crate::spool::SpoolRecoveryReport;
-use writ_model::config::EdgeConfig;
 
 /// Time that an edge with a new, empty spool waits for the lake to report its last sequence number.
 const LAKE_FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -105,8 +104,7 @@ impl EdgeComponents {
             .map_err(|error| StartError::Vault(error.to_string()))?;
 
         let databases = Arc::new(DatabaseRegistry::new(
-            classifier::column_classifier(),
-            Arc::new(classifier::SensitiveValueDetector::default()),
+            engines::start_serving,
             classification_reporter(config.control_plane.clone(), identity.subscribe()),
             Arc::clone(&metrics),
             Arc::new(credentials),
@@ -272,7 +270,7 @@ impl EdgeComponents {
         }
     }
 
-    pub(super) fn build_postgres_acceptor(
+    pub(super) fn build_acceptor(
         &self,
         login: LoginService,
         mask_key: MaskKey,
@@ -281,7 +279,7 @@ impl EdgeComponents {
         let metrics = Arc::clone(&self.metrics);
         let timeout = self.limits.login_timeout();
         Ok(ClientAcceptor {
-            tls: crate::accept::tls::ServerTlsProvider::new(self.identity.subscribe())
+            tls: ServerTlsProvider::new(self.identity.subscribe(), engines::ALPN_PROTOCOL)
                 .map_err(|error| StartError::Tls(error.to_string()))?,
             authenticator: Authenticator::new(Arc::clone(&clock), random, metrics, timeout),
             transport: self.config.transport.clone(),
@@ -404,15 +402,10 @@ fn classification_reporter(
 
 /// Returns the ports on which the edge accepts clients. The main port is first.
 fn client_listeners(sockets: &EdgeSockets) -> Vec<v1::ClientListener> {
-    let main = v1::ClientListener {
-        engine: DatabaseEngine::Postgresql.as_str().to_owned(),
-        database: String::new(),
-        port: sockets.address.port().into(),
+    let describe = |port: &ClientPort| v1::ClientListener {
+        engine: port.engine.as_str().to_owned(),
+        database: port.database.as_ref().map(ToString::to_string).unwrap_or_default(),
+        port: port.address.port().into(),
     };
-    let others = sockets.mysql.iter().map(|(database, _, port)| v1::ClientListener {
-        engine: DatabaseEngine::Mysql.as_str().to_owned(),
-        database: database.to_string(),
-        port: u32::from(*port),
-    });
-    std::iter::once(main).chain(others).collect()
+    sockets.clients.iter().map(|(port, _)| describe(port)).collect()
 }

@@ -19,24 +19,23 @@ use writ_proto::v1;
 
 use self::components::EdgeComponents;
 use self::sockets::{EdgeSockets, publish_control_socket};
-use crate::accept::acceptor::ClientAcceptor;
-use crate::accept::mysql::MysqlAcceptor;
 use crate::console_queries::QueryRunner;
 use crate::database::registry::DatabaseRegistry;
 use crate::drain::DrainController;
+use crate::engines::{self, PortServices};
 use crate::limits::LimitsConfig;
 use crate::local_client::LocalConnector;
 use crate::mask_key::MaskKey;
 use crate::mcp::McpConfig;
-use crate::scripts::serve_session_or_script;
 use crate::spool::{Spool, backlog};
-pub use crate::start_error::StartError;
 use crate::supervision::workers::SessionWorkers;
 use crate::takeover::predecessor::TakeoverServer;
 use crate::takeover::retire::RetirementTask;
 use crate::telemetry::metrics::{self, HealthSource};
 use crate::telemetry::{self, SpanExporter};
 use crate::upstream::CredentialsConfig;
+
+pub use crate::start_error::StartError;
 
 /// The most offers of the console's queries that wait to be claimed.
 const QUEUED_QUERY_OFFERS_MAX: usize = 64;
@@ -50,7 +49,7 @@ pub struct EdgeProcessConfig {
     pub environment: EnvironmentName,
     /// Directory for the certificate, the last known good configuration and the spool.
     pub data_dir: PathBuf,
-    /// Address to listen on for PostgreSQL clients.
+    /// The address of the main port, for PostgreSQL clients and scripts.
     pub listen: SocketAddr,
     /// Host names and IP addresses that clients use to reach the edge.
     pub host_names: Vec<String>,
@@ -199,7 +198,7 @@ async fn start_services(
     let (offer, offers) = tokio::sync::mpsc::channel(QUEUED_QUERY_OFFERS_MAX);
     let pushed_config = edge.follow_control_plane(node, &sockets, offer)?;
     let login = edge.build_login_service(sockets.handover.offer.is_some());
-    let acceptor = Arc::new(edge.build_postgres_acceptor(login, mask_key)?);
+    let acceptor = Arc::new(edge.build_acceptor(login, mask_key)?);
 
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let workers = Arc::new(SessionWorkers::start(cores).map_err(StartError::Threads)?);
@@ -207,23 +206,25 @@ async fn start_services(
     edge.tasks.spawn(approvals.run_background_tasks(Arc::clone(&edge.databases)));
     edge.start_auditing(pushed_config).await?;
 
+    let connector = LocalConnector::new(&acceptor, &workers, engines::local_engine);
     let queries = QueryRunner {
-        connector: LocalConnector::new(&acceptor, &workers),
+        connector: connector.clone(),
         control_plane: edge.config.control_plane.clone(),
         identity: edge.identity.subscribe(),
     };
     edge.tasks.spawn(queries.run(offers));
 
-    start_accepting_clients(edge, sockets, acceptor, workers).await
+    start_accepting_clients(edge, sockets, connector, workers).await
 }
 
 /// Completes a takeover, and serves the sockets. Nothing can fail once the previous process has stopped accepting.
 async fn start_accepting_clients(
     edge: EdgeComponents,
     sockets: EdgeSockets,
-    acceptor: Arc<ClientAcceptor>,
+    connector: LocalConnector,
     workers: Arc<SessionWorkers>,
 ) -> Result<RunningEdge, StartError> {
+    let acceptor = Arc::clone(&connector.acceptor);
     let health = Arc::new(edge.build_health_source());
     let EdgeComponents { config, drain, mut tasks, .. } = edge;
     let (stop, stopped) = watch::channel(false);
@@ -242,24 +243,13 @@ async fn start_accepting_clients(
     }
     if let Some(listener) = sockets.mcp {
         let name = config.name.to_string();
-        let connector = LocalConnector::new(&acceptor, &workers);
-        tasks.spawn(listener.serve(name, &config.data_dir, connector, stopped.clone()));
+        tasks.spawn(listener.serve(name, &config.data_dir, connector.clone(), stopped.clone()));
     }
 
-    for (database, listener, _) in sockets.mysql {
-        let mysql = Arc::new(MysqlAcceptor::new(Arc::clone(&acceptor), database));
-        let serve = MysqlAcceptor::serve_connection;
-        let workers = Arc::clone(&workers);
-        tasks.spawn(listener.run(mysql, serve, workers, stopped.clone()));
+    let services = PortServices { connector, workers: Arc::clone(&workers), stopped };
+    for (port, listener) in sockets.clients {
+        tasks.spawn((port.serve)(listener, services.clone()));
     }
-
-    let connector = Arc::new(LocalConnector::new(&acceptor, &workers));
-    tasks.spawn(sockets.clients.run(
-        connector,
-        serve_session_or_script,
-        Arc::clone(&workers),
-        stopped,
-    ));
 
     let (retired, retired_seen) = watch::channel(false);
     let retiring = RetirementTask {

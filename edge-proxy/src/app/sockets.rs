@@ -3,27 +3,24 @@
 use std::net::SocketAddr;
 
 use tokio::net::{TcpListener, UnixListener};
-use writ_model::DatabaseName;
 
+use super::EdgeProcessConfig;
 use crate::accept::listener::ClientListener;
+use crate::engines::{self, ClientPort};
 use crate::mcp::McpListener;
-use crate::spool::directories::{self};
-use crate::start_error::StartError;
-use crate::start_error::{control_socket_error, listen_error};
+use crate::spool::directories;
+use crate::start_error::{StartError, control_socket_error, listen_error};
 use crate::takeover::ListenerRole;
 use crate::takeover::control_socket::PendingControlSocket;
 use crate::takeover::predecessor::HandoverDescriptors;
 use crate::takeover::successor::{self, TakeoverOffer};
 
-use super::EdgeProcessConfig;
-
 /// The sockets of a starting edge. None of them is served yet.
 pub(super) struct EdgeSockets {
-    pub(super) clients: ClientListener,
-    /// The bound address of `clients`.
+    /// The ports of database clients, each with its bound address. The main port is first.
+    pub(super) clients: Vec<(ClientPort, ClientListener)>,
+    /// The bound address of the main port.
     pub(super) address: SocketAddr,
-    /// The socket of each MySQL database, and its port.
-    pub(super) mysql: Vec<(DatabaseName, ClientListener, u16)>,
     pub(super) metrics: Option<TcpListener>,
     pub(super) mcp: Option<McpListener>,
     pub(super) control: PendingControlSocket,
@@ -52,14 +49,17 @@ impl EdgeSockets {
         };
 
         let mut handover = Handover { offer, descriptors: HandoverDescriptors::new(serving) };
-        let (clients, address) =
-            handover.listen_for_clients(ListenerRole::Clients, config.listen).await?;
-        let mut mysql = Vec::new();
-        for (database, address) in &config.transport.mysql_listen {
-            let (listener, bound) =
-                handover.listen_for_clients(ListenerRole::Mysql, *address).await?;
-            mysql.push((database.clone(), listener, bound.port()));
+        let mut clients = Vec::new();
+        for port in engines::client_ports(config.listen, &config.transport) {
+            let role = match port.database {
+                Some(_) => ListenerRole::DatabaseClients,
+                None => ListenerRole::Clients,
+            };
+            let (listener, address) = handover.listen_for_clients(role, port.address).await?;
+            clients.push((ClientPort { address, ..port }, listener));
         }
+        let address = clients.first().map_or(config.listen, |(port, _)| port.address);
+
         let metrics = match config.metrics_listen {
             Some(address) => Some(handover.inherit_or_bind(ListenerRole::Metrics, address).await?),
             None => None,
@@ -73,7 +73,7 @@ impl EdgeSockets {
         };
         let control = PendingControlSocket::new(&config.data_dir)
             .map_err(|e| control_socket_error(&config.data_dir, e))?;
-        Ok(Self { clients, address, mysql, metrics, mcp, control, handover })
+        Ok(Self { clients, address, metrics, mcp, control, handover })
     }
 }
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use writ_classify::{ColumnSample, DataCategory, Scanner, classify_table};
-use writ_edge_postgres::screen::ValueDetector;
+use writ_enforcement::screening::ValueDetector;
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::{ColumnRef, Tag};
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use writ_edge_postgres::gate::CatalogFreshness;
+use writ_enforcement::CatalogFreshness;
 
 /// The counters of DDL transactions for one database.
 #[derive(Debug, Default)]

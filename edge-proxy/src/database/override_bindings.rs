@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use writ_edge_postgres::policy_gate::override_bindings::OverrideBindings;
+use writ_decision::override_bindings::OverrideBindings;
 use writ_model::config::ColumnClassification;
 use writ_model::lineage::SourceColumn;
 use writ_model::{Catalog, ColumnRef, DatabaseName};

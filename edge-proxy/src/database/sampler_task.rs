@@ -11,8 +11,8 @@ use tokio::time::{Instant, MissedTickBehavior};
 use writ_model::Catalog;
 use writ_model::config::{ColumnClassification, Database};
 
+use super::ColumnClassifierFn;
 use super::sample::{DatabaseFindings, SampleConnection, sample_due_tables};
-use super::{ColumnClassifierFn, DatabaseReadError};
 use crate::upstream::{ConnectTarget, CredentialSources};
 
 /// The interval at which empty tables are sampled again.
@@ -24,7 +24,7 @@ type SampledCatalog = Option<Arc<Catalog>>;
 
 /// A handle to the sampling task and its findings. Dropping it aborts the task.
 #[derive(Debug)]
-pub(super) struct TableSamplerHandle {
+pub(crate) struct TableSamplerHandle {
     findings: Arc<Mutex<DatabaseFindings>>,
     catalogs: watch::Sender<SampledCatalog>,
     /// The latest catalog whose tables have all been sampled. Also signalled whenever tables that
@@ -40,7 +40,7 @@ impl Drop for TableSamplerHandle {
 }
 
 impl TableSamplerHandle {
-    pub(super) fn start<C: SampleConnection>(
+    pub(crate) fn start<C: SampleConnection>(
         database: Database,
         credentials: Arc<CredentialSources>,
         classifier: ColumnClassifierFn,
@@ -157,7 +157,7 @@ impl<C: SampleConnection> TableSamplerTask<C> {
         &mut self,
         catalog: &Arc<Catalog>,
         is_tick: bool,
-    ) -> Result<(), DatabaseReadError> {
+    ) -> Result<(), C::Error> {
         let mut upstream = match self.connection.take() {
             Some(upstream) => upstream,
             None => {

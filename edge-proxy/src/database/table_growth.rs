@@ -7,9 +7,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 use writ_model::Catalog;
 
-use super::{DatabaseReadError, run_query};
-use crate::upstream::{ResultRow, UpstreamConnection};
-
 /// The minimum delay before a table that has grown is sampled again. The delay doubles with each
 /// sample that changes no finding.
 const RESAMPLE_DELAY_MIN: Duration = Duration::from_secs(2);
@@ -19,37 +16,23 @@ const RESAMPLE_DELAY_MAX: Duration = Duration::from_secs(60);
 /// A finding that is based on fewer rows than this is provisional.
 pub(super) const CONCLUSIVE_SAMPLE_ROWS_MIN: u64 = 100;
 
-/// Selects each table's OID, its total number of written rows and its number of live rows from the
-/// server's statistics, which lag by a few seconds at most. A standby counts no writes, so the
-/// planner's estimate stands in there. The fourth column is 1 on a standby. The last one changes when the
-/// server loses its statistics.
-const ROW_STATS_QUERY: &str = r#"
-SELECT c.oid,
-  CASE WHEN pg_is_in_recovery() THEN greatest(c.reltuples, 0)::int8
-    ELSE pg_stat_get_tuples_inserted(c.oid) + pg_stat_get_tuples_updated(c.oid) END,
-  pg_stat_get_live_tuples(c.oid), pg_is_in_recovery()::int4,
-  (SELECT concat(d.stats_reset, b.stats_reset) FROM pg_stat_database AS d, pg_stat_bgwriter AS b WHERE d.datname = current_database())
-FROM pg_class AS c
-WHERE c.oid >= 16384::oid AND c.relkind = ANY ('{r,m}'::"char"[]) AND c.relpersistence <> 't'::"char"
-"#;
-
 /// The row statistics of one table.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct TableRowStats {
+pub(crate) struct TableRowStats {
     /// Rows inserted or updated since the last statistics reset.
-    pub(super) written: u64,
+    pub(crate) written: u64,
     /// Live rows.
-    pub(super) live_rows: u64,
+    pub(crate) live_rows: u64,
 }
 
 /// The row statistics of all tables.
 #[derive(Debug, Default)]
-pub(super) struct RowCounts {
-    by_oid: BTreeMap<u32, TableRowStats>,
+pub(crate) struct RowCounts {
+    pub(crate) by_oid: BTreeMap<u32, TableRowStats>,
     /// True if the server is a standby, whose statistics do not report new rows.
-    pub(super) is_standby: bool,
+    pub(crate) is_standby: bool,
     /// The times of the last resets of the statistics.
-    pub(super) resets: Option<Vec<u8>>,
+    pub(crate) resets: Option<Vec<u8>>,
 }
 
 impl FromIterator<(u32, TableRowStats)> for RowCounts {
@@ -59,21 +42,8 @@ impl FromIterator<(u32, TableRowStats)> for RowCounts {
 }
 
 impl RowCounts {
-    /// Reads the statistics from the server.
-    pub(super) async fn fetch(
-        upstream: &mut UpstreamConnection,
-    ) -> Result<Self, DatabaseReadError> {
-        let rows = run_query(upstream, ROW_STATS_QUERY).await?;
-        let is_standby = rows.first().and_then(|row| row.get(3)?.as_deref()) == Some(b"1");
-        Ok(Self {
-            by_oid: rows.iter().filter_map(parse_stats_row).collect(),
-            is_standby,
-            resets: rows.first().and_then(|row| row.get(4)?.clone()),
-        })
-    }
-
     /// Returns the statistics of a relation, including its partitions and inheritance children.
-    pub(super) fn stats_for(&self, catalog: &Catalog, oid: u32) -> TableRowStats {
+    pub(crate) fn stats_for(&self, catalog: &Catalog, oid: u32) -> TableRowStats {
         let mut sum = TableRowStats::default();
         let mut open = vec![oid];
         // Each relation once, however often it inherits.
@@ -89,15 +59,6 @@ impl RowCounts {
         }
         sum
     }
-}
-
-fn parse_stats_row(row: &ResultRow) -> Option<(u32, TableRowStats)> {
-    let number =
-        |at: usize| std::str::from_utf8(row.get(at)?.as_deref()?).ok()?.parse::<u64>().ok();
-    Some((
-        u32::try_from(number(0)?).ok()?,
-        TableRowStats { written: number(1)?, live_rows: number(2)? },
-    ))
 }
 
 /// The time and table size of the last sample, used to schedule the next one.

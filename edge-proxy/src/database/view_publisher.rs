@@ -1,5 +1,6 @@
 //! Combines a catalog with the findings of its samples, and publishes the result as a view.
 
+use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,8 +8,8 @@ use tokio::sync::watch;
 use writ_classify::propagate_tags;
 use writ_model::Catalog;
 
+use super::DatabaseView;
 use super::sampler_task::TableSamplerHandle;
-use super::{DatabaseView, EngineView};
 
 /// The maximum time that a new catalog waits for its new tables to be sampled. The session that
 /// created them is waiting, and others may be too.
@@ -19,15 +20,15 @@ const SAMPLING_WAIT_MAX: Duration = Duration::from_millis(500);
 const FIRST_SAMPLING_WAIT_MAX: Duration = Duration::from_secs(4);
 
 /// The sampler of one database, and the sender of its views.
-pub(super) struct ViewPublisher {
-    pub(super) sampler: TableSamplerHandle,
+pub(crate) struct ViewPublisher {
+    pub(crate) sampler: TableSamplerHandle,
     /// The findings' change counter at the time of the published view.
     findings_revision: u64,
     views: watch::Sender<Option<Arc<DatabaseView>>>,
 }
 
 impl ViewPublisher {
-    pub(super) fn new(
+    pub(crate) fn new(
         sampler: TableSamplerHandle,
         views: watch::Sender<Option<Arc<DatabaseView>>>,
     ) -> Self {
@@ -35,23 +36,23 @@ impl ViewPublisher {
     }
 
     /// Returns the published view.
-    pub(super) fn latest(&self) -> Option<Arc<DatabaseView>> {
+    pub(crate) fn latest(&self) -> Option<Arc<DatabaseView>> {
         self.views.borrow().clone()
     }
 
     /// Has the tables of a new catalog sampled, and waits briefly for the result.
-    pub(super) async fn sample_new_catalog(&mut self, catalog: &Arc<Catalog>) {
+    pub(crate) async fn sample_new_catalog(&mut self, catalog: &Arc<Catalog>) {
         let wait =
             if self.latest().is_some() { SAMPLING_WAIT_MAX } else { FIRST_SAMPLING_WAIT_MAX };
         self.sampler.sample_catalog(catalog, wait).await;
     }
 
     /// Publishes a view of `catalog` with the current findings. Returns the previous view if
-    /// nothing has changed. `engine` must be the same for the same catalog.
-    pub(super) fn publish(
+    /// nothing has changed. `engine_details` must be the same for the same catalog.
+    pub(crate) fn publish<D: Any + Send + Sync>(
         &mut self,
         catalog: Arc<Catalog>,
-        engine: impl FnOnce() -> EngineView,
+        engine_details: impl FnOnce() -> D,
     ) -> Arc<DatabaseView> {
         let known = self.latest();
         let revision = self.sampler.revision();
@@ -77,7 +78,7 @@ impl ViewPublisher {
         let view = Arc::new(DatabaseView {
             version,
             catalog,
-            engine: engine(),
+            engine_details: Arc::new(engine_details()),
             findings: Arc::new(findings),
             is_classified,
         });

@@ -30,12 +30,12 @@ const CATCH_UP_WAIT_MAX: Duration = Duration::from_secs(45);
 
 /// The reader task's latest observations of the server.
 #[derive(Debug, Default)]
-pub(super) struct ServerObservations {
-    pub(super) as_of: AtomicI64,
-    pub(super) check_micros: AtomicI64,
-    pub(super) connections_max: AtomicUsize,
-    pub(super) is_behind_pooler: AtomicBool,
-    pub(super) ddl: Arc<DdlTracker>,
+pub(crate) struct ServerObservations {
+    pub(crate) as_of: AtomicI64,
+    pub(crate) check_micros: AtomicI64,
+    pub(crate) connections_max: AtomicUsize,
+    pub(crate) is_behind_pooler: AtomicBool,
+    pub(crate) ddl: Arc<DdlTracker>,
     pub(super) activity: DatabaseActivity,
     pub(super) error: parking_lot::Mutex<Option<String>>,
 }
@@ -76,7 +76,7 @@ impl Drop for DatabaseWatch {
 
 impl DatabaseWatch {
     /// Starts a task that polls a catalog source, which publishes its views to the sender. Requires a tokio runtime.
-    pub(super) fn spawn<S: CatalogSource>(
+    pub(crate) fn spawn<S: CatalogSource>(
         database: DatabaseName,
         idle_after: Option<Duration>,
         source: impl FnOnce(watch::Sender<Option<Arc<DatabaseView>>>, Arc<ServerObservations>) -> S,
@@ -106,7 +106,7 @@ impl DatabaseWatch {
     }
 
     /// Returns false if the view may be outdated, because the database was idle.
-    pub(super) fn is_watching(&self) -> bool {
+    pub(crate) fn is_watching(&self) -> bool {
         self.observations.activity.phase() == WatchPhase::Watching
     }
 
@@ -171,7 +171,7 @@ impl DatabaseWatch {
 }
 
 /// Reads the catalog and the classifications of one database. Each engine has its own.
-pub(super) trait CatalogSource: Send + 'static {
+pub(crate) trait CatalogSource: Send + 'static {
     /// Returns the current view. If the database has changed, reloads and publishes it first.
     fn current_view(&mut self) -> impl Future<Output = RefreshResult> + Send;
     /// Returns the shortest pause that keeps the load of polling `catalog` low.

@@ -8,7 +8,7 @@ use writ_model::sqlstate;
 use crate::refusal::ClientRefusal;
 
 /// The part of a row that a client keeps, in bytes.
-pub(super) const ROW_BYTES_MAX: usize = 4 * 1024 * 1024;
+pub(crate) const ROW_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Cancels the running or held statement of one session.
 pub(crate) type CancelHandle = Arc<dyn Fn() + Send + Sync>;
@@ -82,7 +82,7 @@ impl StatementError {
         Self::rejected(sqlstate::UNAVAILABLE.0, message.to_owned(), String::new())
     }
 
-    pub(super) fn session_ended() -> Self {
+    pub(crate) fn session_ended() -> Self {
         Self { kind: FailureKind::Lost, ..Self::unavailable("the session ended unexpectedly") }
     }
 }

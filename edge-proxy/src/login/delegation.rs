@@ -13,7 +13,7 @@ use writ_model::{
 };
 
 use crate::control_plane::approvals::deployments::FollowedDeployment;
-use crate::database::registry::DatabaseHandle;
+use crate::database::registry::served::ServedDatabase;
 use crate::identity::verified::VerifiedIdentity;
 use crate::login::LoginService;
 use crate::open_sessions::mailbox::EventSender;
@@ -95,7 +95,7 @@ impl LoginService {
     pub(crate) async fn begin_deployment(
         &self,
         proven: &VerifiedIdentity,
-        served: &Arc<DatabaseHandle>,
+        served: &Arc<dyn ServedDatabase>,
     ) -> Result<Option<Arc<FollowedDeployment>>, ClientRefusal> {
         let Some(deployment) = proven.delegation().filter(|it| it.deployment.is_some()) else {
             return Ok(None);

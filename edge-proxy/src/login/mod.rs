@@ -1,7 +1,7 @@
 //! The steps of a login that are the same for every engine: limits, the choice of the database, registration and records.
 //!
-//! An engine calls `reserve`, authenticates, calls `admit`, connects to its database, and then calls
-//! `register`, `open` and `close`.
+//! An engine calls `reserve_session_permit`, authenticates, calls `admit`, connects to its database, and then calls
+//! `register_session`, `open_session`, `run_task` and `close_session`.
 
 pub(crate) mod delegation;
 
@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 use writ_audit::record::{ConnectionRefused, SessionClosed, SessionControls, SessionOpened};
 use writ_audit::{RecordedDelegation, SessionProfile};
-use writ_model::config::DatabaseEngine;
+use writ_model::config::{BEHIND_POOLER_REASON, ConnectionPooling, DatabaseEngine};
 use writ_model::limits::SessionTerms;
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{
@@ -20,15 +20,17 @@ use writ_model::{
 };
 
 use crate::database::DatabaseClient;
+use crate::database::registry::served::{ServedDatabase, wait_until_ready};
 use crate::database::registry::{DatabaseHandle, DatabaseRegistry};
-use crate::database::session_connection::not_ready_refusal;
 use crate::drain::DrainController;
 use crate::identity::verified::VerifiedIdentity;
 use crate::limits::{BufferShare, LimitKind, ResourceLimiter, SessionSlot};
 use crate::login::delegation::ClientOrigin;
 use crate::open_sessions::mailbox::{EventReceiver, EventSender, mailbox};
 use crate::open_sessions::registry::{SessionHandle, SessionRegistration, SessionRegistry};
-use crate::refusal::ClientRefusal;
+use crate::refusal::{ClientRefusal, unreachable_refusal};
+use crate::supervision::engine_task::EngineTask;
+use crate::supervision::event_loop::run_event_loop;
 use crate::supervision::{SessionServices, SessionSummary, SessionSupervisor};
 use crate::telemetry::LoginTrace;
 
@@ -95,6 +97,38 @@ pub(crate) fn revoked_refusal() -> ClientRefusal {
     )
 }
 
+/// Returns the error for a database whose catalog has not been loaded yet.
+fn not_ready_refusal(served: &DatabaseHandle) -> ClientRefusal {
+    let database = served.database().name.as_str();
+    if !served.catalog_watcher().is_behind_pooler() {
+        return unreachable_refusal(database);
+    }
+    ClientRefusal::new(
+        sqlstate::UPSTREAM_UNREACHABLE,
+        format!("the database {database} cannot be served: {BEHIND_POOLER_REASON}"),
+        "ask an administrator to add the database again with the address of PostgreSQL itself",
+    )
+}
+
+/// Returns the error for a client that speaks the protocol of another engine than its database's.
+fn wrong_engine_refusal(
+    database: &str,
+    actual: DatabaseEngine,
+    client: DatabaseEngine,
+) -> ClientRefusal {
+    let label = actual.properties().label;
+    let hint = if client.properties().uses_main_port {
+        let engine = actual.as_str();
+        format!(
+            "connect with a {label} client, such as `writ connect {database} --engine {engine}`"
+        )
+    } else {
+        format!("an operator must correct the edge's {}_listen", client.as_str())
+    };
+
+    ClientRefusal::new(sqlstate::NOT_SUPPORTED, format!("{database} is a {label} database"), hint)
+}
+
 /// Admits authenticated clients, and records their sessions.
 pub struct LoginService {
     /// The databases that this edge serves.
@@ -125,7 +159,7 @@ pub struct LoginService {
 /// An authenticated client that has a place among the sessions of the edge, of its principal and of its database.
 pub(crate) struct AdmittedLogin {
     pub(crate) identity: Arc<VerifiedIdentity>,
-    pub(crate) database: Arc<DatabaseHandle>,
+    pub(crate) database: Arc<dyn ServedDatabase>,
     pub(crate) slot: SessionSlot,
     delegation: Option<RecordedDelegation>,
     guards: (OwnedSemaphorePermit, DatabaseClient),
@@ -159,7 +193,20 @@ pub(crate) struct RecordedSession {
     id: SessionId,
     opened_at: Timestamp,
     _registration: SessionRegistration,
-    _guards: ((OwnedSemaphorePermit, DatabaseClient), SessionSlot, Option<AbortOnDropHandle<()>>),
+    _guards: (OwnedSemaphorePermit, DatabaseClient),
+    slot: SessionSlot,
+    _delegation_expiry: Option<AbortOnDropHandle<()>>,
+}
+
+impl RecordedSession {
+    /// Runs the session's task under its principal's rate limit, until it ends.
+    pub(crate) fn run_task<T: EngineTask>(
+        &self,
+        mut task: Box<T>,
+    ) -> impl Future<Output = SessionSummary> + use<T> {
+        task.set_rate(self.slot.rate_limiter());
+        run_event_loop(task)
+    }
 }
 
 impl LoginService {
@@ -208,15 +255,18 @@ impl LoginService {
         principal: &PrincipalId,
         wanted: &str,
         engine: DatabaseEngine,
-    ) -> Result<(SessionSlot, Arc<DatabaseHandle>), ClientRefusal> {
+    ) -> Result<(SessionSlot, Arc<dyn ServedDatabase>), ClientRefusal> {
         let limited = |(limit, refused)| {
             self.services.metrics.count_limit_refusal(limit);
             refused
         };
         let mut seat = self.limits.acquire_session_slot(principal).map_err(limited)?;
         let served = self.wait_for_ready_database(wanted, engine).await?;
-        let available =
-            served.pool().map_or(served.catalog_watcher().connections_max(), |_| self.sessions_max);
+
+        let available = match served.database().pooling {
+            ConnectionPooling::Session => served.catalog_watcher().connections_max(),
+            ConnectionPooling::Transaction { .. } => self.sessions_max,
+        };
         self.limits
             .reserve_database_session_slot(&mut seat, principal, &served.database().name, available)
             .map_err(limited)?;
@@ -228,32 +278,16 @@ impl LoginService {
         &self,
         name: &str,
         engine: DatabaseEngine,
-    ) -> Result<Arc<DatabaseHandle>, ClientRefusal> {
+    ) -> Result<Arc<dyn ServedDatabase>, ClientRefusal> {
         let served = self.find_database(name)?;
         if served.database().engine != engine {
-            let (reason, hint) = match engine {
-                DatabaseEngine::Postgresql => (
-                    "is a MySQL database",
-                    format!(
-                        "connect with a MySQL client, such as `writ connect {name} --engine mysql`"
-                    ),
-                ),
-                DatabaseEngine::Mysql => (
-                    "is a PostgreSQL database",
-                    "an operator must correct the edge's mysql_listen".to_owned(),
-                ),
-            };
-            return Err(ClientRefusal::new(
-                sqlstate::NOT_SUPPORTED,
-                format!("{name} {reason}"),
-                hint,
-            ));
+            return Err(wrong_engine_refusal(name, served.database().engine, engine));
         }
 
-        if served.wait_ready().await { Ok(served) } else { Err(not_ready_refusal(&served)) }
+        if wait_until_ready(&*served).await { Ok(served) } else { Err(not_ready_refusal(&served)) }
     }
 
-    fn find_database(&self, wanted: &str) -> Result<Arc<DatabaseHandle>, ClientRefusal> {
+    fn find_database(&self, wanted: &str) -> Result<Arc<dyn ServedDatabase>, ClientRefusal> {
         let served = wanted.parse::<DatabaseName>().ok().and_then(|name| self.databases.get(&name));
         served.ok_or_else(|| {
             let config = self.databases.config();
@@ -305,7 +339,7 @@ impl LoginService {
         opening: SessionOpening<'_>,
         trace: &mut LoginTrace,
     ) -> (RecordedSession, SessionSupervisor) {
-        let AdmittedLogin { identity, slot, guards, .. } = admitted;
+        let AdmittedLogin { identity, database, slot, guards, .. } = admitted;
         let RegisteredSession { registration, opened_at, events, incoming, .. } = registered;
         let SessionOpening { profile, terms, epoch, tls, channel } = opening;
 
@@ -334,8 +368,9 @@ impl LoginService {
         let ending =
             identity.delegation().map(|it| self.spawn_delegation_expiry_task(it, events.clone()));
         let buffers = BufferShare::new(self.limits.buffer_budget());
+        let journal = self.services.journal.for_session(profile, database.database().engine);
         let mut supervisor =
-            SessionSupervisor::new(Arc::clone(&self.services), events, incoming, buffers);
+            SessionSupervisor::new(Arc::clone(&self.services), journal, events, incoming, buffers);
         supervisor.start_time_limits(terms, opened_at);
 
         (
@@ -343,7 +378,9 @@ impl LoginService {
                 id: profile.session.clone(),
                 opened_at,
                 _registration: registration,
-                _guards: (guards, slot, ending),
+                _guards: guards,
+                slot,
+                _delegation_expiry: ending,
             },
             supervisor,
         )

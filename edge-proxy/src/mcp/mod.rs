@@ -11,13 +11,12 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use writ_audit::record::ConnectionRefused;
-pub use writ_edge_mcp::ServerSettings;
+use writ_decision::VisibleColumn;
 use writ_edge_mcp::gateway::{
     Caller, ColumnDescription, Gateway, GatewaySession, HeldRequest, RefusedCall, RequestStage,
     SessionRequest, TableDescription, TemplateTool,
 };
 use writ_edge_mcp::{CALL_TIME_MAX, QUERY_ROWS_MAX, Refusal};
-use writ_edge_postgres::policy_gate::VisibleColumn;
 use writ_enforcement::ApprovedTemplate;
 use writ_model::approval::{BASIS_CHANGED_REASON, MORE_ROWS_REASON};
 use writ_model::config::DatabaseEngine;
@@ -28,14 +27,15 @@ use writ_node::token::TokenError;
 use writ_proto::v1::{self, ApprovalStatus};
 
 use self::session::{ToolSession, to_mcp_refusal};
-use crate::accept::acceptor::ClientAcceptor;
-use crate::accept::mysql::session_start::LocalLogin;
-use crate::database::registry::DatabaseHandle;
+use crate::accept::ClientAcceptor;
+use crate::database::registry::served::ServedDatabase;
 use crate::local_client::caller_gate::CallerGate;
-use crate::local_client::{LocalClient, LocalConnector};
+use crate::local_client::{LocalConnector, LocalLogin};
 use crate::login::delegation::{ClientOrigin, describe_client_for_policy};
 use crate::refusal::no_config_refusal;
 use crate::start_error::StartError;
+
+pub use writ_edge_mcp::ServerSettings;
 
 /// The maximum number of HTTP connections. A further one evicts the oldest.
 const CONNECTIONS_MAX: usize = 4_096;
@@ -102,7 +102,7 @@ impl EdgeGateway {
     fn gate_for_caller(
         &self,
         caller: &Caller,
-        database: Arc<DatabaseHandle>,
+        database: &Arc<dyn ServedDatabase>,
     ) -> Result<CallerGate, Refusal> {
         let client = describe_client_for_policy(
             &caller.agent,
@@ -112,7 +112,7 @@ impl EdgeGateway {
             SessionChannel::Query,
             MCP_APPLICATION_NAME,
         );
-        CallerGate::connect(database, client, self.now()).map_err(to_mcp_refusal)
+        self.connector.caller_gate(database, client, self.now()).map_err(to_mcp_refusal)
     }
 
     fn to_held_request(&self, approval: v1::Approval) -> HeldRequest {
@@ -196,7 +196,7 @@ impl Gateway for EdgeGateway {
         let config = self.acceptor.login.databases.config();
         let names = config.iter().flat_map(|config| config.databases.keys());
         let may_connect = |name: &&_| {
-            databases.get(name).is_some_and(|it| self.gate_for_caller(caller, it).is_ok())
+            databases.get(name).is_some_and(|it| self.gate_for_caller(caller, &it).is_ok())
         };
         names.filter(may_connect).map(ToString::to_string).collect()
     }
@@ -223,7 +223,7 @@ impl Gateway for EdgeGateway {
         count: usize,
     ) -> Result<(Vec<TableDescription>, bool), Refusal> {
         let database = self.connector.ready_database(database).await.map_err(to_mcp_refusal)?;
-        let gate = self.gate_for_caller(caller, database)?;
+        let gate = self.gate_for_caller(caller, &database)?;
         let search = search.to_owned();
         let described = tokio::task::spawn_blocking(move || {
             let (tables, has_more) = gate.readable_tables(&search, count);
@@ -236,8 +236,9 @@ impl Gateway for EdgeGateway {
         let databases = &self.acceptor.login.databases;
         let names: std::collections::BTreeSet<_> =
             databases.templates().iter().map(|it| it.database.clone()).collect();
-        let gates =
-            names.iter().filter_map(|name| self.gate_for_caller(caller, databases.get(name)?).ok());
+        let gates = names
+            .iter()
+            .filter_map(|name| self.gate_for_caller(caller, &databases.get(name)?).ok());
         let tool = |it: Arc<ApprovedTemplate>| TemplateTool {
             database: it.database.to_string(),
             sql: it.sql.clone(),
@@ -247,7 +248,7 @@ impl Gateway for EdgeGateway {
     }
 
     fn fill_template(&self, template: &TemplateTool, values: &[Option<String>]) -> Option<String> {
-        writ_edge_postgres::gate::approval_support::fill_template(&template.sql, values)
+        self.connector.fill_template(&template.database, &template.sql, values)
     }
 
     async fn connect(
@@ -267,18 +268,12 @@ impl Gateway for EdgeGateway {
             application: MCP_APPLICATION_NAME,
             origin,
             rows_max: is_query.then_some(QUERY_ROWS_MAX),
+            statement_time_max: is_query.then_some(CALL_TIME_MAX),
         };
 
-        let timeout = CALL_TIME_MAX.as_millis().to_string();
-        let timeout = is_query.then_some(("statement_timeout", &*timeout));
-        let client = self
-            .connector
-            .connect(database, login, timeout.as_slice())
-            .await
-            .map_err(to_mcp_refusal)?;
+        let client = self.connector.connect(database, login).await.map_err(to_mcp_refusal)?;
 
-        let time_limit =
-            (is_query && matches!(client, LocalClient::Mysql(_))).then_some(CALL_TIME_MAX);
+        let time_limit = (is_query && !client.enforces_time_limit()).then_some(CALL_TIME_MAX);
         Ok(Box::new(ToolSession { client, time_limit }))
     }
 

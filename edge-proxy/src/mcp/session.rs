@@ -16,7 +16,7 @@ const VALUE_BYTES_MAX: usize = 256 * 1024;
 
 /// The session of a tool.
 pub(super) struct ToolSession {
-    pub(super) client: LocalClient,
+    pub(super) client: Box<dyn LocalClient>,
     /// The time after which a statement is cancelled, if the database does not do that itself.
     pub(super) time_limit: Option<Duration>,
 }

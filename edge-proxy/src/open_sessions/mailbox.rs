@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 
-use crate::open_sessions::registry::SessionEvent;
+use crate::open_sessions::registry::{EffectReply, SessionEvent};
 
 #[derive(Debug, Default)]
 struct MailboxState {
@@ -53,6 +53,11 @@ impl EventSender {
         self.0.has_events.store(true, Ordering::Release);
         self.0.waker.wake();
         Ok(())
+    }
+
+    /// Queues the result of an effect. A session that has ended no longer needs it.
+    pub(crate) fn reply(&self, reply: EffectReply) {
+        let _ = self.send(SessionEvent::Reply(reply));
     }
 }
 

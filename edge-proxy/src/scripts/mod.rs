@@ -8,28 +8,40 @@ mod run;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use tokio::net::TcpStream;
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::mpsc::UnboundedSender;
 use tokio_util::sync::CancellationToken;
 use writ_audit::{RecordedDelegation, SessionProfile};
 use writ_enforcement::script::ScriptPlan;
 use writ_enforcement::{ApprovalPurpose, ApprovalSubmission, RequestContent};
 use writ_model::approval::GrantBinding;
 use writ_model::approval::script::{SCRIPT_APPLICATION_NAME, Script};
-use writ_model::{ApprovalId, BasisDigest, Epoch, SessionChannel, SessionId, sqlstate};
-use writ_proto::v1::{self, query_update::Update};
+use writ_model::sqlstate::SqlState;
+use writ_model::{ApprovalId, BasisDigest, Epoch, Secret, SessionChannel, SessionId, sqlstate};
+use writ_node::token::VerifiedToken;
+use writ_proto::v1;
+use writ_proto::v1::query_update::Update;
 
 use self::run::{ScriptRunner, check_not_stopped};
-use crate::accept::script_client::TokenCaller;
 use crate::control_plane::approvals::ApprovalRequester;
 use crate::control_plane::approvals::scripts::ScriptGrant;
 use crate::database::registry::DatabaseHandle;
+use crate::database::registry::served::{ServedDatabase, refresh_database};
 use crate::local_client::LocalConnector;
 use crate::local_client::caller_gate::CallerGate;
 use crate::local_client::collector::to_wire_error;
 use crate::local_client::results::StatementError;
 use crate::login::delegation::{describe_client_for_policy, session_and_rate_limit_key};
 use crate::refusal::ClientRefusal;
+
+/// An authenticated user of a script or a query.
+pub(crate) struct TokenCaller {
+    pub(crate) token: Secret<String>,
+    pub(crate) verified: VerifiedToken,
+    pub(crate) address: SocketAddr,
+    pub(crate) is_tls: bool,
+    /// The name of the database.
+    pub(crate) database: String,
+}
 
 /// One request for a script, or one run of it.
 pub(crate) struct ScriptJob {
@@ -46,38 +58,6 @@ pub(crate) struct ScriptJob {
 enum ScriptStage<'a> {
     Requested(ApprovalId),
     Started { runner: Box<ScriptRunner<'a>>, grant: ScriptGrant, session: SessionId },
-}
-
-/// Serves a connection to the PostgreSQL port until it closes.
-pub(crate) async fn serve_session_or_script(
-    connector: Arc<LocalConnector>,
-    tcp: TcpStream,
-    address: SocketAddr,
-) {
-    let Some(handshake) = Arc::clone(&connector.acceptor).serve_connection(tcp, address).await
-    else {
-        return;
-    };
-
-    // Boxed, so that ordinary sessions do not reserve the memory.
-    let serve = Box::pin(async move {
-        let Some((connection, caller, script)) = connector.acceptor.accept_script(*handshake).await
-        else {
-            return;
-        };
-        let (updates, outgoing) = unbounded_channel();
-        let stop = CancellationToken::new();
-        let connector = LocalConnector::clone(&connector);
-        let job =
-            ScriptJob { connector, caller, is_from_console: false, updates, stop: stop.clone() };
-
-        let send = async {
-            let _disconnected = connection.send_updates(outgoing).await;
-            stop.cancel();
-        };
-        tokio::join!(job.serve(script), send);
-    });
-    serve.await;
 }
 
 fn refusal(message: String, hint: &str) -> StatementError {
@@ -181,7 +161,7 @@ impl ScriptJob {
     /// Checks the script against the current definitions.
     async fn plan(
         &self,
-        database: &Arc<DatabaseHandle>,
+        database: &Arc<dyn ServedDatabase>,
         sql: String,
         is_transaction: bool,
     ) -> Result<(CallerGate, ScriptPlan), StatementError> {
@@ -202,15 +182,15 @@ impl ScriptJob {
             SCRIPT_APPLICATION_NAME,
         );
         let clock = &self.connector.acceptor.login.services.clock;
-        let mut gate = CallerGate::connect(Arc::clone(database), client, clock())?;
+        let mut gate = self.connector.caller_gate(database, client, clock())?;
 
         let _permit = self.connector.acceptor.login.script_check_permits.acquire().await;
         self.read_current_definitions(database, &mut gate).await?;
-        gate.read_session_names(database).await?;
+        gate.read_session_names().await?;
 
         let now = clock();
         let planned = tokio::task::spawn_blocking(move || {
-            let plan = gate.plan_script(&sql, is_transaction, now)?;
+            let plan = gate.scripts().plan(&sql, is_transaction, now)?;
             Ok((gate, plan))
         });
         planned.await.map_err(|_| StatementError::unavailable("the edge is shutting down"))?
@@ -218,13 +198,13 @@ impl ScriptJob {
 
     async fn read_current_definitions(
         &self,
-        database: &DatabaseHandle,
+        database: &Arc<dyn ServedDatabase>,
         gate: &mut CallerGate,
     ) -> Result<(), StatementError> {
-        if !database.refresh().await {
+        if !refresh_database(&**database).await {
             return Err(StatementError::unavailable("the database's catalog could not be read"));
         }
-        gate.refresh_definitions((self.connector.acceptor.login.services.clock)())
+        gate.scripts().refresh((self.connector.acceptor.login.services.clock)())
     }
 
     fn session_profile(&self, database: &DatabaseHandle, session: SessionId) -> SessionProfile {

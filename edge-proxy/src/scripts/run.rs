@@ -11,16 +11,16 @@ use tokio_util::sync::CancellationToken;
 use writ_enforcement::script::{PlannedStatement, skip_leading_comments};
 use writ_model::approval::script::{SCRIPT_APPLICATION_NAME, Script, ScriptProgress, ScriptStatus};
 use writ_model::{ApprovalId, SessionId, sqlstate};
-use writ_proto::v1::{self, query_update::Update};
+use writ_proto::v1;
+use writ_proto::v1::query_update::Update;
 
 use super::{ScriptJob, refusal};
-use crate::accept::mysql::session_start::LocalLogin;
 use crate::control_plane::approvals::scripts::ScriptGrant;
-use crate::database::registry::DatabaseHandle;
-use crate::local_client::LocalClient;
+use crate::database::registry::served::ServedDatabase;
 use crate::local_client::caller_gate::CallerGate;
 use crate::local_client::collector::{ResultCollector, ResultLimits};
 use crate::local_client::results::{FailureKind, StatementError};
+use crate::local_client::{LocalClient, LocalLogin};
 use crate::login::delegation::ClientOrigin;
 
 /// The interval at which a cancel request is repeated. One that arrives too early has no effect.
@@ -31,7 +31,7 @@ const RESULT_BYTES_MAX: usize = 2 << 20;
 /// The state of a script's run.
 pub(super) struct ScriptRunner<'a> {
     job: &'a ScriptJob,
-    database: Arc<DatabaseHandle>,
+    database: Arc<dyn ServedDatabase>,
     gate: CallerGate,
     script: Script,
     statements: Vec<PlannedStatement>,
@@ -44,7 +44,7 @@ pub(super) struct ScriptRunner<'a> {
 
 /// Runs one statement, and cancels it once `stop` is cancelled.
 async fn run_statement(
-    client: &mut LocalClient,
+    client: &mut dyn LocalClient,
     sql: &str,
     stop: &CancellationToken,
 ) -> Result<v1::QueryResult, StatementError> {
@@ -79,7 +79,7 @@ pub(super) fn check_not_stopped(stop: &CancellationToken) -> Result<(), Statemen
 impl<'a> ScriptRunner<'a> {
     pub(super) fn new(
         job: &'a ScriptJob,
-        database: Arc<DatabaseHandle>,
+        database: Arc<dyn ServedDatabase>,
         gate: CallerGate,
         script: Script,
         statements: Vec<PlannedStatement>,
@@ -164,23 +164,24 @@ impl<'a> ScriptRunner<'a> {
                 script: Some(id.clone()),
             },
             rows_max: None,
+            statement_time_max: None,
             masked_columns: None,
         };
-        let mut client = connector.connect(&caller.database, login, &[]).await?;
+        let mut client = connector.connect(&caller.database, login).await?;
         if !self.script.is_transaction {
-            return self.run_without_transaction(&mut client, id).await;
+            return self.run_without_transaction(&mut *client, id).await;
         }
 
-        run_statement(&mut client, "BEGIN", stop).await?;
-        let outcome = self.run_and_commit(&mut client).await;
+        run_statement(&mut *client, "BEGIN", stop).await?;
+        let outcome = self.run_and_commit(&mut *client).await;
         if outcome.is_err() && client.is_usable() {
             // If this fails, the end of the session rolls the transaction back.
-            let _failed = run_statement(&mut client, "ROLLBACK", &CancellationToken::new()).await;
+            let _failed = run_statement(&mut *client, "ROLLBACK", &CancellationToken::new()).await;
         }
         outcome
     }
 
-    async fn run_and_commit(&mut self, client: &mut LocalClient) -> Result<(), StatementError> {
+    async fn run_and_commit(&mut self, client: &mut dyn LocalClient) -> Result<(), StatementError> {
         let all = 0..self.statements.len();
         for index in all.clone() {
             self.run_step(client, index).await?;
@@ -198,7 +199,7 @@ impl<'a> ScriptRunner<'a> {
 
     async fn run_without_transaction(
         &mut self,
-        client: &mut LocalClient,
+        client: &mut dyn LocalClient,
         id: &ApprovalId,
     ) -> Result<(), StatementError> {
         let approvals = &self.job.connector.acceptor.login.services.approvals;
@@ -228,7 +229,7 @@ impl<'a> ScriptRunner<'a> {
     /// Runs one statement of the script, and sends its result.
     async fn run_step(
         &mut self,
-        client: &mut LocalClient,
+        client: &mut dyn LocalClient,
         index: usize,
     ) -> Result<(), StatementError> {
         check_not_stopped(&self.job.stop)?;
@@ -262,7 +263,7 @@ impl<'a> ScriptRunner<'a> {
         let now = (self.job.connector.acceptor.login.services.clock)();
 
         let mut statements = self.statements.get(indexes).unwrap_or_default().iter();
-        if statements.all(|it| self.gate.digest_definitions(&it.sql, now) == it.definitions) {
+        if statements.all(|it| self.gate.scripts().digest(&it.sql, now) == it.definitions) {
             return Ok(());
         }
         Err(refusal("objects that the script uses were changed while it ran".to_owned(), ""))

@@ -63,6 +63,7 @@ mod tests {
         TextValue,
     };
     use writ_enforcement::Journal;
+    use writ_model::config::DatabaseEngine;
     use writ_model::{Epoch, StatementFacts};
 
     use super::*;
@@ -159,8 +160,8 @@ mod tests {
             segment_bytes: 64 * 1024,
         };
         let (spool, _) = Spool::open(config).expect("open");
-        let mut journal =
-            SpoolJournal::new(spool.clone(), Arc::default(), None).for_session(&session());
+        let mut journal = SpoolJournal::new(spool.clone(), Arc::default(), None)
+            .for_session(&session(), DatabaseEngine::Postgresql);
         let one = encoded_inputs(&["one"]);
         let same = encoded_inputs(&["one"]);
         let other = encoded_inputs(&["two"]);

@@ -13,6 +13,7 @@ use writ_audit::{
 };
 use writ_enforcement::{Journal, JournalFull};
 use writ_model::Timestamp;
+use writ_model::config::DatabaseEngine;
 use writ_node::Clock;
 
 use crate::database::AuditRecordSink;
@@ -100,13 +101,15 @@ impl SpoolJournal {
 
     /// Returns a journal for one session, with that session's metrics, spool quota and trace.
     #[must_use]
-    pub fn for_session(&self, profile: &SessionProfile) -> Self {
+    pub fn for_session(&self, profile: &SessionProfile, engine: DatabaseEngine) -> Self {
         let shared = Arc::clone(&self.shared);
         let statement_metrics =
             Arc::new(shared.metrics.statement_metrics(&profile.database, &profile.principal));
         let quota = shared.quotas.for_session(profile);
-        let trace =
-            shared.telemetry.as_ref().map(|telemetry| Box::new(telemetry.trace_session(profile)));
+        let trace = shared
+            .telemetry
+            .as_ref()
+            .map(|telemetry| Box::new(telemetry.trace_session(profile, engine)));
         Self { shared, statement_metrics, quota, trace, masked_columns_report: None }
     }
 

@@ -1,6 +1,8 @@
-//! Supervises a session of any engine: its mailbox, its approval request, its time limits and its end.
+//! Runs a session of any engine: its event loop, its approval request, its time limits and its end.
 
-pub(crate) mod time_limits;
+pub(crate) mod engine_task;
+pub(crate) mod event_loop;
+mod time_limits;
 pub mod workers;
 
 use std::sync::Arc;
@@ -15,16 +17,15 @@ use writ_node::Clock;
 use crate::control_plane::approvals::{
     ApprovalClient, ApprovalHandle, ApprovalNotifier, ApprovalRequester, GrantToUse,
 };
-use crate::database::registry::DatabaseHandle;
+use crate::database::registry::served::{ServedDatabase, refresh_database};
 use crate::limits::{BufferShare, LimitKind};
 use crate::open_sessions::mailbox::{EventReceiver, EventSender};
 use crate::open_sessions::registry::{
-    ActivityReport, SessionEvent, SessionRegistry, TerminationNotice,
+    ActivityReport, EffectReply, SessionEvent, SessionRegistry, TerminationNotice,
 };
 use crate::refusal::ClientRefusal;
 use crate::spool::Spool;
 use crate::spool::journal::SpoolJournal;
-use crate::telemetry::SessionWaits;
 use crate::telemetry::metrics::EdgeMetrics;
 
 /// Timeout for writing the final bytes to the client or the server.
@@ -32,6 +33,8 @@ pub(crate) const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the final bytes to a client whose session was revoked or killed. That client may not
 /// be reading.
 const REVOKED_FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
+/// The time between an error and the end of the session that it causes. The client reads the error meanwhile.
+pub(crate) const CLOSE_AFTER_ERROR_DELAY: Duration = Duration::from_secs(1);
 /// Buffer space that each session may use when the edge's buffer budget is exhausted, in bytes. It
 /// is enough for messages in transit.
 const GUARANTEED_BUFFER_BYTES: usize = 1024 * 1024;
@@ -65,26 +68,26 @@ pub(crate) struct SessionSummary {
 }
 
 /// The error message for a session that ends because of a drain or shutdown.
-pub(crate) const DRAINED_MESSAGE: &str =
+const DRAINED_MESSAGE: &str =
     "terminating connection because this edge is being drained or is shutting down";
 
 /// Returns the error for a session that the edge ends.
-pub(crate) fn shutdown_error(reason: String) -> DiagnosticMessage {
+fn shutdown_error(reason: String) -> DiagnosticMessage {
     DiagnosticMessage::fatal(sqlstate::ADMIN_SHUTDOWN, reason, "connect again")
 }
 
 /// Returns the error for a session whose principal or credential was revoked.
-pub(crate) fn revoked_error() -> DiagnosticMessage {
+fn revoked_error() -> DiagnosticMessage {
     shutdown_error("access was revoked for this session's principal or its credentials".to_owned())
 }
 
 /// Returns the error for a session whose running statement has lost its approval.
-pub(crate) fn approval_ended_error(reason: &str) -> DiagnosticMessage {
+fn approval_ended_error(reason: &str) -> DiagnosticMessage {
     shutdown_error(format!("the approval for the running statement has ended: {reason}"))
 }
 
 /// Returns the error that ends a session whose audit record cannot be made durable (E6).
-pub(crate) fn audit_sync_failed_error() -> DiagnosticMessage {
+fn audit_sync_failed_error() -> DiagnosticMessage {
     DiagnosticMessage::fatal(
         sqlstate::UNAVAILABLE,
         "the edge could not write the audit record to disk, so the statement was not run and any open transaction is rolled back",
@@ -92,29 +95,21 @@ pub(crate) fn audit_sync_failed_error() -> DiagnosticMessage {
     )
 }
 
-/// Returns the error that ends a session whose COMMIT or ROLLBACK could not be recorded.
-pub(crate) fn unrecorded_commit_error() -> DiagnosticMessage {
-    DiagnosticMessage::fatal(
-        sqlstate::UNAVAILABLE,
-        "the edge ended the session to roll back its transaction, because the COMMIT or ROLLBACK could not be recorded",
-        "nothing of the transaction was committed; connect again",
-    )
-}
-
 /// The error for the client of a session that the edge ends, and the reason to record.
-pub(crate) type SessionEnd = (DiagnosticMessage, EndReason);
+type SessionEnd = (DiagnosticMessage, EndReason);
 
 /// The part of a session's task that is the same for every engine.
 pub(crate) struct SessionSupervisor {
     pub(crate) services: Arc<SessionServices>,
+    pub(crate) journal: SpoolJournal,
     pub(crate) events: EventSender,
-    pub(crate) incoming: EventReceiver,
+    incoming: EventReceiver,
     /// The session's share of the edge's buffer budget.
-    pub(crate) buffers: BufferShare,
+    buffers: BufferShare,
     /// True if the session ends as soon as it is idle.
-    pub(crate) draining: bool,
+    draining: bool,
     /// The end of a session that waits for the outcome of its last statement.
-    pub(crate) closing: Option<Box<SessionEnd>>,
+    closing: Option<Box<SessionEnd>>,
     pub(crate) end_reason: Option<EndReason>,
     approval: Option<Box<ApprovalHandle>>,
     /// The time since which a statement is held.
@@ -126,12 +121,14 @@ pub(crate) struct SessionSupervisor {
 impl SessionSupervisor {
     pub(crate) fn new(
         services: Arc<SessionServices>,
+        journal: SpoolJournal,
         events: EventSender,
         incoming: EventReceiver,
         buffers: BufferShare,
     ) -> Self {
         Self {
             services,
+            journal,
             events,
             incoming,
             buffers,
@@ -150,14 +147,20 @@ impl SessionSupervisor {
         (self.services.clock)()
     }
 
+    /// Returns true if the session only waits for the outcome of its last statement, or has ended after that.
+    #[inline]
+    pub(crate) fn is_closing(&self) -> bool {
+        self.closing.is_some()
+    }
+
     /// Restarts the idle timeout.
     #[inline]
-    pub(crate) fn reset_idle_timeout(&mut self, now: Timestamp) {
+    fn reset_idle_timeout(&mut self, now: Timestamp) {
         self.timer.iter_mut().for_each(|it| it.active_at = now);
     }
 
     /// Sends a request to the control plane. `rows` gives the planner's estimate.
-    pub(crate) fn request_approval(
+    fn request_approval(
         &mut self,
         request: ApprovalSubmission,
         requester: ApprovalRequester,
@@ -172,25 +175,20 @@ impl SessionSupervisor {
         ApprovalNotifier { number, events: self.events.clone() }
     }
 
-    pub(crate) fn use_grant(&self, number: u64, id: ApprovalId, digest: BindingDigest) {
+    fn use_grant(&self, number: u64, id: ApprovalId, digest: BindingDigest) {
         let key = self.approval.as_ref().map(|asking| asking.key.clone()).unwrap_or_default();
         let using = GrantToUse { id, key, digest };
         self.services.approvals.use_grant(using, self.approval_notifier(number));
     }
 
-    pub(crate) fn withdraw_approval_request(&mut self, reason: &'static str) {
+    fn withdraw_approval_request(&mut self, reason: &'static str) {
         if let Some(asking) = self.approval.take() {
             asking.abandon(reason);
         }
     }
 
-    /// Updates the metrics for held statements, and stops watching the request of a statement that
-    /// has finished.
-    pub(crate) fn update_hold_metrics_and_watch(
-        &mut self,
-        held: bool,
-        runs_approved: impl Fn(u64) -> bool,
-    ) {
+    /// Updates the metrics for held statements.
+    fn update_hold_metrics(&mut self, held: bool) {
         let metrics = &self.services.metrics;
         match (held, self.held_since) {
             (true, None) => {
@@ -204,13 +202,6 @@ impl SessionSupervisor {
             }
             (true, Some(_)) | (false, None) => {}
         }
-
-        let over = |number| !held && !runs_approved(number);
-        if self.approval.as_ref().is_some_and(|asking| over(asking.number))
-            && let Some(asking) = self.approval.take()
-        {
-            asking.stop_watching();
-        }
     }
 
     pub(crate) fn send_event_after_delay(&self, delay: Duration, event: SessionEvent) {
@@ -223,7 +214,7 @@ impl SessionSupervisor {
     }
 
     /// Replies with the session's current activity.
-    pub(crate) fn report_activity(
+    fn report_activity(
         &self,
         session: SessionId,
         activity: ActivitySnapshot,
@@ -247,11 +238,14 @@ impl SessionSupervisor {
             metrics.statements_delayed.add(1);
         }
         let wait = u64::try_from(at.0.saturating_sub((self.services.clock)().0)).unwrap_or(0);
-        self.send_event_after_delay(Duration::from_micros(wait), SessionEvent::Wake);
+        self.send_event_after_delay(
+            Duration::from_micros(wait),
+            SessionEvent::Reply(EffectReply::Wake),
+        );
     }
 
     /// Keeps the cause of a termination for the session's record, and returns the error for its client.
-    pub(crate) fn on_killed(&mut self, notice: Arc<TerminationNotice>) -> DiagnosticMessage {
+    fn on_killed(&mut self, notice: Arc<TerminationNotice>) -> DiagnosticMessage {
         let notice = self.killed.insert(notice);
         let text = format!("this session was ended by {}: {}", notice.ended_by, notice.reason);
         let detail = notice.event.map(|event| format!("event={event}")).unwrap_or_default();
@@ -261,32 +255,22 @@ impl SessionSupervisor {
         }
     }
 
-    /// Updates the metrics and the trace after a step that began at `began`.
+    /// Updates the metrics after a step that began at `began`.
     #[inline]
-    pub(crate) fn record_step(
-        &self,
-        journal: &mut SpoolJournal,
-        began: Timestamp,
-        has_decided: bool,
-        values_screened: u64,
-        waits: impl FnOnce() -> SessionWaits,
-    ) {
+    fn record_step(&self, began: Timestamp, has_decided: bool, values_screened: u64) {
         if values_screened > 0 {
             self.services.metrics.values_screened.add(values_screened);
         }
         if has_decided {
             let took = self.now().0.saturating_sub(began.0);
-            journal.statement_metrics().decide.observe_us(u64::try_from(took).unwrap_or(0));
-        }
-        if let Some(trace) = journal.trace() {
-            trace.record_loop_iteration(began, waits());
+            self.journal.statement_metrics().decide.observe_us(u64::try_from(took).unwrap_or(0));
         }
     }
 
     /// Charges the session's buffers to the edge's budget, and returns the size limit of the client's messages. While the
     /// budget is exhausted, it also returns the error that ends a session whose message from the server keeps growing.
     #[inline]
-    pub(crate) fn charge_buffers(
+    fn charge_buffers(
         &mut self,
         from_server_bytes: usize,
         other_bytes: usize,
@@ -307,14 +291,15 @@ impl SessionSupervisor {
     }
 
     /// Has the database's catalog read again. The session gets the result as an event.
-    pub(crate) fn reload_catalog(&self, database: &Arc<DatabaseHandle>) {
+    pub(crate) fn reload_catalog(&self, database: &Arc<impl ServedDatabase>) {
         let database = Arc::clone(database);
         let events = self.events.clone();
         self.services.background_runtime.spawn(async move {
-            let _ = events.send(match database.refresh().await {
-                true => SessionEvent::DatabaseFresh,
-                false => SessionEvent::DatabaseUnread,
-            });
+            let reply = match refresh_database(&*database).await {
+                true => EffectReply::DatabaseFresh,
+                false => EffectReply::DatabaseUnread,
+            };
+            events.reply(reply);
         });
     }
 
@@ -325,7 +310,7 @@ impl SessionSupervisor {
     }
 
     /// Returns the summary of a session that has ended after this many statements.
-    pub(crate) fn finish(&mut self, statements: u64) -> SessionSummary {
+    fn finish(&mut self, statements: u64) -> SessionSummary {
         if self.held_since.take().is_some() {
             self.services.metrics.held.add(-1);
         }

@@ -21,7 +21,7 @@ const LONG_WORK_TIMEOUT: DurationMs = DurationMs::from_seconds(4 * 60 * 60);
 const CANCEL_GRACE: DurationMs = DurationMs::from_seconds(10);
 
 /// The consequence of a limit that was reached.
-pub(crate) enum TimeLimitAction {
+pub(super) enum TimeLimitAction {
     CancelStatement,
     EndSession(Box<SessionEnd>),
 }
@@ -59,11 +59,11 @@ impl TimeLimit {
 }
 
 /// The time limits of one session.
-pub(crate) struct SessionTimer {
+pub(super) struct SessionTimer {
     limits: Vec<(TimeLimit, DurationMs)>,
     opened_at: Timestamp,
     /// The time of the last message from either side.
-    pub(crate) active_at: Timestamp,
+    pub(super) active_at: Timestamp,
     /// The start of the last statement that was cancelled for its timeout.
     cancelled_statement: Option<Timestamp>,
     alarm: Option<AbortOnDropHandle<()>>,
@@ -127,7 +127,7 @@ impl SessionSupervisor {
     }
 
     /// Returns the action for a limit that is reached, and sets an alarm for the earliest time at which another can be.
-    pub(crate) fn check_time_limits(
+    pub(super) fn check_time_limits(
         &mut self,
         state: &SessionState,
         is_long_work: bool,

@@ -101,14 +101,14 @@ pub enum PredecessorMessage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ListenerRole {
-    /// PostgreSQL clients.
+    /// The clients of the main port.
     Clients,
     /// Metrics and health.
     Metrics,
     /// MCP clients.
     Mcp,
-    /// The clients of one MySQL database.
-    Mysql,
+    /// The clients of a database that has a port of its own.
+    DatabaseClients,
 }
 
 /// A listening socket of the old process.

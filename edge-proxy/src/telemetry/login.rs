@@ -42,7 +42,11 @@ struct SampledLogin {
 impl LoginTrace {
     /// Starts timing the login of a client that has just connected.
     #[must_use]
-    pub fn begin(telemetry: Option<&Telemetry>, client: SocketAddr) -> Self {
+    pub fn begin(
+        telemetry: Option<&Telemetry>,
+        client: SocketAddr,
+        engine: DatabaseEngine,
+    ) -> Self {
         let trace = telemetry.and_then(|telemetry| {
             let ids = telemetry.new_span_ids_if_sampled(None)?;
             let now = telemetry.now();
@@ -50,7 +54,7 @@ impl LoginTrace {
             let client = client.ip();
             let phases = Vec::new();
             Some(Box::new(SampledLogin {
-                engine: DatabaseEngine::Postgresql,
+                engine,
                 telemetry,
                 ids,
                 client,
@@ -81,12 +85,6 @@ impl LoginTrace {
             .phases
             .push(TimedPhase { kind, interval: TimeInterval { from: trace.last, to: now } });
         trace.last = now;
-    }
-
-    /// Marks the login as that of a MySQL client.
-    pub(crate) fn for_mysql(mut self) -> Self {
-        self.trace.iter_mut().for_each(|it| it.engine = DatabaseEngine::Mysql);
-        self
     }
 
     /// Ends the trace of a successful login.

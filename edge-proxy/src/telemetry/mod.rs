@@ -27,7 +27,7 @@ pub use session::{SessionTrace, SessionWaits};
 pub use settings::{TracingSettings, TracingSettingsError};
 use spans::FinishedOperation;
 use tokio::sync::mpsc;
-use writ_edge_postgres::trace_context::TraceContext;
+use writ_enforcement::trace_context::TraceContext;
 use writ_model::Timestamp;
 use writ_node::Clock;
 

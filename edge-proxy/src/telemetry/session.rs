@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use writ_audit::{IntentRef, OutcomeRef, ProtocolKind, SessionProfile, StatementEffect};
-use writ_edge_postgres::trace_context;
+use writ_enforcement::trace_context;
 use writ_model::Timestamp;
 use writ_model::config::DatabaseEngine;
 use writ_model::server::ServerAddress;
@@ -37,7 +37,7 @@ pub struct SessionTrace {
     telemetry: Telemetry,
     session: Arc<SessionSpanData>,
     /// The engine of the session's database.
-    pub(crate) engine: DatabaseEngine,
+    engine: DatabaseEngine,
     server: Option<Arc<ServerSpanData>>,
     pending: VecDeque<PendingStatementSpan>,
     /// The time since which client input has been waiting.
@@ -66,11 +66,11 @@ struct PendingStatementSpan {
 impl Telemetry {
     /// Starts tracing a session.
     #[must_use]
-    pub fn trace_session(&self, profile: &SessionProfile) -> SessionTrace {
+    pub fn trace_session(&self, profile: &SessionProfile, engine: DatabaseEngine) -> SessionTrace {
         SessionTrace {
             telemetry: self.clone(),
             session: Arc::new(profile.into()),
-            engine: DatabaseEngine::Postgresql,
+            engine,
             server: None,
             pending: VecDeque::new(),
             arrived_at: None,

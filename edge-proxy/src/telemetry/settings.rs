@@ -308,7 +308,7 @@ fn percent_decode(text: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use opentelemetry::{Key, TraceId, Value};
-    use writ_edge_postgres::trace_context::TraceContext;
+    use writ_enforcement::trace_context::TraceContext;
 
     use super::*;
     use crate::telemetry::is_sampled;

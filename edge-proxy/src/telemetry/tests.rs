@@ -20,6 +20,7 @@ use writ_audit::{
     BindValuesRef, EncodedSession, EncodedStatement, IntentRef, OutcomeRef, ProtocolKind,
     SessionProfile, StatementEffect,
 };
+use writ_model::config::DatabaseEngine;
 use writ_model::server::ServerAddress;
 use writ_model::sqlstate::SqlState;
 use writ_model::{ApprovalId, Epoch, Timestamp};
@@ -105,7 +106,7 @@ impl World {
     }
 
     fn session(&self) -> SessionTrace {
-        let mut trace = self.telemetry.trace_session(&profile());
+        let mut trace = self.telemetry.trace_session(&profile(), DatabaseEngine::Postgresql);
         trace.set_server("orders", &ServerAddress { host: "db1".to_owned(), port: 6543 });
         trace
     }
@@ -344,7 +345,7 @@ async fn login_span_has_a_child_span_for_each_step() {
     let world = World::new(&settings(start_collector(Arc::clone(&collected)).await));
     let client = SocketAddr::from(([192, 0, 2, 7], 50_000));
     world.at(1_000_000);
-    let mut login = LoginTrace::begin(Some(&world.telemetry), client);
+    let mut login = LoginTrace::begin(Some(&world.telemetry), client, DatabaseEngine::Postgresql);
     for (at, step) in [
         (1_002_000, LoginTraceStep::Tls),
         (1_010_000, LoginTraceStep::Authentication),
@@ -356,9 +357,9 @@ async fn login_span_has_a_child_span_for_each_step() {
     world.at(1_031_000);
     login.finish_successful_login(&profile(), "token", true);
     login.finish_refused_login(SqlState("28000"), true);
-    let mut refused = LoginTrace::begin(Some(&world.telemetry), client);
+    let mut refused = LoginTrace::begin(Some(&world.telemetry), client, DatabaseEngine::Postgresql);
     refused.finish_refused_login(SqlState("28P01"), false);
-    let mut off = LoginTrace::begin(None, client);
+    let mut off = LoginTrace::begin(None, client, DatabaseEngine::Postgresql);
     off.finish_step(LoginTraceStep::Tls);
     off.finish_successful_login(&profile(), "token", true);
     world.exporter.shut_down().await;
@@ -390,7 +391,11 @@ async fn spans_omit_principals_and_addresses_when_identities_are_disabled() {
     let statement = Statement::default();
     statement.begin(&mut trace, world.at(2_000_000));
     statement.end(&mut trace, world.at(2_000_010), ("SELECT 1", None, 10));
-    let mut login = LoginTrace::begin(Some(&world.telemetry), ([192, 0, 2, 7], 1).into());
+    let mut login = LoginTrace::begin(
+        Some(&world.telemetry),
+        ([192, 0, 2, 7], 1).into(),
+        DatabaseEngine::Postgresql,
+    );
     login.finish_successful_login(&profile(), "token", true);
     world.exporter.shut_down().await;
     assert_eq!(spans(&collected).len(), 3);

@@ -40,12 +40,12 @@ impl ConnectionCounters {
 
 impl ConnectionCounter {
     /// Records the start of a login. If its end is never recorded, the server may have counted it.
-    pub(super) fn begin_login(&self) {
+    pub(crate) fn begin_login(&self) {
         self.opened_max.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Records the result of a login.
-    pub(super) fn end_login<T>(&self, login: &Result<T, ConnectError>) {
+    pub(crate) fn end_login<T>(&self, login: &Result<T, ConnectError>) {
         match login {
             Ok(_) => drop(self.opened.fetch_add(1, Ordering::SeqCst)),
             // The login was refused, so the server counted no session.
@@ -59,7 +59,6 @@ impl ConnectionCounter {
                 | ConnectError::Unreachable { .. }
                 | ConnectError::Tls { .. }
                 | ConnectError::Protocol(_)
-                | ConnectError::MysqlProtocol(_)
                 | ConnectError::Unsuitable { .. }
                 | ConnectError::NoServer(_)
                 | ConnectError::Timeout { .. },

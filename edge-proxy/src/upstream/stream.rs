@@ -1,4 +1,4 @@
-//! Opens the byte stream to a server, with or without TLS.
+//! The byte stream to a server, and its TCP connection.
 
 use std::io;
 use std::time::Duration;
@@ -6,11 +6,10 @@ use std::time::Duration;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
-use writ_model::config::{Database, UpstreamTls};
+use writ_model::config::Database;
 
-use super::credential::{ConnectTarget, UsedCredentials};
 use super::error::ConnectError;
-use super::{format_host_port, tls};
+use super::format_host_port;
 use crate::stream::MaybeTls;
 
 /// The idle time before TCP keepalive probes start.
@@ -19,23 +18,7 @@ const KEEPALIVE_IDLE_TIME: Duration = Duration::from_secs(30);
 /// A connection to a server.
 pub type UpstreamStream = MaybeTls<TlsStream<TcpStream>>;
 
-/// Connects according to the database's `tls` setting. Records the client certificate, if any, in
-/// `used`.
-pub(super) async fn open(
-    target: ConnectTarget<'_>,
-    used: Option<&mut UsedCredentials>,
-) -> Result<UpstreamStream, ConnectError> {
-    let database = target.database;
-    let tcp = connect_tcp(database).await?;
-    match database.tls {
-        UpstreamTls::Disable => Ok(UpstreamStream::Plain(tcp)),
-        UpstreamTls::Require | UpstreamTls::VerifyCa | UpstreamTls::VerifyFull => {
-            Ok(UpstreamStream::Tls(Box::new(tls::negotiate(target, tcp, used).await?)))
-        }
-    }
-}
-
-pub(super) async fn connect_tcp(database: &Database) -> Result<TcpStream, ConnectError> {
+pub(crate) async fn connect_tcp(database: &Database) -> Result<TcpStream, ConnectError> {
     let unreachable = |error: io::Error| ConnectError::Unreachable {
         address: format_host_port(database),
         reason: error.to_string(),

@@ -1,4 +1,4 @@
-//! TLS to a database server: the SSLRequest, certificate verification and channel binding.
+//! TLS to a database server: the handshake, certificate verification and channel binding.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use sha2::{Digest, Sha256, Sha384, Sha512};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -20,8 +20,6 @@ use super::error::ConnectError;
 use super::format_host_port;
 use super::server_certificate::{ServerVerifier, TrustedIssuers};
 
-/// An SSLRequest: its length, and the request code.
-const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
 /// The hint for an unusable CA file.
 const CA_FILE_HINT: &str = "name a PEM file of trusted certificates with --tls-ca-file";
 /// The part of a CA file that is read, in bytes. A system's bundle has about 200 kB.
@@ -29,26 +27,8 @@ const CA_FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// The system's CA bundle.
 const SYSTEM_CA_FILE: &str = "/etc/ssl/certs/ca-certificates.crt";
 
-/// Sends an SSLRequest on a new connection and performs the TLS handshake.
-pub(super) async fn negotiate(
-    target: ConnectTarget<'_>,
-    mut tcp: TcpStream,
-    used: Option<&mut UsedCredentials>,
-) -> Result<TlsStream<TcpStream>, ConnectError> {
-    let database = target.database;
-    let failed = |reason: String| ConnectError::Tls { address: format_host_port(database), reason };
-    tcp.write_all(&SSL_REQUEST).await.map_err(|e| failed(e.to_string()))?;
-    // Read exactly one byte. Data that an attacker injects after it must go to the handshake, not
-    // to the session.
-    let answer = tcp.read_u8().await.map_err(|e| failed(e.to_string()))?;
-    if answer != b'S' {
-        return Err(failed("the server does not support TLS; set `ssl = on` on the server, or set the database's tls to disable if the network is private".to_owned()));
-    }
-    handshake(target, tcp, used).await
-}
-
 /// Performs the TLS handshake, once the server expects it.
-pub(super) async fn handshake(
+pub(crate) async fn handshake(
     target: ConnectTarget<'_>,
     tcp: TcpStream,
     used: Option<&mut UsedCredentials>,
@@ -158,7 +138,7 @@ async fn load_root_certificates(file: &str) -> Result<Vec<CertificateDer<'static
 }
 
 /// Returns the channel binding data of the server's certificate.
-pub(super) fn server_channel_binding(stream: &TlsStream<TcpStream>) -> Option<Vec<u8>> {
+pub(crate) fn server_channel_binding(stream: &TlsStream<TcpStream>) -> Option<Vec<u8>> {
     let (_, session) = stream.get_ref();
     channel_binding_hash(session.peer_certificates()?.first()?)
 }

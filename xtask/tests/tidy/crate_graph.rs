@@ -66,6 +66,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "writ-model",
             "writ-postgres",
             "writ-policy",
+            "writ-decision",
             "writ-audit",
             "writ-classify",
             "writ-proto",

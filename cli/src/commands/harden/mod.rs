@@ -11,7 +11,7 @@ use writ_proto::v1;
 use self::apply::apply_script;
 use super::databases::LoginOptions;
 use crate::args::HardenArgs;
-use crate::engines::harden::{ChosenRole, HardenTarget, SetupScript};
+use crate::engines::harden::{ChosenRole, HardenTarget};
 use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{OutputFormat, print_note};
 use crate::settings::ClientSettings;

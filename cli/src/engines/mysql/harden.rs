@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use writ_edge_mysql::EdgeCall;
 #[cfg(feature = "edge")]
-use writ_edge_proxy::database::role_setup::{self, RoleSetupError};
+use writ_edge_proxy::database::role_setup::RoleSetupError;
 use writ_model::config::LoginKind;
 use writ_mysql::hardening::{AccountProblem, AccountReport, quote_account, setup_statements};
 
@@ -63,7 +63,13 @@ impl RoleHardener for MysqlEngine {
     #[cfg(feature = "edge")]
     async fn run_script(&self, setup: &RoleSetup<'_>) -> std::result::Result<(), RoleSetupError> {
         let queries = &setup.script.queries;
-        role_setup::set_up_accounts(setup.admin, setup.credentials, queries, setup.logins).await
+        writ_edge_proxy::engines::mysql::set_up_accounts(
+            setup.admin,
+            setup.credentials,
+            queries,
+            setup.logins,
+        )
+        .await
     }
 
     #[cfg(feature = "edge")]

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tokio_postgres::Client;
 #[cfg(feature = "edge")]
-use writ_edge_proxy::database::role_setup::{self, RoleSetupError};
+use writ_edge_proxy::database::role_setup::RoleSetupError;
 use writ_model::config::LoginKind;
 use writ_postgres::hardening::{ReadableColumns, RolePlan, RolePrivileges, RoleProblem};
 
@@ -45,7 +45,13 @@ impl RoleHardener for PostgresEngine {
     #[cfg(feature = "edge")]
     async fn run_script(&self, setup: &RoleSetup<'_>) -> std::result::Result<(), RoleSetupError> {
         let sql = setup.script.queries.concat();
-        role_setup::set_up_roles(setup.admin, setup.credentials, &sql, setup.logins).await
+        writ_edge_proxy::engines::postgres::set_up_roles(
+            setup.admin,
+            setup.credentials,
+            &sql,
+            setup.logins,
+        )
+        .await
     }
 
     #[cfg(feature = "edge")]

@@ -69,7 +69,10 @@ fn frozen_log_keeps_its_format_and_replays_to_the_same_state() {
 
     // If the digest changes, raise STATE_FORMAT: a node may start from a state that another version saved.
     let pinned = format!("format {STATE_FORMAT}: {:?}", EventHash::digest(&text));
-    expect_test::expect!["format 1: ad88b181814c1b41442c37af710bf5dd4816e78dfa9c4720602e8975f117d9c9"].assert_eq(&pinned);
+    expect_test::expect![
+        "format 1: ad88b181814c1b41442c37af710bf5dd4816e78dfa9c4720602e8975f117d9c9"
+    ]
+    .assert_eq(&pinned);
 }
 
 /// The lake and log followers receive the stored bytes, so that their hash chain stays valid too.

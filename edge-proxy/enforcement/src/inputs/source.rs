@@ -33,3 +33,16 @@ pub trait EngineState: Sized {
     /// Returns true only if an unchanged principal gets the same decisions as under `before`. False is always safe.
     fn keeps_decisions_of(&self, before: &Self) -> bool;
 }
+
+/// The freshness of the cached catalog that statements are decided against.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CatalogFreshness {
+    /// The catalog is current, as far as this edge knows.
+    Known,
+    /// Another session is committing DDL.
+    Changing,
+    /// Another session has committed DDL, and the catalog has not been reloaded yet.
+    Changed,
+    /// The catalog has been reloaded, but this gate still uses an older one.
+    Replaced,
+}

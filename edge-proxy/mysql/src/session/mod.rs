@@ -18,14 +18,15 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use writ_audit::SessionProfile;
 use writ_enforcement::throttle::rate_limit::TokenBucket;
-use writ_enforcement::{DecisionVersion, DiagnosticMessage, Enforcer, RunningStatement};
+use writ_enforcement::{
+    DecisionVersion, DiagnosticMessage, Enforcer, RequestDetails, RunningStatement,
+};
 use writ_model::facts::measurement::WriteMeasurement;
 use writ_model::{ColumnRef, Timestamp};
 use writ_mysql::NameScope;
 
 pub use self::closing::{CancelCause, is_doing_long_work};
 use self::exchange::{Exchange, SessionFailure};
-pub use self::retry::RequestDetails;
 use crate::gate::MysqlGate;
 use crate::gate::decision::MysqlDecision;
 use crate::outbox::{MysqlEffect, MysqlStep};

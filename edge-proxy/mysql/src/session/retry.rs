@@ -1,22 +1,11 @@
 //! Words the error of a held statement, which its client must run again after the approval.
 
-use writ_enforcement::DiagnosticMessage;
+use writ_enforcement::{DiagnosticMessage, RequestDetails};
 use writ_model::{ApprovalStep, Verdict, sqlstate};
 
 use super::{MysqlSession, RequestForm, StatementRequest};
 use crate::gate::decision::MysqlDecision;
 use crate::wire::error::NEEDS_PREPARE;
-
-/// The facts about an approval request that only the control plane knows.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RequestDetails {
-    /// The request's id.
-    pub id: String,
-    /// The URL of its page, if there is a console.
-    pub link: Option<String>,
-    /// The denial of the previous request for the same statement, such as "apr-1 was denied by user:dora: too broad".
-    pub earlier_denial: Option<String>,
-}
 
 impl MysqlSession {
     /// Delivers the details of the approval request that the session has just made.

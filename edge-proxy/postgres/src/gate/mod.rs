@@ -7,6 +7,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, OnceLock};
 
 use writ_audit::EncodedStatement;
+pub use writ_enforcement::CatalogFreshness;
 use writ_enforcement::staleness::Staleness;
 use writ_enforcement::{
     AuthorizationError, Budgets, DecisionVersion, EngineDecision, StatementDecision, StopRequest,
@@ -321,19 +322,6 @@ pub struct LocalCatalogResult<'a> {
     /// A time no later than the start of the transaction. Some isolation levels keep the snapshot
     /// from then until the transaction ends.
     pub transaction_start: Timestamp,
-}
-
-/// The freshness of the cached catalog that statements are decided against.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CatalogFreshness {
-    /// The catalog is current, as far as this edge knows.
-    Known,
-    /// Another session is committing DDL.
-    Changing,
-    /// Another session has committed DDL, and the catalog has not been reloaded yet.
-    Changed,
-    /// The catalog has been reloaded, but this gate still uses an older one.
-    Replaced,
 }
 
 /// Reports DDL by other sessions that may race with statements in flight.

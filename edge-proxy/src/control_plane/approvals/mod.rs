@@ -8,8 +8,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, watch};
 use tokio_stream::StreamExt;
 use tonic::{Code, Status, Streaming};
-use writ_edge_mysql::RequestDetails;
-use writ_enforcement::{ApprovalSubmission, ApprovalUpdate};
+use writ_enforcement::{ApprovalSubmission, ApprovalUpdate, RequestDetails};
 use writ_model::{ApprovalId, BindingDigest, DurationMs, Timestamp};
 use writ_node::idempotent_retry::RetryingChannel;
 use writ_node::peer::PeerRole;
@@ -19,10 +18,9 @@ use writ_proto::v1::edge_service_client::EdgeServiceClient;
 
 use crate::control_plane::row_estimates::InFlightEstimates;
 use crate::open_sessions::mailbox::EventSender;
-use crate::open_sessions::registry::SessionEvent;
+use crate::open_sessions::registry::{EffectReply, SessionEvent};
 
 pub(crate) mod deployments;
-mod mysql_deployments;
 mod request;
 pub(crate) mod scripts;
 pub(crate) mod templates;
@@ -92,7 +90,7 @@ impl ApprovalNotifier {
         });
         let link = Some(ticket.link).filter(|it| !it.is_empty());
         let details = RequestDetails { id: ticket.id, link, earlier_denial };
-        let _ = self.events.send(SessionEvent::RequestDetails(Box::new(details)));
+        self.events.reply(EffectReply::RequestDetails(Box::new(details)));
     }
 }
 

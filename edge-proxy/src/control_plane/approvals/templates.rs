@@ -7,18 +7,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use writ_edge_postgres::policy_gate::{DatabaseStateSource, are_template_objects_unchanged};
 use writ_model::{ApprovalId, Catalog};
 use writ_proto::v1;
 
 use super::{ApprovalClient, call_rpc_with_text_error};
-use crate::database::registry::{DatabaseHandle, DatabaseRegistry};
+use crate::database::registry::DatabaseRegistry;
+use crate::database::registry::served::refresh_database;
 
 const TEMPLATE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-fn current_catalog(database: &DatabaseHandle) -> Option<Arc<Catalog>> {
-    database.state().map(|state| Arc::clone(&state.catalog))
-}
 
 impl ApprovalClient {
     /// Checks each template whenever its database's catalog changes. Never returns.
@@ -30,18 +26,19 @@ impl ApprovalClient {
             let before = std::mem::take(&mut intact);
             for template in databases.templates().iter() {
                 let Some(database) = databases.get(&template.database) else { continue };
-                let Some(now) = current_catalog(&database) else { continue };
+                let Some(now) = database.template_catalog() else { continue };
                 if before.get(&template.id).is_some_and(|it| Arc::ptr_eq(it, &now))
-                    || are_template_objects_unchanged(template, &now)
+                    || database.is_template_intact(template, &now)
                 {
                     intact.insert(template.id.clone(), now);
                     continue;
                 }
 
                 // This edge's catalog may be older than the template.
-                if database.refresh().await
-                    && current_catalog(&database)
-                        .is_some_and(|it| !are_template_objects_unchanged(template, &it))
+                if refresh_database(&*database).await
+                    && database
+                        .template_catalog()
+                        .is_some_and(|it| !database.is_template_intact(template, &it))
                 {
                     self.suspend_template(&template.id).await;
                 }

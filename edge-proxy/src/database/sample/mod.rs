@@ -1,27 +1,26 @@
 //! Samples a few values of each column for the classifier, and keeps the findings.
 
-pub(super) mod empty_columns;
-mod postgres;
-mod query;
+pub(crate) mod empty_columns;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 
 use parking_lot::Mutex;
-use writ_edge_postgres::policy_gate::sensitivity::{
+use writ_decision::sensitivity::{
     CONCLUSIVE_PERCENT_MIN, UNCLASSIFIED, can_type_hold_personal_data, is_conclusive,
 };
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind};
 
 use super::table_growth::{CONCLUSIVE_SAMPLE_ROWS_MIN, RowCounts, SampleSchedule, TableRowStats};
-use super::{ColumnClassifierFn, DatabaseReadError, SampledColumn, TableSample};
+use super::{ColumnClassifierFn, SampledColumn, TableSample};
 use crate::upstream::{ConnectTarget, ResultRow};
 
 /// The maximum number of rows sampled per table.
-pub(super) const SAMPLE_ROWS_MAX: u32 = 200;
+pub(crate) const SAMPLE_ROWS_MAX: u32 = 200;
 /// The maximum length of a sampled value, in characters.
-pub(super) const SAMPLE_VALUE_CHARS_MAX: u32 = 2_000;
+pub(crate) const SAMPLE_VALUE_CHARS_MAX: u32 = 2_000;
 /// The maximum number of grown tables that are sampled again in one round, since sessions may be
 /// waiting for it.
 const GROWN_TABLES_PER_ROUND_MAX: usize = 8;
@@ -31,7 +30,7 @@ const EMPTY_TABLES_PER_ROUND_MAX: usize = 200;
 /// The outcome of sampling a table. Only `TableRowStats` provides values; otherwise just the column names
 /// and types are known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SampleOutcome {
+pub(crate) enum SampleOutcome {
     Rows,
     /// The table is empty and should be sampled again later.
     Empty,
@@ -54,23 +53,29 @@ impl SampleOutcome {
     }
 }
 
+/// The error for a classifier that has panicked.
+#[derive(Debug, thiserror::Error)]
+#[error("the classifier failed")]
+pub(crate) struct ClassifierFailed;
+
 /// A connection that reads samples. Each engine has its own.
-pub(super) trait SampleConnection: Sized + Send + Sync + 'static {
-    fn open(
-        target: ConnectTarget<'_>,
-    ) -> impl Future<Output = Result<Self, DatabaseReadError>> + Send;
+pub(crate) trait SampleConnection: Sized + Send + Sync + 'static {
+    /// The engine's error, whose message is meant for operators.
+    type Error: From<ClassifierFailed> + Display + Send + Sync;
+
+    fn open(target: ConnectTarget<'_>) -> impl Future<Output = Result<Self, Self::Error>> + Send;
     /// Reads the statistics of the tables of `catalog`.
     fn row_counts(
         &mut self,
         catalog: &Catalog,
-    ) -> impl Future<Output = Result<RowCounts, DatabaseReadError>> + Send;
+    ) -> impl Future<Output = Result<RowCounts, Self::Error>> + Send;
     /// Reads rows that have each column of `relation`, as text. An error means that the connection is lost.
     fn read_sample(
         &mut self,
         catalog: &Catalog,
         relation: &Relation,
         counts: &RowCounts,
-    ) -> impl Future<Output = Result<(SampleOutcome, Vec<ResultRow>), DatabaseReadError>> + Send;
+    ) -> impl Future<Output = Result<(SampleOutcome, Vec<ResultRow>), Self::Error>> + Send;
     fn close(self) -> impl Future<Output = ()> + Send;
 }
 
@@ -230,7 +235,7 @@ fn classify_unsampled_column(
 
 /// The findings for all tables of a database, by OID.
 #[derive(Debug, Default)]
-pub(super) struct DatabaseFindings {
+pub(crate) struct DatabaseFindings {
     by_table: BTreeMap<u32, TableFindings>,
     /// Tables to sample again, because they have grown or were empty.
     to_resample: BTreeSet<u32>,
@@ -248,7 +253,7 @@ pub(super) struct DatabaseFindings {
 impl DatabaseFindings {
     /// Returns the tables that are new, changed or grown, newest first, because a session may be
     /// waiting for a new table. Forgets tables that were dropped.
-    pub(super) fn tables_due_for_sampling<'a>(
+    pub(crate) fn tables_due_for_sampling<'a>(
         &mut self,
         catalog: &'a Catalog,
     ) -> Vec<&'a Relation> {
@@ -339,7 +344,7 @@ impl DatabaseFindings {
     /// Schedules tables that have doubled in size, and unreadable tables whose backoff has elapsed,
     /// to be sampled again.
     /// Unless the edge `was_away`, only a few at a time.
-    pub(super) fn schedule_grown_table_resampling(
+    pub(crate) fn schedule_grown_table_resampling(
         &mut self,
         counts: &RowCounts,
         catalog: &Catalog,
@@ -379,7 +384,7 @@ impl DatabaseFindings {
     }
 
     /// Schedules the empty tables whose samples are oldest to be sampled again.
-    pub(super) fn schedule_empty_table_resampling(&mut self) {
+    pub(crate) fn schedule_empty_table_resampling(&mut self) {
         let empty =
             self.by_table.iter().filter(|(_, examined)| examined.outcome == SampleOutcome::Empty);
         let mut empty: Vec<_> =
@@ -391,7 +396,7 @@ impl DatabaseFindings {
 
     /// Returns the findings for all tables of a catalog in OID order, and whether all tables have
     /// been sampled.
-    pub(super) fn findings_for_catalog(
+    pub(crate) fn findings_for_catalog(
         &self,
         catalog: &Catalog,
     ) -> (Vec<ColumnClassification>, bool) {
@@ -425,13 +430,13 @@ impl DatabaseFindings {
 /// Samples the tables that are due, until all are done or `is_over` reports a newer catalog.
 ///
 /// Findings made before an error are kept, and the next attempt resumes from there.
-pub(super) async fn sample_due_tables(
+pub(crate) async fn sample_due_tables<C: SampleConnection>(
     findings: &Mutex<DatabaseFindings>,
-    upstream: &mut impl SampleConnection,
+    upstream: &mut C,
     catalog: &Catalog,
     classifier: &ColumnClassifierFn,
     is_over: impl Fn() -> bool,
-) -> Result<(), DatabaseReadError> {
+) -> Result<(), C::Error> {
     let due = findings.lock().tables_due_for_sampling(catalog);
     if due.is_empty() {
         return Ok(());
@@ -482,12 +487,12 @@ async fn classify_sample(
     rows: &[ResultRow],
     counted: TableRowStats,
     classifier: &ColumnClassifierFn,
-) -> Result<TableFindings, DatabaseReadError> {
+) -> Result<TableFindings, ClassifierFailed> {
     let mut schedule = SampleSchedule::new(counted, rows.len());
     let table = table_sample_from_rows(relation, rows);
     let classifier = ColumnClassifierFn::clone(classifier);
     let classified = tokio::task::spawn_blocking(move || classifier(&[table]));
-    let mut findings = classified.await.map_err(|_| DatabaseReadError::Classifier)?;
+    let mut findings = classified.await.map_err(|_| ClassifierFailed)?;
 
     let is_unmasked = |at: &usize| findings.get(*at).is_some_and(|it| it.tag.is_none());
     schedule.has_empty_column =

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::postgres::empty_sample_outcome;
 use super::*;
+use crate::engines::postgres::database::sample::empty_sample_outcome;
 
 fn table(oid: u32, name: &str, columns: &[(&str, char)]) -> Relation {
     let column = |(at, (name, category)): (usize, &(&str, char))| Column {

@@ -12,14 +12,15 @@ use writ_edge_mysql::wire::packet::FieldReader;
 use writ_edge_mysql::wire::reply::{ColumnDefinition, ReplyPart, ReplyReader};
 use writ_enforcement::{CancelRequest, DiagnosticMessage};
 
-use super::results::{
+use super::upstream::packets::PacketStream;
+use crate::local_client::results::{
     CancelHandle, FailureKind, ROW_BYTES_MAX, RawValue, ResultSink, StatementError, ValueKind,
 };
+use crate::local_client::{LocalClient, first_keyword};
 use crate::supervision::SessionServices;
-use crate::upstream::mysql::packets::PacketStream;
 
 /// A logged-in session. Dropping it cancels its statement and ends it.
-pub(crate) struct MysqlClient {
+pub(super) struct MysqlClient {
     packets: PacketStream<DuplexStream>,
     /// The session's own errors and notices. They bypass the stream, so no database can imitate one.
     reports: UnboundedReceiver<DiagnosticMessage>,
@@ -39,7 +40,7 @@ impl Drop for MysqlClient {
 }
 
 impl MysqlClient {
-    pub(crate) fn new(
+    pub(super) fn new(
         stream: DuplexStream,
         reports: UnboundedReceiver<DiagnosticMessage>,
         services: Arc<SessionServices>,
@@ -98,14 +99,18 @@ impl MysqlClient {
             }
         }
 
-        let verb = super::first_keyword(sql);
+        let verb = first_keyword(sql);
         Ok(Ok(format!("{} {count}", if verb.is_empty() { "OK" } else { &verb })))
     }
+}
 
+#[async_trait::async_trait]
+impl LocalClient for MysqlClient {
     /// Runs one statement. The session has its row limit since its login.
-    pub(super) async fn run(
+    async fn run(
         &mut self,
         sql: &str,
+        _rows_max: i32,
         sink: &mut dyn ResultSink,
     ) -> Result<String, StatementError> {
         self.is_running = true;
@@ -115,13 +120,21 @@ impl MysqlClient {
         result
     }
 
-    pub(super) fn is_usable(&mut self) -> bool {
+    fn is_usable(&mut self) -> bool {
         // A session that has ended has sent the reason.
         !self.is_running && self.packets.read().now_or_never().is_none()
     }
 
-    pub(super) fn cancel_handle(&self) -> CancelHandle {
+    fn cancel_handle(&self) -> CancelHandle {
         Arc::clone(&self.cancel)
+    }
+
+    fn had_notice(&self) -> bool {
+        false
+    }
+
+    fn enforces_time_limit(&self) -> bool {
+        false
     }
 }
 

@@ -13,7 +13,8 @@ use writ_edge_postgres::wire::write::DiagnosticFrame;
 use writ_enforcement::{CancelRequest, DiagnosticMessage, ReportedDecision};
 use writ_model::Secret;
 
-use super::results::{
+use crate::local_client::LocalClient;
+use crate::local_client::results::{
     CancelHandle, FailureKind, ROW_BYTES_MAX, RawValue, ResultSink, StatementError, ValueKind,
 };
 use crate::supervision::SessionServices;
@@ -22,7 +23,7 @@ use crate::supervision::SessionServices;
 const FRAME_HEADER_BYTES: usize = 5;
 
 /// A logged-in session. Dropping it cancels its statement and ends it.
-pub(crate) struct PostgresClient {
+pub(super) struct PostgresClient {
     stream: BufReader<DuplexStream>,
     decisions: DecisionReports,
     services: Arc<SessionServices>,
@@ -43,7 +44,7 @@ impl Drop for PostgresClient {
 
 impl PostgresClient {
     /// Logs in with a token. The stream continues the protocol after the startup message.
-    pub(crate) async fn open(
+    pub(super) async fn open(
         stream: DuplexStream,
         reports: UnboundedReceiver<DiagnosticMessage>,
         token: &Secret<String>,
@@ -129,9 +130,11 @@ impl PostgresClient {
             }
         }
     }
+}
 
-    /// Runs one statement. The database stops after `rows_max` rows, unless that is 0.
-    pub(super) async fn run(
+#[async_trait::async_trait]
+impl LocalClient for PostgresClient {
+    async fn run(
         &mut self,
         sql: &str,
         rows_max: i32,
@@ -149,16 +152,16 @@ impl PostgresClient {
         result
     }
 
-    pub(super) fn is_usable(&mut self) -> bool {
+    fn is_usable(&mut self) -> bool {
         // A session that has ended has sent the reason.
         !self.is_running && self.stream.fill_buf().now_or_never().is_none()
     }
 
-    pub(super) fn had_notice(&self) -> bool {
+    fn had_notice(&self) -> bool {
         self.had_notice
     }
 
-    pub(super) fn cancel_handle(&self) -> CancelHandle {
+    fn cancel_handle(&self) -> CancelHandle {
         let services = Arc::clone(&self.services);
         let key = self.key.clone();
         Arc::new(move || {
@@ -166,6 +169,10 @@ impl PostgresClient {
                 services.sessions.cancel(key, (services.clock)());
             }
         })
+    }
+
+    fn enforces_time_limit(&self) -> bool {
+        true
     }
 }
 

@@ -29,24 +29,12 @@ pub enum SessionEvent {
     /// The client sent a cancel request on another connection. The requester waits until the sender
     /// is dropped.
     Cancel(oneshot::Sender<()>),
-    /// The planner's row estimate is ready.
-    Estimate(Option<u64>),
-    /// The dry run with this number is over.
-    DryRun(u64, Box<writ_model::approval::impact::DryRunResult>),
+    /// The result of something that the session's engine asked for.
+    Reply(EffectReply),
     /// The session may have reached one of its time limits.
     TimeLimit,
-    /// The delay of a rate-limited statement has elapsed.
-    Wake,
-    /// A cancel request that the session itself sent to the server has finished.
-    CancelSent,
     /// An update on the approval request for the statement with this number.
     Approval(u64, ApprovalUpdate),
-    /// The link and the history of a request for a later run. It precedes the request's first update.
-    RequestDetails(Box<writ_edge_mysql::RequestDetails>),
-    /// The database's catalog was reloaded.
-    DatabaseFresh,
-    /// Reloading the database's catalog failed.
-    DatabaseUnread,
     /// A request for the session's current activity.
     Describe(mpsc::UnboundedSender<ActivityReport>),
     /// The session's principal or credential was revoked.
@@ -57,8 +45,6 @@ pub enum SessionEvent {
     GraceEnded,
     /// The session ends, because its audit records cannot be synced.
     SyncFailed,
-    /// The session ends if its client has not rolled back after a COMMIT or ROLLBACK that could not be recorded.
-    RollbackOverdue,
     /// A principal terminated the session, or the control plane removed the edge.
     Killed(Arc<TerminationNotice>),
     /// The edge is draining or shutting down. The session should end as soon as it is idle.
@@ -67,6 +53,27 @@ pub enum SessionEvent {
     Resume,
     /// The session must end. A second such event also ends its wait for a commit.
     Kill,
+}
+
+/// The result of an effect of a session's core. The event loop passes it to the engine unchanged.
+#[derive(Debug)]
+pub enum EffectReply {
+    /// The planner's row estimate is ready.
+    Estimate(Option<u64>),
+    /// The dry run with this number is over.
+    DryRun(u64, Box<writ_model::approval::impact::DryRunResult>),
+    /// The delay of a rate-limited statement has elapsed.
+    Wake,
+    /// A cancel request that the session itself sent to the server has finished.
+    CancelSent,
+    /// The link and the history of a request for a later run. It precedes the request's first update.
+    RequestDetails(Box<writ_enforcement::RequestDetails>),
+    /// The database's catalog was reloaded.
+    DatabaseFresh,
+    /// Reloading the database's catalog failed.
+    DatabaseUnread,
+    /// The session ends if its client has not rolled back after a COMMIT or ROLLBACK that could not be recorded.
+    RollbackOverdue,
 }
 
 /// A session's report of its current activity.

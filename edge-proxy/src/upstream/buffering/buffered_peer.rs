@@ -6,13 +6,9 @@ use std::task::{Context, Poll};
 
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use writ_edge_postgres::Outbox;
 
-use crate::stream::ClientStream;
 use crate::upstream::UpstreamStream;
-use crate::upstream::buffering::buffer_pool::{
-    POOLED_BUFFER_BYTES, acquire_buffer, release_buffer,
-};
+use crate::upstream::buffering::buffer_pool::{POOLED_BUFFER_BYTES, acquire_buffer};
 use crate::upstream::buffering::read_batching::ReadBatching;
 
 /// Backpressure limit: one side is not read while this many bytes are queued for the other.
@@ -36,75 +32,6 @@ pub struct BufferedPeer<S> {
     batching: Option<Box<ReadBatching>>,
 }
 
-/// The side whose connection failed.
-pub(crate) enum FailedPeer {
-    /// The client connection.
-    Client,
-    /// The server connection.
-    Upstream,
-}
-
-/// Writes queued output to both sides and reads their input. Returns `Ready` if a read completed or
-/// a connection failed.
-pub(crate) fn poll_io(
-    client: &mut BufferedPeer<ClientStream>,
-    mut upstream: Option<&mut BufferedPeer<UpstreamStream>>,
-    outbox: &mut Outbox,
-    cx: &mut Context<'_>,
-) -> Poll<Result<(), FailedPeer>> {
-    if let Poll::Ready(Err(_)) = client.poll_send(&mut outbox.to_client, cx) {
-        return Poll::Ready(Err(FailedPeer::Client));
-    }
-    if let Some(upstream) = &mut upstream {
-        if !outbox.upstream_bytes_mut().is_empty() {
-            upstream.stop_read_batching();
-        }
-        if let Poll::Ready(Err(_)) = upstream.poll_send(outbox.upstream_bytes_mut(), cx) {
-            return Poll::Ready(Err(FailedPeer::Upstream));
-        }
-    }
-
-    let mut read = false;
-    if !client.eof
-        && client.inbox.len() < client.receive_buffer_limit()
-        && outbox.upstream_bytes_mut().len() < BACKLOG_BYTES_MAX
-    {
-        match client.poll_receive(cx) {
-            Poll::Ready(Ok(())) => read = true,
-            Poll::Ready(Err(_)) => return Poll::Ready(Err(FailedPeer::Client)),
-            Poll::Pending => {}
-        }
-    }
-
-    if let Some(upstream) = &mut upstream
-        && !upstream.eof
-        && outbox.to_client.len() < BACKLOG_BYTES_MAX
-    {
-        let before = upstream.inbox.len();
-        match upstream.poll_receive(cx) {
-            Poll::Ready(Ok(())) => {
-                read = true;
-                upstream.update_read_batching(upstream.inbox.len() - before);
-            }
-            Poll::Ready(Err(_)) => return Poll::Ready(Err(FailedPeer::Upstream)),
-            Poll::Pending => upstream.poll_batch_timeout(cx),
-        }
-    }
-
-    if read {
-        return Poll::Ready(Ok(()));
-    }
-
-    // Sessions are idle most of the time, so return empty buffers to the pool.
-    release_buffer(&mut client.inbox);
-    if let Some(upstream) = upstream {
-        release_buffer(&mut upstream.inbox);
-    }
-    release_buffer(&mut outbox.to_client);
-    release_buffer(outbox.upstream_bytes_mut());
-    Poll::Pending
-}
-
 impl BufferedPeer<UpstreamStream> {
     /// Stops read batching, because the next bytes belong to another request or session.
     pub(crate) fn stop_read_batching(&mut self) {
@@ -115,7 +42,7 @@ impl BufferedPeer<UpstreamStream> {
         }
     }
 
-    fn update_read_batching(&mut self, count: usize) {
+    pub(crate) fn update_read_batching(&mut self, count: usize) {
         // The read size grows only for large results.
         if self.batching.is_none() && self.read_bytes > READ_BYTES_MIN {
             self.batching = Some(Box::default());
@@ -127,7 +54,7 @@ impl BufferedPeer<UpstreamStream> {
         }
     }
 
-    fn poll_batch_timeout(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn poll_batch_timeout(&mut self, cx: &mut Context<'_>) {
         if let Some(bulk) = &mut self.batching
             && let Some(tcp) = self.stream.tcp()
         {
@@ -147,19 +74,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
             eof: false,
             unflushed: false,
             batching: None,
-        }
-    }
-
-    /// Returns the size limit of the receive buffer. The limit is raised to fit a message that must
-    /// be inspected whole.
-    fn receive_buffer_limit(&self) -> usize {
-        match writ_edge_postgres::wire::frame::scan_header(&self.inbox) {
-            writ_edge_postgres::wire::frame::FrameScan::Frame(header)
-                if header.total_len <= writ_edge_postgres::client_message_bytes_max(header.tag) =>
-            {
-                header.total_len.max(BACKLOG_BYTES_MAX)
-            }
-            _ => BACKLOG_BYTES_MAX,
         }
     }
 
@@ -198,7 +112,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
         !self.eof && self.poll_receive(cx).map_err(|_| self.eof = true).is_ready()
     }
 
-    fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub(crate) fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         acquire_buffer(&mut self.inbox);
         let room = self.read_bytes as usize;
         self.inbox.reserve(room);

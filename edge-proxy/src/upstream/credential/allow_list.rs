@@ -109,6 +109,7 @@ impl CredentialAllowList {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engines::postgres::upstream::testing::test_database;
 
     #[test]
     fn only_listed_sources_reach_only_listed_hosts() {
@@ -132,7 +133,7 @@ mod tests {
                 host: host.into(),
                 port: 5432,
                 credential: source.parse().expect(source),
-                ..crate::upstream::error::tests::test_database()
+                ..test_database()
             };
             assert_eq!(list.check_database(&database).is_ok(), is_allowed, "{source} to {host}");
             assert!(CredentialAllowList::default().check_database(&database).is_err());

@@ -161,7 +161,7 @@ impl<'a> From<&'a Database> for ConnectTarget<'a> {
 
 /// The credentials of one login, which may take several attempts.
 #[derive(Debug, Default)]
-pub(super) struct UsedCredentials {
+pub(crate) struct UsedCredentials {
     /// The login of the current attempt, once it is read.
     login: Option<StoredLogin>,
     rejected: Vec<StoredLogin>,
@@ -176,7 +176,7 @@ fn check_target_on_allow_list(target: ConnectTarget<'_>) -> Result<(), ConnectEr
 
 impl UsedCredentials {
     /// Prepares an attempt on one server. Returns the user that the secret names, if it is not the configured one.
-    pub(super) async fn prepare_login_attempt(
+    pub(crate) async fn prepare_login_attempt(
         &mut self,
         target: ConnectTarget<'_>,
     ) -> Result<Option<String>, ConnectError> {
@@ -198,7 +198,7 @@ impl UsedCredentials {
     }
 
     /// Returns the password of the current attempt.
-    pub(super) async fn password(
+    pub(crate) async fn password(
         &mut self,
         target: ConnectTarget<'_>,
     ) -> Result<Secret<String>, ConnectError> {
@@ -210,7 +210,7 @@ impl UsedCredentials {
     }
 
     /// Returns true if the server has rejected the credential, and its source now has another.
-    pub(super) async fn should_retry(
+    pub(crate) async fn should_retry(
         &mut self,
         error: &ConnectError,
         target: ConnectTarget<'_>,

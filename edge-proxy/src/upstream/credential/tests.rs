@@ -3,11 +3,12 @@
 use writ_model::config::{CredentialRef, Database, UpstreamTls};
 use writ_model::credential::ClientCertificate;
 
-use crate::upstream::credential::vault::tests::FakeVault;
-use crate::upstream::testing::{PASSWORD, Postgres, ROLES_WITH_CERTIFICATES, query_one};
-use crate::upstream::{
-    ConnectError, ConnectLimits, ConnectTarget, CredentialSources, UpstreamConnection, connect,
+use crate::engines::postgres::upstream::testing::{
+    PASSWORD, Postgres, ROLES_WITH_CERTIFICATES, query_one,
 };
+use crate::engines::postgres::upstream::{UpstreamConnection, connect};
+use crate::upstream::credential::vault::tests::FakeVault;
+use crate::upstream::{ConnectError, ConnectLimits, ConnectTarget, CredentialSources};
 
 const WHO: &str = "SELECT current_user";
 

@@ -10,10 +10,10 @@ use writ_edge_mysql::wire::handshake::{
 };
 use writ_model::Secret;
 
+use crate::engines::mysql::session::connection_ids::greeting_id;
+use crate::engines::mysql::upstream::packets::PacketStream;
 use crate::login::RandomSource;
-use crate::session::mysql::connection_ids::greeting_id;
 use crate::stream::ClientStream;
-use crate::upstream::mysql::packets::PacketStream;
 
 pub(super) type ClientPackets = PacketStream<ClientStream>;
 

@@ -1,7 +1,7 @@
 //! Accepts the clients of one MySQL database. The server speaks first in this protocol, so each database has its own port.
 
 mod handshake;
-pub(crate) mod session_start;
+mod session_start;
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,25 +13,28 @@ use writ_edge_mysql::wire::error::ErrorPacket;
 use writ_edge_mysql::wire::handshake::{Greeting, LoginRequest};
 use writ_edge_mysql::wire::reply::ok_packet;
 use writ_enforcement::DiagnosticMessage;
-use writ_model::config::DatabaseEngine;
 use writ_model::{DatabaseName, SessionChannel, sqlstate};
 
 use self::handshake::{ClientPackets, new_greeting, read_login_request, read_password};
 use self::session_start::{OpenedSession, SessionStart};
-use super::acceptor::ClientAcceptor;
-use super::authentication::{LoginAttempt, authentication_timeout_refusal, disconnected_refusal};
-use super::handshake::close_after_last_message;
-use super::proxy_protocol::read_client_address;
-use crate::database::session_connection::unreachable_refusal;
+use super::ENGINE;
+use super::database::served::MysqlDatabase;
+use super::session::MysqlTask;
+use super::session::connection_ids::ConnectionIds;
+use super::upstream::packets::PacketStream;
+use crate::accept::ClientAcceptor;
+use crate::accept::authenticator::{
+    LoginAttempt, authentication_timeout_refusal, disconnected_refusal,
+};
+use crate::accept::closing::close_after_last_message;
+use crate::accept::proxy_protocol::read_client_address;
+use crate::database::registry::served::downcast_database;
 use crate::identity::verified::VerifiedIdentity;
 use crate::login::RecordedSession;
 use crate::login::delegation::ClientOrigin;
-use crate::refusal::ClientRefusal;
-use crate::session::mysql::MysqlTask;
-use crate::session::mysql::connection_ids::ConnectionIds;
+use crate::refusal::{ClientRefusal, unreachable_refusal};
 use crate::stream::ClientStream;
 use crate::telemetry::{LoginTrace, LoginTraceStep};
-use crate::upstream::mysql::packets::PacketStream;
 
 /// The length to which the password prompt of the `mysql` program cuts its input, in bytes.
 const PROMPT_BYTES_MAX: usize = 79;
@@ -60,7 +63,8 @@ impl MysqlAcceptor {
     pub(crate) async fn serve_connection(self: Arc<Self>, tcp: TcpStream, peer: SocketAddr) {
         // Boxed, so that the login's memory is freed before the session starts.
         if let Some((task, recorded)) = Box::pin(self.log_in(tcp, peer)).await {
-            self.shared.login.close_session(recorded, task.run().await);
+            let summary = recorded.run_task(task).await;
+            self.shared.login.close_session(recorded, summary);
         }
     }
 
@@ -70,7 +74,7 @@ impl MysqlAcceptor {
         peer: SocketAddr,
     ) -> Option<(Box<MysqlTask>, RecordedSession)> {
         let login = &self.shared.login;
-        let mut trace = LoginTrace::begin(login.services.journal.telemetry(), peer).for_mysql();
+        let mut trace = LoginTrace::begin(login.services.journal.telemetry(), peer, ENGINE);
 
         let permit = login.handshake_permits.try_acquire().ok()?;
         let greeted =
@@ -152,10 +156,15 @@ impl MysqlAcceptor {
     async fn server_greeting(&self) -> Result<Arc<Greeting>, ClientRefusal> {
         let login = &self.shared.login;
         let name = self.database.as_str();
-        let state = match login.databases.get(&self.database).and_then(|it| it.latest_state()) {
+        let known = login.databases.get(&self.database);
+        let known = known.and_then(|it| downcast_database::<MysqlDatabase>(&it).ok());
+
+        let state = match known.and_then(|it| it.latest_state()) {
             Some(state) => Some(state),
             None => {
-                login.wait_for_ready_database(name, DatabaseEngine::Mysql).await?.latest_state()
+                let ready = login.wait_for_ready_database(name, ENGINE).await?;
+                let ready = downcast_database::<MysqlDatabase>(&ready)?;
+                ready.latest_state()
             }
         };
         state.map(|it| Arc::clone(&it.greeting)).ok_or_else(|| unreachable_refusal(name))

@@ -8,23 +8,25 @@ use writ_edge_mysql::settings::{READ_ONLY_STATEMENT, ReaderSettings, lock_timeou
 use writ_edge_mysql::wire::handshake::{LoginRequest, UTF8MB4_COLLATION, capability};
 use writ_edge_mysql::{MysqlGate, MysqlSession, MysqlStateSource};
 use writ_enforcement::CancelRequest;
-use writ_model::config::{DatabaseEngine, LoginKind};
-use writ_model::{Secret, sqlstate};
+use writ_model::config::LoginKind;
+use writ_model::sqlstate;
 
 use super::MysqlAcceptor;
-use crate::accept::authentication::LoginAttempt;
-use crate::database::registry::DatabaseHandle;
-use crate::database::session_connection::unreachable_refusal;
+use crate::accept::authenticator::LoginAttempt;
+use crate::database::registry::served::downcast_database;
+use crate::engines::mysql::ENGINE;
+use crate::engines::mysql::database::served::MysqlDatabase;
+use crate::engines::mysql::session::MysqlTask;
+use crate::engines::mysql::session::server_link::read_settings;
+use crate::engines::mysql::upstream::MysqlConnection;
 use crate::identity::verified::VerifiedIdentity;
+use crate::local_client::LocalLogin;
 use crate::login::delegation::ClientOrigin;
 use crate::login::{RecordedSession, SessionOpening};
-use crate::refusal::ClientRefusal;
-use crate::session::mysql::MysqlTask;
-use crate::session::mysql::server_link::read_settings;
+use crate::refusal::{ClientRefusal, unreachable_refusal};
 use crate::stream::ClientStream;
 use crate::telemetry::{LoginTrace, LoginTraceStep};
 use crate::upstream::ConnectError;
-use crate::upstream::mysql::MysqlConnection;
 
 /// The most of a client's program name that is recorded, in bytes. PostgreSQL has the same limit.
 const APPLICATION_NAME_BYTES_MAX: usize = 63;
@@ -50,17 +52,6 @@ pub(super) struct OpenedSession {
     cancel: CancelRequest,
 }
 
-/// The login of a client inside the edge.
-pub(crate) struct LocalLogin {
-    pub(crate) user: String,
-    pub(crate) token: Secret<String>,
-    pub(crate) application: &'static str,
-    pub(crate) origin: ClientOrigin,
-    /// The most rows of a MySQL query that has no LIMIT.
-    pub(crate) rows_max: Option<usize>,
-    pub(crate) masked_columns: Option<crate::stream::MaskedColumnsReport>,
-}
-
 impl MysqlAcceptor {
     /// Serves a client inside the edge. `answer` gets the key that cancels its statements, or the refusal.
     pub(crate) async fn serve_local_client(
@@ -74,7 +65,8 @@ impl MysqlAcceptor {
             Ok(OpenedSession { build_task, recorded, cancel, .. }) => {
                 // If the caller has gone, the stream is closed, which ends the session.
                 let _ = answer.send(Ok(cancel));
-                login.close_session(recorded, build_task(stream).run().await);
+                let summary = recorded.run_task(build_task(stream)).await;
+                login.close_session(recorded, summary);
             }
             Err(refusal) => {
                 let _ = answer.send(Err(ClientRefusal::new(
@@ -95,7 +87,7 @@ impl MysqlAcceptor {
         let login = &self.shared.login;
         let origin = &local.origin;
         let mut trace =
-            LoginTrace::begin(login.services.journal.telemetry(), origin.address).for_mysql();
+            LoginTrace::begin(login.services.journal.telemetry(), origin.address, ENGINE);
         let reserved = login.reserve_session_permit()?;
 
         let current_config = &|| login.databases.config();
@@ -134,10 +126,9 @@ impl MysqlAcceptor {
     ) -> Result<OpenedSession, ClientRefusal> {
         let login = &self.shared.login;
         let name = self.database.as_str();
-        let admitted =
-            login.admit(reserved, identity, name, DatabaseEngine::Mysql, origin.channel).await?;
+        let admitted = login.admit(reserved, identity, name, ENGINE, origin.channel).await?;
         let identity = &admitted.identity;
-        let database = Arc::clone(&admitted.database);
+        let database = downcast_database::<MysqlDatabase>(&admitted.database)?;
 
         let application = request.application_name().chars().filter(|it| matches!(it, ' '..='~'));
         let application: String = application.take(APPLICATION_NAME_BYTES_MAX).collect();
@@ -148,7 +139,7 @@ impl MysqlAcceptor {
         let (gate, terms) = MysqlGate::connect(source, described, now).map_err(|denial| {
             ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step)
         })?;
-        login.begin_deployment(identity, &database).await?;
+        login.begin_deployment(identity, &admitted.database).await?;
 
         let account = gate.account_name().to_owned();
         let profile =
@@ -173,7 +164,6 @@ impl MysqlAcceptor {
         let ids = self.ids.register([greeting_id.unwrap_or(server_id), server_id], process_id);
         let cancel = CancelRequest { process_id, key: registered.cancel_key.clone() };
 
-        let rate = admitted.slot.rate_limiter();
         let epoch = gate.state().config.epoch;
         let status = server.status;
         let opening = SessionOpening {
@@ -186,7 +176,7 @@ impl MysqlAcceptor {
         let (recorded, supervisor) = login.open_session(admitted, registered, opening, trace);
 
         let mut session = MysqlSession::new(gate, profile, settings, status);
-        session.set_rate(rate);
+
         if let Some(id) = &origin.script {
             session.start_script(id.clone());
         }
@@ -200,7 +190,7 @@ impl MysqlAcceptor {
 
 /// Opens the session's connection to the server, and checks that the edge reads SQL as the server does there.
 async fn connect_to_server(
-    served: &DatabaseHandle,
+    served: &MysqlDatabase,
     login: LoginKind,
     mut request: LoginRequest,
     setup: [Option<String>; 3],

@@ -5,8 +5,9 @@ use writ_edge_mysql::accounts::{
 };
 use writ_model::config::{CredentialRef, Database, LimitedLogin, LoginKind};
 
-use crate::database::DatabaseReadError;
-use crate::upstream::mysql::{MysqlConnection, MysqlQueryError};
+use super::MysqlReadError;
+use crate::database::role_setup::RoleSetupError;
+use crate::engines::mysql::upstream::{MysqlConnection, MysqlQueryError};
 use crate::upstream::{ConnectTarget, CredentialSources, read_password};
 
 /// Selects the databases of users that the current account can see.
@@ -18,7 +19,7 @@ const ACCESS_DENIED_ERRORS: [u16; 6] = [1044, 1045, 1142, 1227, 1269, 1410];
 /// Logs in with each of the database's accounts, and checks its privileges.
 pub(crate) async fn read_account_report(
     main: ConnectTarget<'_>,
-) -> Result<AccountReport, DatabaseReadError> {
+) -> Result<AccountReport, MysqlReadError> {
     let mut connection = MysqlConnection::open_internal(main, "").await?;
     let revokes = connection.query("SHOW GLOBAL VARIABLES LIKE 'partial_revokes'").await?;
     let has_partial_revokes = revokes.iter().any(|row| row.last().is_some_and(|it| it == "ON"));
@@ -53,25 +54,38 @@ pub(crate) async fn read_account_report(
     Ok(report)
 }
 
-async fn read_grants(target: ConnectTarget<'_>) -> Result<Vec<Vec<String>>, DatabaseReadError> {
+async fn read_grants(target: ConnectTarget<'_>) -> Result<Vec<Vec<String>>, MysqlReadError> {
     let mut connection = MysqlConnection::open_internal(target, "").await?;
     let rows = connection.query(GRANTS_QUERY).await?;
     connection.close().await;
     Ok(rows)
 }
 
-/// Returns true if the server has refused a statement for lack of a privilege.
-pub(crate) fn is_access_denied(error: &DatabaseReadError) -> bool {
-    matches!(error, DatabaseReadError::Mysql(MysqlQueryError::Server(it)) if ACCESS_DENIED_ERRORS.contains(&it.number))
-}
-
 /// Runs `statements` as the login of `admin`, and gives each account the password that its credential source has.
-pub(crate) async fn set_up_accounts(
+pub async fn set_up_accounts(
     admin: &Database,
     credentials: &CredentialSources,
     statements: &[String],
     logins: &[&LimitedLogin],
-) -> Result<(), DatabaseReadError> {
+) -> Result<(), RoleSetupError> {
+    let result = run_account_setup(admin, credentials, statements, logins).await;
+
+    result.map_err(|error| match &error {
+        MysqlReadError::Query(MysqlQueryError::Server(it))
+            if ACCESS_DENIED_ERRORS.contains(&it.number) =>
+        {
+            RoleSetupError::NotPermitted(error.to_string())
+        }
+        _ => RoleSetupError::Failed(error.to_string()),
+    })
+}
+
+async fn run_account_setup(
+    admin: &Database,
+    credentials: &CredentialSources,
+    statements: &[String],
+    logins: &[&LimitedLogin],
+) -> Result<(), MysqlReadError> {
     let mut connection =
         MysqlConnection::open_internal(ConnectTarget { database: admin, credentials }, "").await?;
     connection.query("SET sql_mode = 'NO_BACKSLASH_ESCAPES'").await?;

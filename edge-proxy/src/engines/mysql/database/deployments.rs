@@ -8,9 +8,11 @@ use writ_edge_postgres::used_columns::UsedColumns;
 use writ_model::ColumnRef;
 use writ_mysql::quote_name;
 
-use crate::database::mysql::accounts::read_account_report;
-use crate::database::mysql::{CATALOG_TIMEOUT_SECONDS, open_reader, read_listing};
-use crate::database::registry::DatabaseHandle;
+use super::accounts::read_account_report;
+use super::served::MysqlDatabase;
+use super::{CATALOG_TIMEOUT_SECONDS, open_reader, read_listing};
+use crate::database::deployment::{DeploymentConnections, DeploymentReader};
+use crate::database::registry::served::refresh_database;
 
 /// Returns a query for the hashes of a column's first values, in the form that [`DatabaseSnapshot::add_samples`] takes.
 /// A copy may differ in case.
@@ -23,47 +25,62 @@ fn value_hashes_query(ColumnRef { schema, relation, column }: &ColumnRef) -> Str
     )
 }
 
-/// Reads the definitions, and samples the sensitive columns and those that `before` lacks.
-pub(super) async fn read_definitions_and_samples(
-    served: &DatabaseHandle,
-    before: Option<&DatabaseSnapshot>,
-) -> Result<DatabaseSnapshot, String> {
-    let state = served.refresh().await.then(|| served.latest_state()).flatten();
-    let tables = &state.as_ref().ok_or("its catalog is not available")?.tables;
+#[async_trait::async_trait]
+impl DeploymentReader for MysqlDatabase {
+    /// Sessions do not track the columns that they use, so this samples the sensitive columns and those that `before` lacks.
+    async fn read_snapshot(
+        &self,
+        before: Option<&DatabaseSnapshot>,
+        _used: &UsedColumns,
+    ) -> Result<DatabaseSnapshot, String> {
+        let state = if refresh_database(self).await { self.latest_state() } else { None };
+        let tables = &state.as_ref().ok_or("its catalog is not available")?.tables;
 
-    let opened = open_reader(served.main_login_target(), "", CATALOG_TIMEOUT_SECONDS).await;
-    let mut connection = opened.map_err(|it| it.to_string())?;
-    let listing = read_listing(&mut connection).await.map_err(|it| it.to_string())?;
-    let mut snapshot = DatabaseSnapshot::from_objects(
-        &tables.catalog.shared,
-        tables.sensitive.list(),
-        listing.objects(),
-    );
+        let opened = open_reader(self.main_login_target(), "", CATALOG_TIMEOUT_SECONDS).await;
+        let mut connection = opened.map_err(|it| it.to_string())?;
+        let listing = read_listing(&mut connection).await.map_err(|it| it.to_string())?;
+        let mut snapshot = DatabaseSnapshot::from_objects(
+            &tables.catalog.shared,
+            tables.sensitive.list(),
+            listing.objects(),
+        );
 
-    connection.query("SET group_concat_max_len = 1000000").await.map_err(|it| it.to_string())?;
-    for column in snapshot.columns_to_sample(before, &UsedColumns::default()).concat() {
-        // The main login may be unable to read a table, and then so is the deployment.
-        if let Ok(rows) = connection.query(value_hashes_query(&column)).await {
-            let rows: Vec<Vec<_>> =
-                rows.into_iter().map(|row| row.into_iter().map(Some).collect()).collect();
-            snapshot.add_samples(&[column], &rows);
+        connection
+            .query("SET group_concat_max_len = 1000000")
+            .await
+            .map_err(|it| it.to_string())?;
+        for column in snapshot.columns_to_sample(before, &UsedColumns::default()).concat() {
+            // The main login may be unable to read a table, and then so is the deployment.
+            if let Ok(rows) = connection.query(value_hashes_query(&column)).await {
+                let rows: Vec<Vec<_>> =
+                    rows.into_iter().map(|row| row.into_iter().map(Some).collect()).collect();
+                snapshot.add_samples(&[column], &rows);
+            }
         }
+
+        connection.close().await;
+        Ok(snapshot)
     }
 
-    connection.close().await;
-    Ok(snapshot)
-}
-
-/// Returns the findings of `writ databases harden --check`, or `None` if the database has no limited account.
-pub(super) async fn read_account_problems(
-    served: &DatabaseHandle,
-) -> Result<Option<BTreeSet<String>>, String> {
-    if served.database().writer.is_none() && served.database().restricted.is_none() {
-        return Ok(None);
+    async fn wait_until_blocking_others(&self, _connections: &DeploymentConnections) -> bool {
+        false
     }
-    let problems =
-        read_account_report(served.main_login_target()).await.map_err(|it| it.to_string())?.limited;
-    let lines =
-        problems.iter().map(|it| format!("{}, {}: {}", it.account, it.object, it.description));
-    Ok(Some(lines.map(|it| it.replace(char::is_control, "?")).collect()))
+
+    /// Sessions list no connections. Each cancels its own statement when it ends.
+    async fn end_connections(&self, _connections: &DeploymentConnections) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn read_login_problems(&self) -> Result<Option<BTreeSet<String>>, String> {
+        if !self.has_limited_logins() {
+            return Ok(None);
+        }
+        let problems = read_account_report(self.main_login_target())
+            .await
+            .map_err(|it| it.to_string())?
+            .limited;
+        let lines =
+            problems.iter().map(|it| format!("{}, {}: {}", it.account, it.object, it.description));
+        Ok(Some(lines.map(|it| it.replace(char::is_control, "?")).collect()))
+    }
 }

@@ -2,9 +2,11 @@
 //! reads all of them.
 
 pub(crate) mod accounts;
+mod deployments;
 pub(crate) mod estimate;
 mod row_peaks;
 mod sample;
+pub(crate) mod served;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,12 +23,13 @@ use writ_mysql::catalog::{
 use writ_node::Clock;
 
 use self::row_peaks::RowPeaks;
-use super::sampler_task::TableSamplerHandle;
-use super::view_publisher::ViewPublisher;
-use super::watch::{CatalogSource, DatabaseWatch, ServerObservations};
-use super::{ColumnClassifierFn, DatabaseReadError, DatabaseView, EngineView};
-use crate::upstream::mysql::{MysqlConnection, MysqlQueryError};
-use crate::upstream::{ConnectTarget, CredentialSources};
+use super::upstream::{MysqlConnection, MysqlQueryError};
+use crate::database::sample::ClassifierFailed;
+use crate::database::sampler_task::TableSamplerHandle;
+use crate::database::view_publisher::ViewPublisher;
+use crate::database::watch::{CatalogSource, ServerObservations};
+use crate::database::{ColumnClassifierFn, DatabaseView, DatabaseWatch};
+use crate::upstream::{ConnectError, ConnectTarget, CredentialSources};
 
 /// The pause after a poll, as a multiple of its duration. The polls take at most 5 % of one core of the server.
 const PAUSE_PER_POLL_DURATION: u32 = 20;
@@ -40,12 +43,31 @@ const SKIPPED_TABLE_WARNINGS: [&str; 2] = ["1205", "1684"];
 /// Selects the maximum number of concurrent connections that the edge's account may have.
 const CONNECTION_LIMIT_QUERY: &str = "SELECT IF(@@max_user_connections > 0, LEAST(@@max_user_connections, @@max_connections), @@max_connections)";
 
+/// An error while reading a database. The messages are meant for operators.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum MysqlReadError {
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    #[error("the catalog could not be read: {0}")]
+    Query(#[from] MysqlQueryError),
+    #[error("the database returned a result in an unexpected format")]
+    Shape,
+    #[error(transparent)]
+    Classifier(#[from] ClassifierFailed),
+    #[error("the catalog could not be read completely: {0}")]
+    Incomplete(String),
+    #[error(
+        "the server has version {0}; Writ needs MySQL 8.0.23 or MariaDB 10.6, or a later version"
+    )]
+    UnsupportedVersion(String),
+}
+
 /// Opens a connection whose statements have a time limit, and that no global setting of the server affects.
 pub(crate) async fn open_reader(
     target: ConnectTarget<'_>,
     database: &str,
     timeout_seconds: u32,
-) -> Result<MysqlConnection, DatabaseReadError> {
+) -> Result<MysqlConnection, MysqlReadError> {
     let mut connection = MysqlConnection::open_internal(target, database).await?;
     let specific = match connection.greeting.version.contains("MariaDB") {
         true => format!("max_statement_time = {timeout_seconds}"),
@@ -84,14 +106,14 @@ struct MysqlCatalogSource {
 async fn read_definitions(
     connection: &mut MysqlConnection,
     sql: &str,
-) -> Result<Vec<TextRow>, DatabaseReadError> {
+) -> Result<Vec<TextRow>, MysqlReadError> {
     let rows = connection.query(sql).await?;
     if connection.warning_count > 0 {
         for warning in connection.query("SHOW WARNINGS").await? {
             if let [_, number, message] = warning.as_slice()
                 && SKIPPED_TABLE_WARNINGS.contains(&number.as_str())
             {
-                return Err(DatabaseReadError::Incomplete(message.clone()));
+                return Err(MysqlReadError::Incomplete(message.clone()));
             }
         }
     }
@@ -101,11 +123,11 @@ async fn read_definitions(
 /// Reads all definitions on a connection from [`open_reader`].
 pub(crate) async fn read_listing(
     connection: &mut MysqlConnection,
-) -> Result<CatalogListing, DatabaseReadError> {
-    let server = connection.query(SERVER_QUERY).await?.pop().ok_or(DatabaseReadError::Shape)?;
-    let text = server.first().ok_or(DatabaseReadError::Shape)?;
+) -> Result<CatalogListing, MysqlReadError> {
+    let server = connection.query(SERVER_QUERY).await?.pop().ok_or(MysqlReadError::Shape)?;
+    let text = server.first().ok_or(MysqlReadError::Shape)?;
     let version = ServerVersion::parse(text).filter(|it| it.is_supported());
-    let version = version.ok_or_else(|| DatabaseReadError::UnsupportedVersion(text.clone()))?;
+    let version = version.ok_or_else(|| MysqlReadError::UnsupportedVersion(text.clone()))?;
     let mut listing = CatalogListing { server, ..CatalogListing::default() };
     for (rows, sql) in listing.definitions.iter_mut().zip(catalog_queries(version)) {
         *rows = read_definitions(connection, &sql).await?;
@@ -116,21 +138,21 @@ pub(crate) async fn read_listing(
 /// Reads the definitions and the sizes of the tables now, for `writ policy`.
 pub(crate) async fn read_catalog_snapshot(
     target: ConnectTarget<'_>,
-) -> Result<CatalogSnapshot, DatabaseReadError> {
+) -> Result<CatalogSnapshot, MysqlReadError> {
     let mut connection = open_reader(target, "", CATALOG_TIMEOUT_SECONDS).await?;
     let listing = read_listing(&mut connection).await?;
     let estimates = connection.query(ROW_ESTIMATES_QUERY).await?;
     connection.close().await;
     writ_mysql::decision::catalog_snapshot(&listing, &estimates, target.database)
-        .ok_or(DatabaseReadError::Shape)
+        .ok_or(MysqlReadError::Shape)
 }
 
 impl MysqlCatalogSource {
-    async fn refresh_view(&mut self) -> Result<Arc<DatabaseView>, DatabaseReadError> {
+    async fn refresh_view(&mut self) -> Result<Arc<DatabaseView>, MysqlReadError> {
         if let Some(connection) = self.connection.take() {
             match self.poll(connection).await {
                 // A restart ended the connection since the last poll, and a session may be waiting for this catalog.
-                Err(DatabaseReadError::Mysql(MysqlQueryError::Lost(_))) => {}
+                Err(MysqlReadError::Query(MysqlQueryError::Lost(_))) => {}
                 outcome => return outcome,
             }
         }
@@ -138,10 +160,8 @@ impl MysqlCatalogSource {
         let mut connection =
             open_reader(target, &self.database.dbname, CATALOG_TIMEOUT_SECONDS).await?;
         let limit = connection.query(CONNECTION_LIMIT_QUERY).await?;
-        let limit = limit
-            .first()
-            .and_then(|row| row.first()?.parse().ok())
-            .ok_or(DatabaseReadError::Shape)?;
+        let limit =
+            limit.first().and_then(|row| row.first()?.parse().ok()).ok_or(MysqlReadError::Shape)?;
         self.observations.connections_max.store(limit, Ordering::Relaxed);
         self.poll(connection).await
     }
@@ -149,7 +169,7 @@ impl MysqlCatalogSource {
     async fn poll(
         &mut self,
         mut connection: MysqlConnection,
-    ) -> Result<Arc<DatabaseView>, DatabaseReadError> {
+    ) -> Result<Arc<DatabaseView>, MysqlReadError> {
         let asked = (self.clock)();
         let started = Instant::now();
         let inputs =
@@ -162,10 +182,8 @@ impl MysqlCatalogSource {
             self.rebuild_if_changed(&mut connection, inputs).await?;
         }
 
-        let (server, _) = self.known.as_ref().ok_or(DatabaseReadError::Shape)?;
-        let view = self
-            .views
-            .publish(Arc::clone(&server.catalog.shared), || EngineView::Mysql(server.clone()));
+        let (server, _) = self.known.as_ref().ok_or(MysqlReadError::Shape)?;
+        let view = self.views.publish(Arc::clone(&server.catalog.shared), || server.clone());
         self.observations.as_of.fetch_max(asked.0, Ordering::Relaxed);
 
         // Reuse the connection only after success: an error leaves it in an unknown state.
@@ -177,7 +195,7 @@ impl MysqlCatalogSource {
         &mut self,
         connection: &mut MysqlConnection,
         mut inputs: CatalogInputs,
-    ) -> Result<(), DatabaseReadError> {
+    ) -> Result<(), MysqlReadError> {
         let mut estimates = connection.query(ROW_ESTIMATES_QUERY).await?;
         self.sizes_checked_at = Instant::now();
         self.peaks.raise_estimates(&mut estimates, self.sizes_checked_at);
@@ -194,11 +212,8 @@ impl MysqlCatalogSource {
         let before = self.known.as_ref().map(|(it, _)| Arc::clone(&it.catalog));
         let rows = Arc::clone(&inputs);
         let build = move || rows.listing.to_catalog(&estimates, before.as_deref());
-        let catalog = tokio::task::spawn_blocking(build)
-            .await
-            .ok()
-            .flatten()
-            .ok_or(DatabaseReadError::Shape)?;
+        let catalog =
+            tokio::task::spawn_blocking(build).await.ok().flatten().ok_or(MysqlReadError::Shape)?;
 
         self.views.sample_new_catalog(&catalog.shared).await;
         let server = ServerDescription {
@@ -230,22 +245,22 @@ impl CatalogSource for MysqlCatalogSource {
     }
 }
 
-impl DatabaseWatch {
-    /// Starts watching a MySQL or MariaDB server. Errors are logged, and the task retries indefinitely.
-    pub(super) fn start_mysql(
-        database: Database,
-        credentials: Arc<CredentialSources>,
-        classifier: ColumnClassifierFn,
-        clock: Clock,
-        idle_after: Option<Duration>,
-    ) -> Self {
-        let sampler = TableSamplerHandle::start::<sample::MysqlSampler>(
-            database.clone(),
-            Arc::clone(&credentials),
-            classifier,
-        );
+/// Starts watching a MySQL or MariaDB server. Errors are logged, and the task retries indefinitely.
+fn start_watching(
+    database: Database,
+    credentials: Arc<CredentialSources>,
+    classifier: ColumnClassifierFn,
+    clock: Clock,
+    idle_after: Option<Duration>,
+) -> DatabaseWatch {
+    let sampler = TableSamplerHandle::start::<sample::MysqlSampler>(
+        database.clone(),
+        Arc::clone(&credentials),
+        classifier,
+    );
 
-        Self::spawn(database.name.clone(), idle_after, |views, observations| MysqlCatalogSource {
+    DatabaseWatch::spawn(database.name.clone(), idle_after, |views, observations| {
+        MysqlCatalogSource {
             database,
             credentials,
             clock,
@@ -256,6 +271,6 @@ impl DatabaseWatch {
             poll_duration: Duration::ZERO,
             views: ViewPublisher::new(sampler, views),
             observations,
-        })
-    }
+        }
+    })
 }

@@ -9,7 +9,8 @@ use writ_model::{Catalog, Column, Relation};
 use writ_mysql::catalog::ROW_ESTIMATES_QUERY;
 use writ_mysql::quote_name;
 
-use super::{PAUSE_PER_POLL_DURATION, open_reader};
+use super::{MysqlReadError, PAUSE_PER_POLL_DURATION, open_reader};
+use crate::database::STATEMENT_TIMEOUT;
 use crate::database::sample::empty_columns::{
     SEARCHED_ROWS, empty_column_indexes, keep_only_columns,
 };
@@ -17,8 +18,7 @@ use crate::database::sample::{
     SAMPLE_ROWS_MAX, SAMPLE_VALUE_CHARS_MAX, SampleConnection, SampleOutcome,
 };
 use crate::database::table_growth::{RowCounts, TableRowStats};
-use crate::database::{DatabaseReadError, STATEMENT_TIMEOUT};
-use crate::upstream::mysql::{MysqlConnection, MysqlQueryError};
+use crate::engines::mysql::upstream::{MysqlConnection, MysqlQueryError};
 use crate::upstream::{ConnectTarget, ResultRow};
 
 /// The error for a lock that was not granted in time.
@@ -107,13 +107,15 @@ impl MysqlSampler {
 }
 
 impl SampleConnection for MysqlSampler {
-    async fn open(target: ConnectTarget<'_>) -> Result<Self, DatabaseReadError> {
+    type Error = MysqlReadError;
+
+    async fn open(target: ConnectTarget<'_>) -> Result<Self, MysqlReadError> {
         let connection = open_reader(target, "", STATEMENT_TIMEOUT.as_secs() as u32).await?;
         Ok(Self { connection, stats: HashMap::new(), stats_valid_until: Instant::now() })
     }
 
     /// The server does not count written rows. Each second with a write therefore counts as more rows than a table has.
-    async fn row_counts(&mut self, catalog: &Catalog) -> Result<RowCounts, DatabaseReadError> {
+    async fn row_counts(&mut self, catalog: &Catalog) -> Result<RowCounts, MysqlReadError> {
         let started = Instant::now();
         if started >= self.stats_valid_until {
             let rows = self.connection.query(ROW_ESTIMATES_QUERY).await?;
@@ -147,7 +149,7 @@ impl SampleConnection for MysqlSampler {
         catalog: &Catalog,
         relation: &Relation,
         _: &RowCounts,
-    ) -> Result<(SampleOutcome, Vec<ResultRow>), DatabaseReadError> {
+    ) -> Result<(SampleOutcome, Vec<ResultRow>), MysqlReadError> {
         let table = format!("{}.{} AS t", quote_name(&relation.schema), quote_name(&relation.name));
         let mut rows = match self.select(relation, &table).await {
             Ok(rows) if rows.is_empty() => return Ok((SampleOutcome::Empty, rows)),

@@ -12,13 +12,13 @@ use writ_model::config::LoginKind;
 use writ_mysql::EdgeCall;
 
 use super::MysqlTask;
-use crate::database::mysql::accounts::read_account_report;
-use crate::database::mysql::read_catalog_snapshot;
 use crate::database::registry::DatabaseHandle;
+use crate::engines::mysql::database::accounts::read_account_report;
+use crate::engines::mysql::database::read_catalog_snapshot;
+use crate::engines::mysql::upstream::MysqlConnection;
 use crate::supervision::FINAL_FLUSH_TIMEOUT;
 use crate::upstream::UpstreamStream;
 use crate::upstream::buffering::buffered_peer::BufferedPeer;
-use crate::upstream::mysql::MysqlConnection;
 
 /// One connection on which a session exchanges packets.
 pub(super) struct ServerLink {

@@ -1,5 +1,7 @@
 //! Logs in to a MySQL or MariaDB server, with the method that it requests.
 
+use std::fmt::Display;
+
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use writ_edge_mysql::wire::error::ErrorPacket;
 use writ_edge_mysql::wire::handshake::{
@@ -12,9 +14,10 @@ use writ_model::config::{CredentialRef, Database, UpstreamTls};
 
 use super::MysqlConnection;
 use super::packets::PacketStream;
-use crate::upstream::credential::{ConnectTarget, UsedCredentials};
-use crate::upstream::error::{ConnectError, ServerError};
-use crate::upstream::{UpstreamStream, format_host_port, stream, tls};
+use crate::upstream::{
+    ConnectError, ConnectTarget, ServerError, UpstreamStream, UsedCredentials, format_host_port,
+    stream, tls,
+};
 
 const NATIVE_PASSWORD: &str = "mysql_native_password";
 /// The method of cloud logins, whose password is a token.
@@ -24,9 +27,11 @@ const LOGIN_PACKETS_MAX: usize = 4;
 /// The errors for a wrong user or password.
 const ACCESS_DENIED_ERRORS: [u16; 2] = [1045, 1698];
 
-#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
-fn io_error(error: std::io::Error) -> ConnectError {
-    ConnectError::MysqlProtocol(error.to_string())
+/// Returns the error for a peer that violated the protocol, or closed the connection.
+fn protocol_error(reason: impl Display) -> ConnectError {
+    ConnectError::Protocol(format!(
+        "{reason}; check that the database's host and port are those of MySQL or MariaDB"
+    ))
 }
 
 fn refused_error(database: &Database, reason: String, is_rejected: bool) -> ConnectError {
@@ -48,7 +53,7 @@ fn unexpected_packet_error(database: &Database, payload: &[u8]) -> ConnectError 
             message: error.to_string(),
             sqlstate: error.sqlstate,
         }),
-        None => ConnectError::MysqlProtocol("the server sent an unexpected packet".to_owned()),
+        None => protocol_error("the server sent an unexpected packet"),
     }
 }
 
@@ -89,7 +94,7 @@ pub(super) async fn log_in(
         used.prepare_login_attempt(target).await?.unwrap_or_else(|| database.username.clone());
 
     let mut plain = PacketStream::new(stream::connect_tcp(database).await?, 0);
-    let payload = plain.read_login_packet().await.map_err(io_error)?;
+    let payload = plain.read_login_packet().await.map_err(protocol_error)?;
     let greeting =
         Greeting::parse(&payload).ok_or_else(|| unexpected_packet_error(database, &payload))?;
 
@@ -125,12 +130,12 @@ pub(super) async fn log_in(
         plain
             .write(request.encode().get(..TLS_REQUEST_BYTES).unwrap_or_default())
             .await
-            .map_err(io_error)?;
+            .map_err(protocol_error)?;
         let tls = tls::handshake(target, plain.stream, Some(used)).await?;
         PacketStream::new(UpstreamStream::Tls(Box::new(tls)), plain.sequence)
     };
 
-    packets.write(&request.encode()).await.map_err(io_error)?;
+    packets.write(&request.encode()).await.map_err(protocol_error)?;
     let status = authenticate(&mut packets, database, &password).await?;
     Ok(MysqlConnection { packets, greeting, status, warning_count: 0 })
 }
@@ -142,7 +147,7 @@ async fn authenticate(
     password: &Secret<String>,
 ) -> Result<u16, ConnectError> {
     for _ in 0..LOGIN_PACKETS_MAX {
-        let payload = packets.read_login_packet().await.map_err(io_error)?;
+        let payload = packets.read_login_packet().await.map_err(protocol_error)?;
         let response = if let Some(challenge) = AuthChallenge::parse_switch(&payload) {
             respond(database, &challenge, password)?
         } else if payload == FAST_AUTHENTICATION {
@@ -159,8 +164,8 @@ async fn authenticate(
         } else {
             return Err(unexpected_packet_error(database, &payload));
         };
-        packets.write(&response).await.map_err(io_error)?;
+        packets.write(&response).await.map_err(protocol_error)?;
     }
 
-    Err(ConnectError::MysqlProtocol("the server sent too many packets during login".to_owned()))
+    Err(protocol_error("the server sent too many packets during login"))
 }

@@ -15,9 +15,10 @@ use writ_edge_mysql::wire::reply::{ReplyPart, ReplyReader, parse_text_row};
 use writ_mysql::catalog::TextRow;
 
 use self::packets::PacketStream;
-use super::credential::{ConnectTarget, UsedCredentials};
-use super::error::ConnectError;
-use super::{ConnectLimits, UpstreamStream, with_connect_timeout};
+use crate::upstream::{
+    ConnectError, ConnectLimits, ConnectTarget, UpstreamStream, UsedCredentials,
+    with_connect_timeout,
+};
 
 /// The most bytes of a result of the edge's own.
 const RESULT_BYTES_MAX: usize = 256 * 1024 * 1024;

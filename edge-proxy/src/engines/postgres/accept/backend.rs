@@ -8,17 +8,19 @@ use writ_edge_postgres::policy_gate::PolicyGate;
 use writ_model::PrincipalId;
 use writ_model::config::LoginKind;
 
+use super::mask_settings::{mask_parameters, planner_settings_for_masking};
 use crate::database::registry::DatabaseHandle;
-use crate::database::session_connection::{
+use crate::engines::postgres::database::served::PostgresDatabase;
+use crate::engines::postgres::database::session_connection::{
     LOGIN_KIND_PARAMETER, ROLE_PARAMETER, connect, login_failed_refusal, pool_acquire_refusal,
     set_role_failed_refusal,
 };
+use crate::engines::postgres::session::{PooledLink, UpstreamLink};
+use crate::engines::postgres::upstream::UpstreamConnection;
+use crate::engines::postgres::upstream::pool::ServerGreeting;
 use crate::mask_key::MaskKey;
 use crate::refusal::ClientRefusal;
-use crate::session::task::{PooledLink, UpstreamLink};
-use crate::upstream::UpstreamConnection;
 use crate::upstream::buffering::buffered_peer::BufferedPeer;
-use crate::upstream::pool::ServerGreeting;
 
 /// Returns the startup parameters that depend on the session's principal: its role and the masking
 /// settings.
@@ -32,7 +34,7 @@ pub(super) fn principal_startup_parameters(
     }
     if gate.login_kind() != LoginKind::Main {
         // Its masks are constants, so it needs no key.
-        let without_key = MaskKey::planner_settings_for_masking(gate.has_masked_data());
+        let without_key = planner_settings_for_masking(gate.has_masked_data());
         let login = format!(
             "{} {:?}",
             gate.login_kind().as_str(),
@@ -41,7 +43,7 @@ pub(super) fn principal_startup_parameters(
         return without_key.chain([(LOGIN_KIND_PARAMETER.to_owned(), login)]).collect();
     }
     let role = gate.role().map(|role| (ROLE_PARAMETER.to_owned(), role.to_owned()));
-    mask_key.startup_parameters(gate.has_masked_data()).chain(role).collect()
+    mask_parameters(mask_key, gate.has_masked_data()).chain(role).collect()
 }
 
 /// Checks that the server reports the expected role, in case an intermediary dropped or changed the
@@ -76,7 +78,7 @@ pub(super) fn main_login_parameters(parameters: &[(String, String)]) -> Vec<(Str
 /// Opens the session's own database connection or, with transaction pooling, gets its pool key and
 /// greeting.
 pub(super) async fn open_upstream_link(
-    served: &Arc<DatabaseHandle>,
+    served: &PostgresDatabase,
     principal: &PrincipalId,
     is_pooled: bool,
     parameters: Vec<(String, String)>,

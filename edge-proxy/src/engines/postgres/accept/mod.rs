@@ -13,64 +13,60 @@ use writ_edge_postgres::policy_gate::{DatabaseStateSource, PolicyGate};
 use writ_edge_postgres::wire::startup::StartupMessage;
 use writ_edge_postgres::{Session, SessionNames};
 use writ_enforcement::{CancelRequest, DiagnosticMessage};
-use writ_model::SessionChannel;
 use writ_model::approval::script::SCRIPT_APPLICATION_NAME;
-use writ_model::config::{DatabaseEngine, LoginKind};
+use writ_model::config::LoginKind;
 use writ_model::limits::SessionTerms;
-use writ_model::sqlstate;
+use writ_model::{SessionChannel, sqlstate};
 
-use crate::accept::authentication::{Authenticator, accepts_certificates};
-use crate::accept::handshake::{
-    HandshakeOutcome, close_gracefully, close_with_error, run_handshake,
-};
-use crate::accept::startup_parameters::ClientParameters;
-use crate::accept::tls;
+use self::authentication::{accepts_certificates, authenticate, channel_binding};
+use self::handshake::{HandshakeOutcome, close_with_error, run_handshake};
+use self::startup_parameters::ClientParameters;
+use super::ENGINE;
+use super::database::served::PostgresDatabase;
+use super::session::greeting::{self, client_encoding};
+use super::session::main_login::MainLoginLink;
+use super::session::{PostgresTask, PostgresTaskParts, UpstreamLink};
+use super::upstream::pool::ServerGreeting;
+use crate::accept::ClientAcceptor;
+use crate::accept::closing::close_gracefully;
+use crate::accept::proxy_protocol::read_client_address;
+use crate::database::registry::served::downcast_database;
 use crate::limits::LimitKind;
 use crate::login::delegation::ClientOrigin;
-use crate::login::{
-    AdmittedLogin, LoginService, RecordedSession, RegisteredSession, SessionOpening,
-};
-use crate::mask_key::MaskKey;
+use crate::login::{AdmittedLogin, RecordedSession, RegisteredSession, SessionOpening};
 use crate::refusal::ClientRefusal;
-use crate::session::greeting::{self, client_encoding};
-use crate::session::main_login::MainLoginLink;
-use crate::session::task::{SessionTask, SessionTaskParts, UpstreamLink};
 use crate::stream::ClientStream;
-use crate::takeover::cancel_router::{CancelRequestOutcome, CancelRouter};
+use crate::takeover::cancel_router::CancelRequestOutcome;
 use crate::telemetry::{LoginTrace, LoginTraceStep};
-use crate::upstream::pool::ServerGreeting;
 
+mod authentication;
 mod backend;
+pub mod handshake;
+pub(crate) mod mask_settings;
+pub(super) mod script_client;
+mod startup_parameters;
+#[cfg(test)]
+mod testing;
 
-/// Handles new client connections, from the TLS handshake to the end of the session.
-pub struct ClientAcceptor {
-    /// The steps that all engines share.
-    pub login: Arc<LoginService>,
-    /// TLS with the edge's own certificate.
-    pub tls: tls::ServerTlsProvider,
-    /// Authenticates clients.
-    pub authenticator: Authenticator,
-    /// The ways in which clients may connect.
-    pub transport: crate::accept::ClientTransport,
-    /// Routes cancel requests.
-    pub cancels: Arc<CancelRouter>,
-    /// The key for hash masks.
-    pub mask_key: MaskKey,
+/// Handles new connections to the main port, from the TLS handshake to the end of the session.
+pub(super) struct PostgresAcceptor {
+    pub(super) shared: Arc<ClientAcceptor>,
 }
 
 /// A session's origin, and the channel binding data of its connection.
-pub(crate) type BoundOrigin = (ClientOrigin, scram::ChannelBindingData);
+pub(super) type BoundOrigin = (ClientOrigin, scram::ChannelBindingData);
 
 /// A client that has asked for a script connection, and is not authenticated yet.
-pub(crate) struct ScriptHandshake {
-    pub(super) stream: ClientStream,
-    pub(super) startup: StartupMessage,
-    pub(super) address: SocketAddr,
+struct ScriptHandshake {
+    stream: ClientStream,
+    startup: StartupMessage,
+    address: SocketAddr,
 }
 
 /// A client that is authenticated and allowed to use its database.
 struct AdmittedClient {
     gate: PolicyGate,
+    database: Arc<PostgresDatabase>,
     link: UpstreamLink,
     main_login: Option<Box<MainLoginLink>>,
     greeting: ServerGreeting,
@@ -80,15 +76,16 @@ struct AdmittedClient {
     login: AdmittedLogin,
 }
 
-impl ClientAcceptor {
+impl PostgresAcceptor {
     /// Serves one connection until it closes. Returns the client instead if it wants to send a script.
-    pub(crate) async fn serve_connection(
-        self: Arc<Self>,
+    async fn serve_connection(
+        self,
         mut tcp: TcpStream,
         address: SocketAddr,
     ) -> Option<Box<ScriptHandshake>> {
-        let mut login = LoginTrace::begin(self.login.services.journal.telemetry(), address);
-        let Ok(opens) = Arc::clone(&self.login.handshake_permits).try_acquire_owned() else {
+        let mut login =
+            LoginTrace::begin(self.shared.login.services.journal.telemetry(), address, ENGINE);
+        let Ok(opens) = Arc::clone(&self.shared.login.handshake_permits).try_acquire_owned() else {
             self.note_non_postgres_client(
                 address,
                 "too many connections have not sent a startup message",
@@ -97,14 +94,12 @@ impl ClientAcceptor {
         };
 
         let (acceptor, bound_to) = self.tls_acceptor();
-        let proxies = &self.transport.proxies;
+        let proxies = &self.shared.transport.proxies;
         let opening = Box::pin(async move {
-            let client = super::proxy_protocol::read_client_address(proxies, &mut tcp, address)
-                .await?
-                .map_err(Box::new);
+            let client = read_client_address(proxies, &mut tcp, address).await?.map_err(Box::new);
             run_handshake(tcp, &acceptor).await.map(|outcome| (outcome, client))
         });
-        let opening = tokio::time::timeout(self.login.limits.login_timeout(), opening).await;
+        let opening = tokio::time::timeout(self.shared.login.limits.login_timeout(), opening).await;
         drop(opens);
 
         match opening {
@@ -119,7 +114,7 @@ impl ClientAcceptor {
             Ok(Ok((HandshakeOutcome::Session(stream, startup), Ok(address)))) => {
                 login.finish_step(LoginTraceStep::Tls);
                 let channel = SessionChannel::Native;
-                let session = (self.login.new_session_id)();
+                let session = (self.shared.login.new_session_id)();
                 let origin = ClientOrigin {
                     address,
                     is_tls: stream.is_tls(),
@@ -146,38 +141,41 @@ impl ClientAcceptor {
 
     /// Returns the TLS acceptor for the next client, and the matching SCRAM channel binding data.
     fn tls_acceptor(&self) -> (TlsAcceptor, scram::ChannelBindingData) {
-        let tls = self.tls.current();
-        let asks = accepts_certificates(self.login.databases.config().as_deref());
-        (tls.acceptor(asks).clone(), tls.channel_binding.clone())
+        let tls = self.shared.tls.current();
+        let asks = accepts_certificates(self.shared.login.databases.config().as_deref());
+        (tls.acceptor(asks).clone(), channel_binding(&tls))
     }
 
     /// Handles a cancel request. As in PostgreSQL, the connection stays open until the request has
     /// been delivered. A client that waits for the close knows that its next statement will not be
     /// cancelled.
     async fn handle_cancel(&self, request: &CancelRequest, address: SocketAddr) {
-        let now = (self.login.services.clock)();
-        let heard = self.login.limits.accepts_cancel_from(address.ip(), now);
-        let outcome =
-            if heard { self.cancels.cancel(request).await } else { CancelRequestOutcome::TooMany };
+        let now = (self.shared.login.services.clock)();
+        let heard = self.shared.login.limits.accepts_cancel_from(address.ip(), now);
+        let outcome = if heard {
+            self.shared.cancels.cancel(request).await
+        } else {
+            CancelRequestOutcome::TooMany
+        };
         match outcome {
             CancelRequestOutcome::Reached => {}
             CancelRequestOutcome::InVain => {
-                self.login.limits.record_invalid_cancel(address.ip(), now)
+                self.shared.login.limits.record_invalid_cancel(address.ip(), now)
             }
             CancelRequestOutcome::TooMany => {
-                self.login.services.metrics.count_limit_refusal(LimitKind::Cancels)
+                self.shared.login.services.metrics.count_limit_refusal(LimitKind::Cancels)
             }
         }
     }
 
     fn note_non_postgres_client(&self, address: SocketAddr, reason: &str) {
-        self.login.services.metrics.connections_refused.add(1);
+        self.shared.login.services.metrics.connections_refused.add(1);
         tracing::debug!(%address, reason, "not a PostgreSQL client");
     }
 
     /// Logs a client in, and runs its session.
-    pub(crate) async fn run_session(
-        self: Arc<Self>,
+    pub(super) async fn run_session(
+        self,
         stream: ClientStream,
         startup: StartupMessage,
         origin: Box<BoundOrigin>,
@@ -189,7 +187,8 @@ impl ClientAcceptor {
         else {
             return;
         };
-        self.login.close_session(recorded, task.run().await);
+        let summary = recorded.run_task(task).await;
+        self.shared.login.close_session(recorded, summary);
     }
 
     /// Logs the client in. Returns `None` if it was refused or has disconnected.
@@ -199,11 +198,12 @@ impl ClientAcceptor {
         startup: StartupMessage,
         origin: Box<BoundOrigin>,
         mut login: LoginTrace,
-    ) -> Option<(Box<SessionTask>, RecordedSession)> {
+    ) -> Option<(Box<PostgresTask>, RecordedSession)> {
         let (admitted, entered) =
             self.admit_or_refuse(&mut stream, &startup, &origin, &mut login).await?;
         let AdmittedClient {
             gate,
+            database,
             login: admitted,
             link,
             main_login,
@@ -222,8 +222,6 @@ impl ClientAcceptor {
             return None;
         }
 
-        let database = Arc::clone(&admitted.database);
-        let rate = admitted.slot.rate_limiter();
         let opening = SessionOpening {
             profile: &profile,
             terms: &terms,
@@ -232,7 +230,7 @@ impl ClientAcceptor {
             channel: origin.0.channel,
         };
         let (recorded, supervisor) =
-            self.login.open_session(admitted, entered, opening, &mut login);
+            self.shared.login.open_session(admitted, entered, opening, &mut login);
 
         let encoding = client_encoding(&greeted.parameters);
         let login_kind = gate.login_kind();
@@ -241,7 +239,7 @@ impl ClientAcceptor {
             UpstreamLink::Shared(_) => Session::pooled(gate, profile, encoding),
         };
         writ_edge_postgres::login_change::set_initial_login(&mut core, login_kind);
-        core.set_rate(rate);
+
         if let Some(id) = origin.0.script {
             core.start_script(id);
         }
@@ -251,8 +249,8 @@ impl ClientAcceptor {
                 .for_each(|(name, value)| core.note_startup_setting(name, value));
         }
 
-        let parts = SessionTaskParts { session: core, client: stream, link, main_login, database };
-        Some((SessionTask::new(parts, supervisor), recorded))
+        let parts = PostgresTaskParts { session: core, client: stream, link, main_login, database };
+        Some((PostgresTask::new(parts, supervisor), recorded))
     }
 
     /// Admits the client and registers its session, or tells the client why not.
@@ -264,13 +262,15 @@ impl ClientAcceptor {
         login: &mut LoginTrace,
     ) -> Option<(AdmittedClient, RegisteredSession)> {
         let admitted = self.admit_client(stream, startup, origin, login).await;
-        match admitted.and_then(|it| {
-            Ok((
-                self.login.register_session(&it.login, &it.profile, startup.cancel_key_bytes())?,
-                it,
-            ))
-        }) {
-            Ok((entered, admitted)) => Some((admitted, entered)),
+        let registered = admitted.and_then(|client| {
+            let key_bytes = startup.cancel_key_bytes();
+            let entered =
+                self.shared.login.register_session(&client.login, &client.profile, key_bytes)?;
+            Ok((client, entered))
+        });
+
+        match registered {
+            Ok(registered) => Some(registered),
             Err(refused) => {
                 login.finish_refused_login(refused.code, origin.0.is_tls);
                 self.refuse_client(stream, startup, origin.0.address, refused).await;
@@ -279,7 +279,7 @@ impl ClientAcceptor {
         }
     }
 
-    pub(super) async fn refuse_client(
+    async fn refuse_client(
         &self,
         stream: &mut ClientStream,
         startup: &StartupMessage,
@@ -288,54 +288,64 @@ impl ClientAcceptor {
     ) {
         let message = DiagnosticMessage::fatal(refused.code, &refused.reason, &refused.hint);
         let _ = tokio::time::timeout(
-            self.login.limits.login_timeout(),
+            self.shared.login.limits.login_timeout(),
             close_with_error(stream, &message),
         )
         .await;
         let names = ["user", "database"].map(|it| startup.get(it).unwrap_or_default().to_owned());
-        self.login.record_refusal(address, names, refused);
+        self.shared.login.record_refusal(address, names, refused);
+    }
+
+    /// Authenticates the client, and gives it a place among the sessions of its database.
+    async fn authenticate_and_admit(
+        &self,
+        stream: &mut ClientStream,
+        startup: &StartupMessage,
+        (origin, bound_to): &BoundOrigin,
+        login: &mut LoginTrace,
+    ) -> Result<AdmittedLogin, ClientRefusal> {
+        let shared = &*self.shared;
+        if matches!(stream, ClientStream::Plain(_)) && !shared.transport.plaintext {
+            return Err(tls_required_refusal());
+        }
+
+        let reserved = shared.login.reserve_session_permit()?;
+        let newest = || shared.login.databases.config();
+        let ip = origin.address.ip();
+        let proven =
+            authenticate(&shared.authenticator, stream, startup, &newest, ip, bound_to).await?;
+        login.finish_step(LoginTraceStep::Authentication);
+
+        let database = startup.get("database").or(startup.get("user")).unwrap_or_default();
+        shared.login.admit(reserved, proven, database, ENGINE, origin.channel).await
     }
 
     async fn admit_client(
         &self,
         stream: &mut ClientStream,
         startup: &StartupMessage,
-        (origin, bound_to): &BoundOrigin,
+        bound_origin: &BoundOrigin,
         login: &mut LoginTrace,
     ) -> Result<AdmittedClient, ClientRefusal> {
-        if matches!(stream, ClientStream::Plain(_)) && !self.transport.plaintext {
-            return Err(tls_required_refusal());
-        }
-
-        let reserved = self.login.reserve_session_permit()?;
-        let newest = || self.login.databases.config();
-        let ip = origin.address.ip();
-        let proven =
-            self.authenticator.authenticate(stream, startup, &newest, ip, bound_to).await?;
-        login.finish_step(LoginTraceStep::Authentication);
-
+        let admitted = self.authenticate_and_admit(stream, startup, bound_origin, login).await?;
+        let origin = &bound_origin.0;
+        let proven = &admitted.identity;
         let principal = proven.principal().clone();
-        let database = startup.get("database").or(startup.get("user")).unwrap_or_default();
-        let admitted = self
-            .login
-            .admit(reserved, proven, database, DatabaseEngine::Postgresql, origin.channel)
-            .await?;
-        let AdmittedLogin { identity: proven, database: served, .. } = &admitted;
+        let served = downcast_database::<PostgresDatabase>(&admitted.database)?;
 
         let mut asked = ClientParameters::read(startup)?;
         let application = asked.application_name();
         let client = origin.describe_client(proven, &application);
 
-        let now = (self.login.services.clock)();
-        let current: Arc<dyn DatabaseStateSource> =
-            Arc::clone(served) as Arc<dyn DatabaseStateSource>;
+        let now = (self.shared.login.services.clock)();
+        let current = Arc::clone(&served) as Arc<dyn DatabaseStateSource>;
         let mut gate = PolicyGate::connect(current, client, SessionNames::default(), now).map_err(
             |denial| ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step),
         )?;
         asked.refuse_extension_settings(gate.catalog())?;
 
         let session = origin.session.clone();
-        let deployment = self.login.begin_deployment(proven, served).await?;
+        let deployment = self.shared.login.begin_deployment(proven, &admitted.database).await?;
         let is_pooled = deployment.is_none() && origin.script.is_none() && served.pool().is_some();
         // A pooled connection belongs to no single session, so it carries no session id.
         let own = (!is_pooled).then_some(&session);
@@ -346,35 +356,44 @@ impl ClientAcceptor {
         terms.lock_timeout.into_iter().for_each(|max| asked.cap_lock_timeout(max));
         let mut parameters =
             asked.into_upstream_parameters(&principal, own, label.as_ref(), gate.is_read_only());
-        parameters.extend(backend::principal_startup_parameters(&gate, &self.mask_key));
+        parameters.extend(backend::principal_startup_parameters(&gate, &self.shared.mask_key));
         let main_login = (gate.login_kind() == LoginKind::Writer)
             .then(|| MainLoginLink::new(backend::main_login_parameters(&parameters)));
 
         gate.set_session_ownership_check(
-            self.login.sessions.session_ownership_check(principal.clone()),
+            self.shared.login.sessions.session_ownership_check(principal.clone()),
         );
         gate.set_application_name_label(label);
 
         let (link, greeting) = tokio::select! {
             biased;
-            linked = backend::open_upstream_link(served, &principal, is_pooled, parameters) => linked?,
+            linked = backend::open_upstream_link(&served, &principal, is_pooled, parameters) => linked?,
             () = stream.wait_closed() => return Err(client_gone_refusal()),
         };
         if let (Some(deployment), UpstreamLink::Own { cancel_key, .. }) = (deployment, &link) {
-            deployment.add_backend_pid(cancel_key.process_id);
+            deployment.connections.add(cancel_key.process_id);
             gate.track_used_columns(Arc::clone(&deployment.used_columns));
         }
         login.finish_step(LoginTraceStep::Connection);
 
         let database_role = greeting.names.role.clone();
-        backend::verify_server_reported_role(&gate, &database_role, served)?;
+        backend::verify_server_reported_role(&gate, &database_role, &served)?;
         gate.set_initial_name_resolution(&greeting.names, own_path);
         let profile = admitted.session_profile(origin, gate.actor(), application, database_role);
-        Ok(AdmittedClient { gate, login: admitted, link, main_login, greeting, profile, terms })
+        Ok(AdmittedClient {
+            gate,
+            database: served,
+            login: admitted,
+            link,
+            main_login,
+            greeting,
+            profile,
+            terms,
+        })
     }
 }
 
-pub(super) fn tls_required_refusal() -> ClientRefusal {
+fn tls_required_refusal() -> ClientRefusal {
     ClientRefusal::new(
         sqlstate::AUTHENTICATION,
         "this edge requires TLS",

@@ -5,22 +5,28 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio_util::sync::CancellationToken;
 use writ_edge_postgres::wire::write::framed;
 use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
-use writ_model::{Secret, sqlstate};
-use writ_node::token::VerifiedToken;
-use writ_proto::v1::{self, query_update::Update};
+use writ_model::sqlstate;
+use writ_proto::v1;
+use writ_proto::v1::query_update::Update;
 
-use super::acceptor::{ClientAcceptor, ScriptHandshake, tls_required_refusal};
-use super::authentication::authentication_timeout_refusal;
-use super::handshake::close_gracefully;
+use super::authentication::authenticate_with_token;
+use super::{PostgresAcceptor, ScriptHandshake, tls_required_refusal};
+use crate::accept::authenticator::authentication_timeout_refusal;
+use crate::accept::closing::close_gracefully;
+use crate::local_client::LocalConnector;
 use crate::refusal::ClientRefusal;
+use crate::scripts::{ScriptJob, TokenCaller};
 use crate::stream::ClientStream;
 
 /// The longest Query, in bytes. A script that is somewhat too long gets a better error when it is checked.
@@ -28,41 +34,65 @@ const QUERY_BYTES_MAX: usize = 16 * SHOWN_TEXT_BYTES_MAX;
 /// The attributes of a result column of the type `text`.
 const TEXT_COLUMN: &[u8] = b"\0\0\0\0\0\0\0\0\0\x19\xff\xff\xff\xff\xff\xff\0\0";
 
-/// An authenticated user of a script or a query.
-pub(crate) struct TokenCaller {
-    pub(crate) token: Secret<String>,
-    pub(crate) verified: VerifiedToken,
-    pub(crate) address: SocketAddr,
-    pub(crate) is_tls: bool,
-    /// The name of the database.
-    pub(crate) database: String,
-}
-
 /// The connection of a client that has sent its script.
-pub(crate) struct ScriptConnection {
+struct ScriptConnection {
     stream: ClientStream,
     _permit: OwnedSemaphorePermit,
 }
 
-impl ClientAcceptor {
+/// Serves a connection to the PostgreSQL port until it closes.
+pub(crate) async fn serve_session_or_script(
+    connector: Arc<LocalConnector>,
+    tcp: TcpStream,
+    address: SocketAddr,
+) {
+    let acceptor = PostgresAcceptor { shared: Arc::clone(&connector.acceptor) };
+    let Some(handshake) = acceptor.serve_connection(tcp, address).await else { return };
+
+    // Boxed, so that ordinary sessions do not reserve the memory.
+    let serve = Box::pin(async move {
+        let acceptor = PostgresAcceptor { shared: Arc::clone(&connector.acceptor) };
+        let Some((connection, caller, script)) = acceptor.accept_script(*handshake).await else {
+            return;
+        };
+        let (updates, outgoing) = unbounded_channel();
+        let stop = CancellationToken::new();
+        let connector = LocalConnector::clone(&connector);
+        let job =
+            ScriptJob { connector, caller, is_from_console: false, updates, stop: stop.clone() };
+
+        let send = async {
+            let _disconnected = connection.send_updates(outgoing).await;
+            stop.cancel();
+        };
+        tokio::join!(job.serve(script), send);
+    });
+    serve.await;
+}
+
+impl PostgresAcceptor {
     /// Authenticates the client and reads its script, or tells the client why not.
-    pub(crate) async fn accept_script(
+    async fn accept_script(
         &self,
         handshake: ScriptHandshake,
     ) -> Option<(ScriptConnection, TokenCaller, v1::QueryScript)> {
         let ScriptHandshake { mut stream, startup, address } = handshake;
         let login = async {
-            if matches!(stream, ClientStream::Plain(_)) && !self.transport.plaintext {
+            if matches!(stream, ClientStream::Plain(_)) && !self.shared.transport.plaintext {
                 return Err(tls_required_refusal());
             }
-            let permit = self.login.reserve_session_permit()?;
+            let permit = self.shared.login.reserve_session_permit()?;
 
             let user = startup.get("user").unwrap_or_default();
-            let config = || self.login.databases.config();
-            let (token, verified) = self
-                .authenticator
-                .authenticate_with_token(&mut stream, user, &config, address.ip())
-                .await?;
+            let config = || self.shared.login.databases.config();
+            let (token, verified) = authenticate_with_token(
+                &self.shared.authenticator,
+                &mut stream,
+                user,
+                &config,
+                address.ip(),
+            )
+            .await?;
             let database = startup.get("database").unwrap_or_default().to_owned();
             let caller =
                 TokenCaller { token, verified, address, is_tls: stream.is_tls(), database };
@@ -78,7 +108,7 @@ impl ClientAcceptor {
             Ok((permit, caller, script))
         };
 
-        let login = tokio::time::timeout(self.login.limits.login_timeout(), login).await;
+        let login = tokio::time::timeout(self.shared.login.limits.login_timeout(), login).await;
         match login.unwrap_or_else(|_| Err(authentication_timeout_refusal())) {
             Ok((permit, caller, script)) => {
                 Some((ScriptConnection { stream, _permit: permit }, caller, script))
@@ -118,10 +148,7 @@ async fn read_script(stream: &mut ClientStream) -> io::Result<v1::QueryScript> {
 
 impl ScriptConnection {
     /// Sends the updates until there are no more. Returns early if the client disconnects.
-    pub(crate) async fn send_updates(
-        mut self,
-        mut updates: UnboundedReceiver<Update>,
-    ) -> io::Result<()> {
+    async fn send_updates(mut self, mut updates: UnboundedReceiver<Update>) -> io::Result<()> {
         let mut out = BytesMut::new();
         framed(b'T', &mut out, |out| {
             out.put_i16(1);

@@ -10,10 +10,11 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use writ_edge_postgres::wire::startup::ALPN;
 use writ_model::Timestamp;
 use writ_node::NodeIdentity;
 
-use super::ServerTlsProvider;
+use crate::accept::tls::ServerTlsProvider;
 
 /// The SSLRequest packet.
 pub(crate) const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
@@ -34,7 +35,7 @@ pub(crate) fn localhost_tls() -> (ServerTlsProvider, CertificateDer<'static>) {
         config_key: Vec::new(),
         key_version: 0,
     }));
-    (ServerTlsProvider::new(identity).expect("a listener"), certificate.der().clone())
+    (ServerTlsProvider::new(identity, ALPN).expect("a listener"), certificate.der().clone())
 }
 
 /// Performs a TLS handshake as a client that trusts `certificate` and offers these ALPN protocols.

@@ -13,16 +13,18 @@ use writ_model::Catalog;
 use writ_model::config::Database;
 use writ_node::Clock;
 
-use super::{DatabaseReadError, expect_single_text_value, run_query};
-use crate::database::census::{CensusPorts, ServerCensus};
+use super::census::ServerCensus;
+use super::{
+    PostgresReadError, READER_CONNECT_LIMITS, expect_single_text_value, grants,
+    open_internal_connection, run_query,
+};
+use crate::database::census::CensusPorts;
 use crate::database::sampler_task::TableSamplerHandle;
 use crate::database::view_publisher::ViewPublisher;
 use crate::database::watch::{CatalogSource, DatabaseWatch, ServerObservations};
-use crate::database::{
-    ColumnClassifierFn, DatabaseView, EngineView, READER_CONNECT_LIMITS, grants,
-    open_internal_connection,
-};
-use crate::upstream::{ConnectTarget, CredentialSources, QueryError, UpstreamConnection};
+use crate::database::{ColumnClassifierFn, DatabaseView};
+use crate::engines::postgres::upstream::{QueryError, UpstreamConnection};
+use crate::upstream::{ConnectTarget, CredentialSources};
 
 /// The number of attempts to read the catalog with all unlocked definitions. After that, it is read
 /// without any definitions.
@@ -37,7 +39,7 @@ pub(super) async fn read_catalog(
     before: Option<Arc<Catalog>>,
     unread: &DefinitionOids,
     built_ins: Option<BuiltInObjects>,
-) -> Result<ParsedCatalog, DatabaseReadError> {
+) -> Result<ParsedCatalog, PostgresReadError> {
     let mut left_out = DefinitionOids::default();
     if !unread.is_empty() {
         left_out = query_locked_definitions(upstream).await?;
@@ -53,7 +55,7 @@ pub(super) async fn read_catalog(
         match run_query(upstream, &query).await {
             Ok(rows) => break expect_single_text_value(rows)?,
             // An object that a definition references is locked, or was dropped concurrently.
-            Err(DatabaseReadError::Query(error))
+            Err(PostgresReadError::Query(error))
                 if tries < READ_ATTEMPTS_MAX && error.connection_is_usable() =>
             {
                 tracing::debug!(%error, tries, "retrying the catalog query with fewer definitions");
@@ -69,13 +71,13 @@ pub(super) async fn read_catalog(
         parse_catalog_with_built_ins(&json, before.as_deref(), built_ins.unwrap_or_default())
     })
     .await;
-    Ok(parsed.map_err(|_| DatabaseReadError::Shape)??)
+    Ok(parsed.map_err(|_| PostgresReadError::Shape)??)
 }
 
 /// Returns the definitions that reference objects locked by other sessions.
 pub(super) async fn query_locked_definitions(
     upstream: &mut UpstreamConnection,
-) -> Result<DefinitionOids, DatabaseReadError> {
+) -> Result<DefinitionOids, PostgresReadError> {
     Ok(parse_locked_definition_oids(&expect_single_text_value(
         run_query(upstream, LOCKED_DEFINITIONS_QUERY).await?,
     )?)?)
@@ -118,12 +120,12 @@ struct PostgresCatalogSource {
 
 impl PostgresCatalogSource {
     /// Returns the current view, reloading it if the database has changed.
-    async fn refresh_catalog_view(&mut self) -> Result<Arc<DatabaseView>, DatabaseReadError> {
+    async fn refresh_catalog_view(&mut self) -> Result<Arc<DatabaseView>, PostgresReadError> {
         if let Some(upstream) = self.connection.take() {
             match self.poll_catalog_and_census(upstream).await {
                 // A restart or a failover ended the connection since the last poll. A session may be
                 // waiting for this catalog, so connect again now.
-                Err(DatabaseReadError::Query(error)) if !error.connection_is_usable() => {}
+                Err(PostgresReadError::Query(error)) if !error.connection_is_usable() => {}
                 outcome => return outcome,
             }
         }
@@ -134,7 +136,7 @@ impl PostgresCatalogSource {
     async fn poll_catalog_and_census(
         &mut self,
         mut upstream: UpstreamConnection,
-    ) -> Result<Arc<DatabaseView>, DatabaseReadError> {
+    ) -> Result<Arc<DatabaseView>, PostgresReadError> {
         let asked = (self.clock)();
         let view = self.reload_if_changed(&mut upstream).await?;
         self.observations.as_of.fetch_max(asked.0, Ordering::Relaxed);
@@ -149,16 +151,16 @@ impl PostgresCatalogSource {
         Ok(view)
     }
 
-    async fn connect(&self) -> Result<UpstreamConnection, DatabaseReadError> {
+    async fn connect(&self) -> Result<UpstreamConnection, PostgresReadError> {
         let target = ConnectTarget { database: &self.database, credentials: &self.credentials };
         let opened =
             open_internal_connection(target, &READER_CONNECT_LIMITS, CATALOG_TIMEOUT).await;
-        let is_pooler = matches!(opened, Err(DatabaseReadError::Pooler));
+        let is_pooler = matches!(opened, Err(PostgresReadError::Pooler));
         self.observations.is_behind_pooler.store(is_pooler, Ordering::Relaxed);
         let mut upstream = opened?;
         let connections =
             expect_single_text_value(run_query(&mut upstream, CONNECTION_LIMIT_QUERY).await?)?;
-        let connections = connections.parse().map_err(|_| DatabaseReadError::Shape)?;
+        let connections = connections.parse().map_err(|_| PostgresReadError::Shape)?;
         self.observations.connections_max.store(connections, Ordering::Relaxed);
         Ok(upstream)
     }
@@ -166,7 +168,7 @@ impl PostgresCatalogSource {
     async fn reload_if_changed(
         &mut self,
         upstream: &mut UpstreamConnection,
-    ) -> Result<Arc<DatabaseView>, DatabaseReadError> {
+    ) -> Result<Arc<DatabaseView>, PostgresReadError> {
         // Before the catalog: a change in between then shows as a new fingerprint next time.
         let asked = (self.clock)();
         let mut fingerprint =
@@ -182,7 +184,7 @@ impl PostgresCatalogSource {
             None => self.reload_catalog(upstream, known.as_deref()).await?,
         };
         self.fingerprint = fingerprint;
-        Ok(self.views.publish(catalog, || EngineView::Postgresql(self.grants.clone())))
+        Ok(self.views.publish(catalog, || self.grants.clone()))
     }
 
     /// Reloads the catalog after the database has changed.
@@ -190,7 +192,7 @@ impl PostgresCatalogSource {
         &mut self,
         upstream: &mut UpstreamConnection,
         known: Option<&DatabaseView>,
-    ) -> Result<Arc<Catalog>, DatabaseReadError> {
+    ) -> Result<Arc<Catalog>, PostgresReadError> {
         let built_ins_fingerprint =
             expect_single_text_value(run_query(upstream, BUILT_INS_FINGERPRINT_QUERY).await?)?;
         let built_ins = match known {
@@ -225,7 +227,7 @@ impl PostgresCatalogSource {
         &mut self,
         upstream: &mut UpstreamConnection,
         catalog: &Arc<Catalog>,
-    ) -> Result<Arc<Catalog>, DatabaseReadError> {
+    ) -> Result<Arc<Catalog>, PostgresReadError> {
         if self.unread.is_empty()
             || self.unread.is_subset(&query_locked_definitions(upstream).await?)
         {
@@ -244,42 +246,38 @@ impl PostgresCatalogSource {
     }
 }
 
-impl DatabaseWatch {
-    /// Starts watching a PostgreSQL database. Requires a tokio runtime. Errors are logged, and the task
-    /// retries indefinitely.
-    #[must_use]
-    pub fn start(
-        database: Database,
-        credentials: Arc<CredentialSources>,
-        classifier: ColumnClassifierFn,
-        clock: Clock,
-        census: Option<CensusPorts>,
-        idle_after: Option<Duration>,
-    ) -> Self {
-        let sampler = TableSamplerHandle::start::<UpstreamConnection>(
-            database.clone(),
-            Arc::clone(&credentials),
-            classifier,
-        );
+/// Starts watching a PostgreSQL database. Requires a tokio runtime. Errors are logged, and the task
+/// retries indefinitely.
+pub(super) fn start_watching(
+    database: Database,
+    credentials: Arc<CredentialSources>,
+    classifier: ColumnClassifierFn,
+    clock: Clock,
+    census: Option<CensusPorts>,
+    idle_after: Option<Duration>,
+) -> DatabaseWatch {
+    let sampler = TableSamplerHandle::start::<UpstreamConnection>(
+        database.clone(),
+        Arc::clone(&credentials),
+        classifier,
+    );
 
-        Self::spawn(database.name.clone(), idle_after, |publish, observations| {
-            PostgresCatalogSource {
-                census: census.map(|ports| {
-                    ServerCensus::new(ports, database.clone(), Arc::clone(&credentials))
-                }),
-                database,
-                credentials,
-                clock,
-                connection: None,
-                fingerprint: String::new(),
-                built_ins_fingerprint: String::new(),
-                unread: DefinitionOids::default(),
-                views: ViewPublisher::new(sampler, publish),
-                grants: grants::PrivilegesByLogin::new(),
-                observations,
-            }
-        })
-    }
+    DatabaseWatch::spawn(database.name.clone(), idle_after, |publish, observations| {
+        PostgresCatalogSource {
+            census: census
+                .map(|ports| ServerCensus::new(ports, database.clone(), Arc::clone(&credentials))),
+            database,
+            credentials,
+            clock,
+            connection: None,
+            fingerprint: String::new(),
+            built_ins_fingerprint: String::new(),
+            unread: DefinitionOids::default(),
+            views: ViewPublisher::new(sampler, publish),
+            grants: grants::PrivilegesByLogin::new(),
+            observations,
+        }
+    })
 }
 
 impl CatalogSource for PostgresCatalogSource {

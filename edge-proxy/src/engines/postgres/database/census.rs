@@ -9,8 +9,11 @@ use writ_audit::{LoginRole, RecordBody, ServerDatabase, ServerRoles, ServerSessi
 use writ_model::Timestamp;
 use writ_model::config::{Database, LoginKind};
 
-use super::{DatabaseReadError, run_query};
-use crate::upstream::{CredentialSources, ResultRow, UpstreamConnection, server_database_key};
+use super::{PostgresReadError, run_query};
+use crate::database::CensusPorts;
+use crate::database::census::{census_target, record_census_end};
+use crate::engines::postgres::upstream::UpstreamConnection;
+use crate::upstream::{CredentialSources, ResultRow, server_database_key};
 
 /// The longest delay between a server accepting a session and counting it in its statistics.
 const STATISTICS_LAG_MAX: Duration = Duration::from_secs(11);
@@ -27,21 +30,6 @@ const SESSION_COUNT_QUERY: &str = "SELECT to_jsonb(d) ->> 'sessions', \
 const LOGIN_ROLES_QUERY: &str = "SELECT rolname, rolname = session_user, rolsuper, \
     CASE WHEN isfinite(rolvaliduntil) THEN (extract(epoch FROM rolvaliduntil) * 1000000)::int8 END \
     FROM pg_roles WHERE rolcanlogin ORDER BY rolname";
-
-/// Appends an audit record, and returns true if it did. Records are accepted only once this
-/// process has started its own records.
-pub type AuditRecordSink = Arc<dyn Fn(RecordBody) -> bool + Send + Sync>;
-
-/// Settings and dependencies shared by the censuses of all databases.
-#[derive(Clone)]
-pub struct CensusPorts {
-    /// The sink for audit records.
-    pub records: AuditRecordSink,
-    /// The time at which this process started counting the connections that it opens.
-    pub process_since: Timestamp,
-    /// The interval between queries to a server.
-    pub interval: Duration,
-}
 
 /// The periodic session and role census of one database.
 pub(super) struct ServerCensus {
@@ -89,7 +77,7 @@ impl ServerCensus {
         &mut self,
         upstream: &mut UpstreamConnection,
         now: Timestamp,
-    ) -> Result<(), DatabaseReadError> {
+    ) -> Result<(), PostgresReadError> {
         let place = census_target(
             &self.database,
             &server_database_key(&upstream.cancel_key.server, &self.database.dbname),
@@ -146,7 +134,7 @@ impl ServerCensus {
         upstream: &mut UpstreamConnection,
         target: ServerDatabase,
         now: Timestamp,
-    ) -> Result<(), DatabaseReadError> {
+    ) -> Result<(), PostgresReadError> {
         let rows = run_query(upstream, LOGIN_ROLES_QUERY).await?;
         let is = |row: &ResultRow, at: usize| text_column(row, at) == Some("t");
         let role = |row: &ResultRow| LoginRole {
@@ -177,34 +165,5 @@ impl ServerCensus {
             self.roles = Some((now, roles));
         }
         Ok(())
-    }
-}
-
-fn census_target(database: &Database, server: &str) -> ServerDatabase {
-    ServerDatabase {
-        database: database.name.clone(),
-        environment: database.environment.clone(),
-        server: server.to_owned(),
-    }
-}
-
-/// Records, for each server of a database, that this process opens no more connections to it.
-pub(crate) fn record_census_end(
-    ports: &CensusPorts,
-    database: &Database,
-    credentials: &CredentialSources,
-) {
-    for server in database.servers().unwrap_or_default() {
-        let place = census_target(database, &server_database_key(&server, &database.dbname));
-        let count = credentials.connection_counts.counter_for(&place.server);
-        (ports.records)(RecordBody::ServerSessions(ServerSessions {
-            database: place,
-            server_count: None,
-            counted_since: None,
-            process_since: ports.process_since,
-            opened_count: count.opened_lower_bound(),
-            opened_max: count.opened_upper_bound(),
-            is_last: true,
-        }));
     }
 }

@@ -17,8 +17,9 @@ use writ_model::text::format_thousands;
 use writ_model::{Catalog, JointDigest, PrincipalId};
 
 use super::estimate::{EstimateRequest, parse_explain_row_estimate, set_session_context_sql};
-use super::{DatabaseReadError, READER_CONNECT_LIMITS, open_internal_connection, run_query};
-use crate::upstream::{ConnectTarget, QueryError, QueryParameters, UpstreamConnection};
+use super::{PostgresReadError, READER_CONNECT_LIMITS, open_internal_connection, run_query};
+use crate::engines::postgres::upstream::{QueryError, QueryParameters, UpstreamConnection};
+use crate::upstream::ConnectTarget;
 
 /// The `statement_timeout` of a dry run.
 const STATEMENT_TIME_MAX: Duration = Duration::from_secs(5);
@@ -100,7 +101,7 @@ impl DryRuns {
         };
         let result = tokio::time::timeout(TOTAL_TIME_MAX, work)
             .await
-            .unwrap_or(Err(DatabaseReadError::Silent));
+            .unwrap_or(Err(PostgresReadError::Silent));
 
         recent.push_back((principal.clone(), Instant::now(), began.elapsed()));
         result.unwrap_or_else(|error| DryRunResult::not_measured(failure_reason(&error)))
@@ -108,8 +109,8 @@ impl DryRuns {
 }
 
 /// Describes a failure. The server's message is left out, because it can quote rows.
-fn failure_reason(error: &DatabaseReadError) -> String {
-    let DatabaseReadError::Query(QueryError::Server(server_error)) = error else {
+fn failure_reason(error: &PostgresReadError) -> String {
+    let PostgresReadError::Query(QueryError::Server(server_error)) = error else {
         tracing::warn!(%error, "a dry run could not reach the database");
         return "the database did not answer".to_owned();
     };
@@ -128,7 +129,7 @@ async fn measure_impact(
     principal: &PrincipalId,
     catalog: &Catalog,
     request: &DryRunRequest,
-) -> Result<DryRunResult, DatabaseReadError> {
+) -> Result<DryRunResult, PostgresReadError> {
     let DryRunRequest { sql, bind, types, names, settings, obstacles, .. } = request;
     for obstacle in obstacles {
         if !run_query(upstream, &obstacle.query).await?.is_empty() {
@@ -177,14 +178,14 @@ async fn measure_impact(
         .await?;
     run_query(upstream, RUN_DEFERRED_CONSTRAINTS_SQL).await?;
 
-    let after = read_row_counts(upstream, catalog).await?.ok_or(DatabaseReadError::Shape)?;
+    let after = read_row_counts(upstream, catalog).await?.ok_or(PostgresReadError::Shape)?;
     Ok(DryRunResult::Measured { tables: after.excess_over(&before) })
 }
 
 async fn read_row_counts(
     upstream: &mut UpstreamConnection,
     catalog: &Catalog,
-) -> Result<Option<RowCounts>, DatabaseReadError> {
+) -> Result<Option<RowCounts>, PostgresReadError> {
     let rows = run_query(upstream, ROW_COUNTS_QUERY).await?;
     let row: Vec<Option<&[u8]>> = rows.iter().flatten().map(Option::as_deref).collect();
     Ok(parse_row_counts(&row, catalog))

@@ -6,9 +6,10 @@ use serde::Deserialize;
 use writ_model::PrincipalId;
 
 use super::{
-    DatabaseReadError, expect_single_text_value, open_internal_connection, quote_ident, run_query,
+    PostgresReadError, expect_single_text_value, open_internal_connection, quote_ident, run_query,
 };
-use crate::upstream::{ConnectLimits, ConnectTarget, QueryParameters, ResultRow};
+use crate::engines::postgres::upstream::QueryParameters;
+use crate::upstream::{ConnectLimits, ConnectTarget, ResultRow};
 
 /// The `statement_timeout` for planning.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -81,7 +82,7 @@ async fn estimate_from_generic_plan(
     target: ConnectTarget<'_>,
     request: EstimateRequest<'_>,
     count: u32,
-) -> Result<f64, DatabaseReadError> {
+) -> Result<f64, PostgresReadError> {
     let limits = ConnectLimits { connect: ESTIMATE_WAIT_MAX };
     let mut upstream = open_internal_connection(target, &limits, STATEMENT_TIMEOUT).await?;
     let path = set_session_context_sql(request);
@@ -101,7 +102,7 @@ async fn estimate_from_generic_plan(
 async fn estimate_from_explain(
     target: ConnectTarget<'_>,
     request: EstimateRequest<'_>,
-) -> Result<f64, DatabaseReadError> {
+) -> Result<f64, PostgresReadError> {
     let limits = ConnectLimits { connect: ESTIMATE_WAIT_MAX };
     let mut upstream = open_internal_connection(target, &limits, STATEMENT_TIMEOUT).await?;
     run_query(&mut upstream, &format!("BEGIN READ ONLY; {}", set_session_context_sql(request)))
@@ -113,11 +114,11 @@ async fn estimate_from_explain(
     parse_explain_row_estimate(rows?)
 }
 
-pub(super) fn parse_explain_row_estimate(rows: Vec<ResultRow>) -> Result<f64, DatabaseReadError> {
+pub(super) fn parse_explain_row_estimate(rows: Vec<ResultRow>) -> Result<f64, PostgresReadError> {
     let json = expect_single_text_value(rows)?;
     let explained: Vec<ExplainOutput> =
-        serde_json::from_str(&json).map_err(|_| DatabaseReadError::Shape)?;
-    let plan = &explained.first().ok_or(DatabaseReadError::Shape)?.plan;
+        serde_json::from_str(&json).map_err(|_| PostgresReadError::Shape)?;
+    let plan = &explained.first().ok_or(PostgresReadError::Shape)?.plan;
     Ok(plan.estimated_changed_rows().unwrap_or(plan.rows))
 }
 

@@ -12,8 +12,9 @@ use writ_edge_postgres::policy_gate::hardening::{
 use writ_edge_postgres::policy_gate::state::DatabaseState;
 use writ_model::config::{Database, LoginKind};
 
-use super::{DatabaseReadError, expect_single_text_value, open_read_only_connection, run_query};
-use crate::upstream::{ConnectTarget, QueryError, UpstreamConnection};
+use super::{PostgresReadError, expect_single_text_value, open_read_only_connection, run_query};
+use crate::engines::postgres::upstream::{QueryError, UpstreamConnection};
+use crate::upstream::ConnectTarget;
 
 /// The time during which a repair is not repeated if it had no effect, or if somebody undid a grant. Two edges
 /// that disagree about a column would otherwise undo each other's work forever.
@@ -29,7 +30,7 @@ pub(crate) type PrivilegesByLogin = BTreeMap<LoginKind, Arc<RolePrivileges>>;
 pub(super) async fn read_privileges(
     upstream: &mut UpstreamConnection,
     database: &Database,
-) -> Result<PrivilegesByLogin, DatabaseReadError> {
+) -> Result<PrivilegesByLogin, PostgresReadError> {
     let mut all = PrivilegesByLogin::new();
     for kind in LoginKind::LIMITED {
         let Some(login) = database.limited_login(kind) else { continue };
@@ -38,7 +39,7 @@ pub(super) async fn read_privileges(
         )?;
         all.insert(
             kind,
-            serde_json::from_str(&json).map(Arc::new).map_err(|_| DatabaseReadError::Shape)?,
+            serde_json::from_str(&json).map(Arc::new).map_err(|_| PostgresReadError::Shape)?,
         );
     }
     Ok(all)
@@ -48,7 +49,7 @@ pub(super) async fn read_privileges(
 pub(super) async fn roles_fingerprint(
     upstream: &mut UpstreamConnection,
     database: &Database,
-) -> Result<String, DatabaseReadError> {
+) -> Result<String, PostgresReadError> {
     let mut all = String::new();
     for login in LoginKind::LIMITED.into_iter().filter_map(|kind| database.limited_login(kind)) {
         all += &expect_single_text_value(
@@ -158,13 +159,13 @@ impl GrantKeeper {
         &mut self,
         target: ConnectTarget<'_>,
         repairs: Repairs,
-    ) -> Result<bool, DatabaseReadError> {
+    ) -> Result<bool, PostgresReadError> {
         let mut upstream = open_read_only_connection(target).await?;
         let mut has_run = false;
         for (kind, RelationRepair { oid, sql, .. }) in repairs {
             match run_query(&mut upstream, &format!("BEGIN READ WRITE; {sql} COMMIT")).await {
                 Ok(_) => {}
-                Err(DatabaseReadError::Query(QueryError::Server(server_error))) => {
+                Err(PostgresReadError::Query(QueryError::Server(server_error))) => {
                     run_query(&mut upstream, "ROLLBACK").await?;
                     if CONFLICT_SQLSTATES.contains(&server_error.sqlstate.as_str()) {
                         continue;

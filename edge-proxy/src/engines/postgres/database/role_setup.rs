@@ -5,38 +5,13 @@ use std::time::Duration;
 use writ_model::config::{CredentialRef, Database, LimitedLogin, UpstreamTls};
 use writ_model::credential::CloudCredential;
 
-use super::mysql::accounts;
-use super::{DatabaseReadError, READER_CONNECT_LIMITS, open_internal_connection};
-use crate::upstream::{ConnectTarget, CredentialSources, QueryError, read_password};
+use super::{PostgresReadError, READER_CONNECT_LIMITS, open_internal_connection, quote_ident};
+use crate::database::role_setup::RoleSetupError;
+use crate::engines::postgres::upstream::QueryError;
+use crate::upstream::{ConnectTarget, CredentialSources, read_password};
 
 /// The time that the script may take. It grants each column of each table.
 const SCRIPT_TIME_MAX: Duration = Duration::from_secs(600);
-
-/// The reason that the roles were not set up.
-#[derive(Debug, thiserror::Error)]
-pub enum RoleSetupError {
-    /// The administrator's login lacks a privilege.
-    #[error("{0}")]
-    NotPermitted(String),
-    /// Anything else.
-    #[error("{0}")]
-    Failed(String),
-}
-
-/// Does the same as [`set_up_roles`] for a MySQL database.
-pub async fn set_up_accounts(
-    admin: &Database,
-    credentials: &CredentialSources,
-    statements: &[String],
-    logins: &[&LimitedLogin],
-) -> Result<(), RoleSetupError> {
-    accounts::set_up_accounts(admin, credentials, statements, logins).await.map_err(|error| {
-        match accounts::is_access_denied(&error) {
-            true => RoleSetupError::NotPermitted(error.to_string()),
-            false => RoleSetupError::Failed(error.to_string()),
-        }
-    })
-}
 
 /// Runs `script` as the login of `admin`, and gives each role the password that its credential source has.
 /// Then checks that each role can log in.
@@ -46,7 +21,7 @@ pub async fn set_up_roles(
     script: &str,
     logins: &[&LimitedLogin],
 ) -> Result<(), RoleSetupError> {
-    let failed = |error: DatabaseReadError| RoleSetupError::Failed(error.to_string());
+    let failed = |error: PostgresReadError| RoleSetupError::Failed(error.to_string());
     let entries: Vec<Database> = logins.iter().map(|login| admin.with_login(login)).collect();
 
     let start = format!(
@@ -115,8 +90,8 @@ pub async fn set_up_roles(
 /// Returns the statement that lets a role log in: with a hash, which keeps the password out of the server's log, and without.
 async fn enable_role_login_sql(
     target: ConnectTarget<'_>,
-) -> Result<[String; 2], DatabaseReadError> {
-    let role = super::quote_ident(&target.database.username);
+) -> Result<[String; 2], PostgresReadError> {
+    let role = quote_ident(&target.database.username);
     Ok(match target.database.credential {
         CredentialRef::Cloud(CloudCredential::RdsIam(_)) => {
             [(); 2].map(|()| format!("GRANT rds_iam TO {role};"))

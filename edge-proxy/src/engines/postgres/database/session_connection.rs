@@ -3,13 +3,16 @@
 use writ_edge_postgres::SessionNames;
 use writ_edge_postgres::catalog::{NAME_RESOLUTION_QUERY, parse_name_resolution_row};
 use writ_edge_postgres::policy_gate::hardening::{RoleFault, role_faults_query};
-use writ_model::config::{BEHIND_POOLER_REASON, LoginKind};
+use writ_model::config::LoginKind;
 use writ_model::sqlstate::{self, SqlState};
 
 use crate::database::registry::DatabaseHandle;
-use crate::refusal::ClientRefusal;
-use crate::upstream::pool::{AcquireError, QUEUE_WAIT_MAX};
-use crate::upstream::{ConnectError, ConnectLimits, UpstreamConnection};
+use crate::engines::postgres::upstream::pool::{AcquireError, QUEUE_WAIT_MAX};
+use crate::engines::postgres::upstream::{
+    UpstreamConnection, affects_all_servers, connect as connect_upstream,
+};
+use crate::refusal::{ClientRefusal, unreachable_refusal};
+use crate::upstream::{ConnectError, ConnectLimits};
 
 /// The startup parameter that sets the session's role.
 pub(crate) const ROLE_PARAMETER: &str = "role";
@@ -33,7 +36,7 @@ pub(crate) async fn connect(
     let target = served
         .connect_target_for_login(login)
         .ok_or_else(|| unusable_role_refusal(served, login, "is not configured"))?;
-    let mut upstream = crate::upstream::connect(target, parameters, &ConnectLimits::default())
+    let mut upstream = connect_upstream(target, parameters, &ConnectLimits::default())
         .await
         .map_err(|e| match e {
             ConnectError::Server(server)
@@ -49,7 +52,7 @@ pub(crate) async fn connect(
                     "correct or remove the startup parameter",
                 )
             }
-            error if login != LoginKind::Main && error.affects_all_servers() => {
+            error if login != LoginKind::Main && affects_all_servers(&error) => {
                 login_failed_refusal(served, login, &error.to_string())
             }
             other => failed(other.to_string()),
@@ -117,27 +120,6 @@ pub(crate) fn pool_acquire_refusal(
             "keep transactions shorter, or enlarge the pool with `writ databases add --connections-max`",
         ),
     }
-}
-
-/// Returns the error for a database whose catalog has not been loaded yet.
-pub(crate) fn not_ready_refusal(served: &DatabaseHandle) -> ClientRefusal {
-    let database = served.database().name.as_str();
-    if !served.catalog_watcher().is_behind_pooler() {
-        return unreachable_refusal(database);
-    }
-    ClientRefusal::new(
-        sqlstate::UPSTREAM_UNREACHABLE,
-        format!("the database {database} cannot be served: {BEHIND_POOLER_REASON}"),
-        "ask an administrator to add the database again with the address of PostgreSQL itself",
-    )
-}
-
-pub(crate) fn unreachable_refusal(database: &str) -> ClientRefusal {
-    ClientRefusal::new(
-        sqlstate::UPSTREAM_UNREACHABLE,
-        format!("the database {database} cannot be reached from this edge"),
-        "try again in a moment; the database owner or an operator can find the cause in the edge's log",
-    )
 }
 
 /// Logs and returns the error for a session that cannot assume its role.

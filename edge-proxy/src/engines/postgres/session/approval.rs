@@ -1,27 +1,26 @@
-//! The parts of a session that handle a statement that is held for approval or runs under one.
+//! Measures a statement that is held for approval.
 
 use std::sync::Arc;
 
-use writ_edge_postgres::StepContext;
+use futures::future::BoxFuture;
 use writ_edge_postgres::gate::approval_support::DryRunRequest;
-use writ_enforcement::{ApprovalPurpose, ApprovalSubmission, ApprovalUpdate, EndReason};
+use writ_enforcement::{ApprovalPurpose, ApprovalSubmission};
 use writ_model::approval::impact::DryRunResult;
 
-use crate::control_plane::approvals::ApprovalRequester;
-use crate::database::{EstimateRequest, estimate_rows};
-use crate::open_sessions::registry::SessionEvent;
-use crate::session::task::SessionTask;
-use crate::upstream::QueryParameters;
+use super::PostgresTask;
+use crate::engines::postgres::database::{EstimateRequest, estimate_rows};
+use crate::engines::postgres::upstream::QueryParameters;
+use crate::open_sessions::registry::EffectReply;
 
-impl SessionTask {
-    pub(crate) fn request_approval(&mut self, mut ask: ApprovalSubmission) {
-        let profile = self.session.profile().clone();
-        let requester = ApprovalRequester::for_request(
-            &mut ask,
-            &profile,
-            self.database.database(),
-            self.session.gate_mut().catalog(),
-        );
+impl PostgresTask {
+    /// Returns a future for the planner's estimate, if the statement waits for its approval.
+    pub(super) fn estimate_held_statement(
+        &mut self,
+        ask: &ApprovalSubmission,
+    ) -> BoxFuture<'static, Option<f64>> {
+        if ask.purpose != ApprovalPurpose::Waits {
+            return Box::pin(std::future::ready(None));
+        }
 
         let served = Arc::clone(&self.database);
         let role = self.session.gate_mut().role().map(str::to_owned);
@@ -30,11 +29,8 @@ impl SessionTask {
         let principal = ask.binding.principal.clone();
         let text = String::from_utf8_lossy(&ask.forwarded_text).into_owned();
         let bind = ask.binding.bind.clone();
-        let runs_now = ask.purpose == ApprovalPurpose::Waits;
-        let rows = async move {
-            if !runs_now {
-                return None;
-            }
+
+        Box::pin(async move {
             let request = EstimateRequest {
                 search_path: &path,
                 role: role.as_deref(),
@@ -43,9 +39,7 @@ impl SessionTask {
                 parameters: QueryParameters { types: &[], bind_tail: &bind },
             };
             estimate_rows(served.connect_target_for_login(login)?, request).await
-        };
-
-        self.supervisor.request_approval(ask, requester, rows);
+        })
     }
 
     pub(crate) fn start_dry_run(&mut self, request: Box<DryRunRequest>) {
@@ -63,28 +57,7 @@ impl SessionTask {
                 None => DryRunResult::not_measured("the session's role is no longer configured"),
             };
             let result = Box::new(shared.get_or_init(run).await.clone());
-            // Sending fails only if the session has ended.
-            let _ = events.send(SessionEvent::DryRun(request.number, result));
+            events.reply(EffectReply::DryRun(request.number, result));
         });
-    }
-
-    pub(crate) fn on_approval(&mut self, number: u64, news: ApprovalUpdate) {
-        let ended = match &news {
-            ApprovalUpdate::Ended(reason) => Some(reason.clone()),
-            _ => None,
-        };
-        // If the session is holding another statement, the update is about that one.
-        let runs = !self.session.is_held() && self.session.is_running_approved(number);
-        let now = self.supervisor.now();
-        let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-        match ended {
-            Some(reason) if runs => {
-                self.begin_closing(
-                    crate::supervision::approval_ended_error(&reason),
-                    EndReason::Revoked,
-                );
-            }
-            _ => self.session.on_approval(number, news, &mut cx),
-        }
     }
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use writ_edge_postgres::{SessionNames, StepContext, login_change};
+use writ_edge_postgres::{SessionNames, login_change};
 
-use crate::database::session_connection::connect;
+use super::{PostgresTask, UpstreamLink};
+use crate::engines::postgres::database::session_connection::connect;
+use crate::engines::postgres::upstream::UpstreamConnection;
 use crate::refusal::ClientRefusal;
-use crate::session::task::{SessionTask, UpstreamLink};
-use crate::upstream::UpstreamConnection;
 use crate::upstream::buffering::buffered_peer::BufferedPeer;
 
 /// Timeout for sending Terminate.
@@ -47,7 +47,7 @@ impl MainLoginLink {
     }
 }
 
-impl SessionTask {
+impl PostgresTask {
     pub(crate) fn connect_main_login(&mut self) {
         let Some(main_login) = &mut self.main_login else { return };
         let served = Arc::clone(&self.database);
@@ -67,9 +67,7 @@ impl SessionTask {
         let names = names
             .as_ref()
             .map_err(|refusal| format!("the main login could not connect: {}", refusal.reason));
-        let now = self.supervisor.now();
-        let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-        login_change::on_main_login_connect_result(&mut self.session, names, &mut cx);
+        self.step(|session, cx| login_change::on_main_login_connect_result(session, names, cx));
     }
 
     pub(crate) fn return_to_writer_role(&mut self) {
@@ -78,8 +76,6 @@ impl SessionTask {
         };
         let mut main = std::mem::replace(&mut self.link, *writer);
         tokio::spawn(async move { tokio::time::timeout(CLOSE_WAIT_MAX, main.terminate()).await });
-        let now = self.supervisor.now();
-        let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-        login_change::on_returned_to_writer(&mut self.session, &mut cx);
+        self.step(login_change::on_returned_to_writer);
     }
 }

@@ -3,16 +3,15 @@
 use std::sync::Arc;
 
 use futures::FutureExt;
-use writ_edge_postgres::StepContext;
 use writ_enforcement::{DiagnosticMessage, EndReason};
 
-use crate::database::session_connection::{connect, pool_acquire_refusal};
+use super::greeting::{client_encoding, put_parameter_status};
+use super::{AcquireResult, PooledLink, PostgresTask, UpstreamLink};
+use crate::engines::postgres::database::session_connection::{connect, pool_acquire_refusal};
+use crate::engines::postgres::upstream::pool::LeasedConnection;
 use crate::refusal::ClientRefusal;
-use crate::session::greeting::{client_encoding, put_parameter_status};
-use crate::session::task::{AcquireResult, PooledLink, SessionTask, UpstreamLink};
-use crate::upstream::pool::LeasedConnection;
 
-impl SessionTask {
+impl PostgresTask {
     /// Takes an idle connection, or starts to wait for one.
     pub(crate) fn acquire_connection(&mut self) {
         let UpstreamLink::Shared(sharing) = &mut self.link else { return };
@@ -49,9 +48,9 @@ impl SessionTask {
                 let ClientRefusal { code, reason, hint } =
                     pool_acquire_refusal(&self.database, error);
                 let message = DiagnosticMessage::fatal(code, reason, hint);
-                let now = self.supervisor.now();
-                let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
-                self.session.end_with_diagnostic(&message, EndReason::Unavailable, &mut cx);
+                self.step(|session, cx| {
+                    session.end_with_diagnostic(&message, EndReason::Unavailable, cx)
+                });
             }
         }
     }
@@ -72,7 +71,7 @@ impl SessionTask {
             sharing.reported_parameters = Arc::clone(&greeting.parameters);
         }
 
-        if let Some(trace) = self.journal.trace() {
+        if let Some(trace) = self.supervisor.journal.trace() {
             let server = &leased.pooled.cancel_key.server;
             trace.set_server(&self.database.database().dbname, server);
         }

@@ -5,10 +5,14 @@ use postgres_protocol::authentication::md5_hash;
 use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
 use writ_model::config::{Database, UpstreamTls};
 
-use super::credential::{ConnectTarget, UsedCredentials};
-use super::error::{ConnectError, ServerError, parse_server_error};
+use super::error::parse_server_error;
+use super::error::protocol_error;
 use super::frames::{self, BackendFrame};
-use super::{UpstreamConnection, UpstreamStream, format_host_port, tls, unexpected_message_error};
+use super::{UpstreamConnection, unexpected_message_error};
+use crate::upstream::{
+    ConnectError, ConnectTarget, ServerError, UpstreamStream, UsedCredentials, format_host_port,
+    tls,
+};
 
 const SCRAM: &str = "SCRAM-SHA-256";
 const SCRAM_PLUS: &str = "SCRAM-SHA-256-PLUS";
@@ -128,7 +132,7 @@ async fn send_auth_response(
 ) -> Result<(), ConnectError> {
     let mut out = BytesMut::new();
     frames::put_frame(&mut out, b'p', parts)
-        .ok_or_else(|| ConnectError::Protocol("the password is too long".to_owned()))?;
+        .ok_or_else(|| protocol_error("the password is too long"))?;
     Ok(upstream.send(&out).await?)
 }
 
@@ -151,7 +155,7 @@ fn parse_auth_request(
     database: &Database,
     mut body: Bytes,
 ) -> Result<ServerAuthRequest, ConnectError> {
-    let short = || ConnectError::Protocol("truncated authentication request".to_owned());
+    let short = || protocol_error("truncated authentication request");
     let kind = body.try_get_i32().map_err(|_| short())?;
     match kind {
         0 => Ok(ServerAuthRequest::Nothing),
@@ -200,10 +204,11 @@ pub(super) fn classify_login_error(database: &Database, error: ServerError) -> C
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engines::postgres::upstream::testing::test_database;
 
     #[test]
     fn unsupported_auth_methods_are_refused_with_a_hint() {
-        let database = crate::upstream::error::tests::test_database();
+        let database = test_database();
         let Err(error) = parse_auth_request(&database, Bytes::from_static(b"\0\0\0\x07")) else {
             panic!("GSSAPI was taken");
         };

@@ -1,50 +1,36 @@
-//! Connections to databases: TCP, TLS, login and the edge's own queries, using raw protocol
-//! messages.
-//!
-//! Clients never see the credentials used here, and no error or `Debug` output contains them.
+//! Connections to PostgreSQL servers: the login and the edge's own queries, using raw protocol messages.
 
 mod auth;
-pub mod buffering;
-mod connection_counts;
-mod credential;
 mod error;
 mod frames;
-pub(crate) mod mysql;
-mod p521;
 pub mod pool;
 mod query;
-mod server_certificate;
 mod startup_options;
 mod stream;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
-mod tls;
 
 use std::fmt;
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
-pub use connection_counts::ConnectionCounters;
-pub(crate) use connection_counts::server_database_key;
-#[cfg(test)]
-pub(crate) use credential::UNRESTRICTED_SOURCES;
-use credential::UsedCredentials;
-pub(crate) use credential::read_password;
-pub use credential::vault::{VaultAddressError, VaultClient, VaultConfig};
-pub use credential::{
-    ConnectTarget, CredentialAllowList, CredentialSources, CredentialsConfig, HostPatternError,
-};
-pub use error::{ConnectError, QueryError, ServerError};
-use frames::{BackendFrame, FrameIoError, split_cstr};
-pub use query::{QueryParameters, ResultRow};
-pub use stream::UpstreamStream;
-pub(crate) use tls::channel_binding_hash;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use writ_edge_postgres::wire::startup::CANCEL_KEY_BYTES;
 use writ_model::config::Database;
 use writ_model::server::{ServerAddress, SessionAttrs};
+
+use self::error::protocol_error;
+use self::frames::{BackendFrame, FrameIoError, split_cstr};
+use crate::upstream::{
+    ConnectError, ConnectLimits, ConnectTarget, UpstreamStream, UsedCredentials,
+    server_database_key, with_connect_timeout,
+};
+
+pub use self::error::QueryError;
+pub(crate) use self::error::{affects_all_servers, is_from_pooler};
+pub use self::query::QueryParameters;
 
 /// Protocol 3.0, which all supported servers and poolers speak. Version 3.2 adds only longer cancel
 /// keys. libpq does not request it by default, because some poolers close the connection instead of
@@ -61,19 +47,6 @@ const READ_ONLY_PARAMETER: &str = "default_transaction_read_only";
 
 /// The connect timeout per server if a database has several, so that the next one is tried soon.
 const MULTI_HOST_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Limits on connecting.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ConnectLimits {
-    /// The timeout for connecting and logging in together.
-    pub connect: Duration,
-}
-
-impl Default for ConnectLimits {
-    fn default() -> Self {
-        Self { connect: Duration::from_secs(10) }
-    }
-}
 
 /// An authenticated server connection that has just received ReadyForQuery.
 pub struct UpstreamConnection {
@@ -151,7 +124,7 @@ async fn connect_to_first_suitable_server(
             match connect_to_server(target, server, startup, attrs, wait, used).await {
                 Ok(upstream) => return Ok(upstream),
                 // A bad role, password or database name would fail on the other servers too.
-                Err(error) if error.affects_all_servers() => return Err(error),
+                Err(error) if affects_all_servers(&error) => return Err(error),
                 Err(error) => reasons.push(error.to_string()),
             }
         }
@@ -251,7 +224,7 @@ pub async fn send_cancel_request(
         let mut stream = stream::open(ConnectTarget { database, ..target }, None).await?;
         let mut request = BytesMut::new();
         let length = i32::try_from(12 + secret.len())
-            .map_err(|_| ConnectError::Protocol("the cancel key is too long".to_owned()))?;
+            .map_err(|_| protocol_error("the cancel key is too long"))?;
         request.put_i32(length);
         request.put_i32(CANCEL_CODE);
         request.put_i32(*process_id);
@@ -288,24 +261,9 @@ pub async fn terminate_backend(
             format!("SELECT pg_terminate_backend({backend}) WHERE pg_backend_pid() = {own}");
         let answer = connection.query(&query).await;
         connection.close().await;
-        answer.map(drop).map_err(|error| ConnectError::Protocol(error.to_string()))
+        answer.map(drop).map_err(protocol_error)
     };
     with_connect_timeout(database, limits.connect, work).await
-}
-
-async fn with_connect_timeout<T>(
-    database: &Database,
-    wait: Duration,
-    work: impl Future<Output = Result<T, ConnectError>>,
-) -> Result<T, ConnectError> {
-    match tokio::time::timeout(wait, work).await {
-        Ok(done) => done,
-        Err(_) => Err(ConnectError::Timeout { address: format_host_port(database), wait }),
-    }
-}
-
-fn format_host_port(database: &Database) -> String {
-    format!("{}:{}", database.host, database.port)
 }
 
 async fn log_in(
@@ -335,9 +293,8 @@ async fn log_in(
             b'K' => {
                 let key = body.split_first_chunk::<4>();
                 let key = key.filter(|(_, key)| CANCEL_KEY_BYTES.contains(&key.len()));
-                let (id, key) = key.ok_or_else(|| {
-                    ConnectError::Protocol("invalid cancel key length in BackendKeyData".to_owned())
-                })?;
+                let (id, key) = key
+                    .ok_or_else(|| protocol_error("invalid cancel key length in BackendKeyData"))?;
                 upstream.cancel_key.process_id = i32::from_be_bytes(*id);
                 upstream.cancel_key.secret = key.to_vec();
             }
@@ -350,11 +307,11 @@ async fn log_in(
         }
     }
 
-    Err(ConnectError::Protocol("the server sent too many messages during login".to_owned()))
+    Err(protocol_error("the server sent too many messages during login"))
 }
 
 fn unexpected_message_error(tag: u8) -> ConnectError {
-    ConnectError::Protocol(format!("unexpected message type `{}`", char::from(tag)))
+    protocol_error(format!("unexpected message type `{}`", char::from(tag)))
 }
 
 fn startup_message(
@@ -372,7 +329,7 @@ fn startup_message(
         for text in [name, value.as_str()] {
             if text.contains('\0') {
                 let why = format!("the startup parameter {name:?} contains a NUL byte");
-                return Err(ConnectError::Protocol(why));
+                return Err(protocol_error(why));
             }
             message.put_slice(text.as_bytes());
             message.put_u8(0);
@@ -381,7 +338,7 @@ fn startup_message(
     message.put_u8(0);
 
     frames::fill_in_length_field(&mut message, 0)
-        .ok_or_else(|| ConnectError::Protocol("the startup parameters are too long".to_owned()))?;
+        .ok_or_else(|| protocol_error("the startup parameters are too long"))?;
     Ok(message)
 }
 

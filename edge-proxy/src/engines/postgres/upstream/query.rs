@@ -6,6 +6,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use super::UpstreamConnection;
 use super::error::{QueryError, parse_server_error};
 use super::frames::{self, BackendFrame};
+use crate::upstream::ResultRow;
 
 /// The maximum size of one message in a result, in bytes.
 const MESSAGE_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -13,9 +14,6 @@ const MESSAGE_BYTES_MAX: usize = 256 * 1024 * 1024;
 const RESULT_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The error for a query that does not fit in one message.
 const QUERY_TOO_LONG_ERROR: QueryError = QueryError::Unsendable("it is too long for one message");
-
-/// One row: `None` is NULL.
-pub type ResultRow = Vec<Option<Vec<u8>>>;
 
 /// A client's parameters, as its Parse and Bind messages carry them.
 #[derive(Debug, Clone, Copy, Default)]

@@ -41,8 +41,9 @@ pub(super) fn to_startup_parameters(settings: &[(String, String)]) -> Vec<(&str,
 
 #[cfg(test)]
 mod tests {
-    use crate::upstream::testing::{Postgres, query_one};
-    use crate::upstream::{ConnectLimits, connect};
+    use crate::engines::postgres::upstream::connect;
+    use crate::engines::postgres::upstream::testing::{Postgres, query_one};
+    use crate::upstream::ConnectLimits;
 
     #[tokio::test]
     async fn setting_values_cannot_inject_other_startup_options() {

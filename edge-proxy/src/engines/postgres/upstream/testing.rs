@@ -11,7 +11,8 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 use tempfile::TempDir;
 use writ_model::config::{ConnectionPooling, CredentialRef, Database, UpstreamTls};
 
-use super::{ConnectLimits, UpstreamConnection, connect};
+use super::{UpstreamConnection, connect};
+use crate::upstream::ConnectLimits;
 
 /// The superuser's password.
 pub(crate) const PASSWORD: &str = "correct horse battery staple";
@@ -178,7 +179,7 @@ impl Postgres {
             tls: UpstreamTls::Disable,
             pooling: ConnectionPooling::Session,
             session_attrs: writ_model::server::SessionAttrs::Any,
-            ..super::error::tests::test_database()
+            ..test_database()
         }
     }
 
@@ -230,4 +231,28 @@ fn postgres_command(name: &str) -> Command {
 fn run_postgres_program(name: &str, arguments: &[&str]) {
     let status = postgres_command(name).args(arguments).status().expect("the program runs");
     assert!(status.success(), "{name} failed");
+}
+
+/// Returns the entry of a database that no server has.
+pub(crate) fn test_database() -> Database {
+    Database {
+        engine: writ_model::config::DatabaseEngine::Postgresql,
+        name: "shop".parse().expect("a name"),
+        environment: "test".parse().expect("a name"),
+        owner: "tests".to_owned(),
+        tags: std::collections::BTreeMap::new(),
+        host: "localhost".to_owned(),
+        port: 5432,
+        dbname: "shop".to_owned(),
+        username: "app".to_owned(),
+        credential: CredentialRef::None,
+        tls: UpstreamTls::Disable,
+        pooling: ConnectionPooling::Session,
+        session_attrs: writ_model::server::SessionAttrs::Any,
+        label: writ_model::label::LabelMode::None,
+        client_certificate: None,
+        roles: Vec::new(),
+        restricted: None,
+        writer: None,
+    }
 }

@@ -4,6 +4,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use writ_model::config::{CredentialRef, Database, UpstreamTls};
 
+use super::testing::test_database;
 use super::testing::{PASSWORD, Postgres, query_one};
 use super::*;
 
@@ -200,7 +201,7 @@ async fn scripted_server(
         host: "127.0.0.1".to_owned(),
         port,
         credential: CredentialRef::File(file),
-        ..super::error::tests::test_database()
+        ..test_database()
     };
     (database, heard)
 }
@@ -257,7 +258,7 @@ async fn backend_cancel_keys_of_4_to_256_bytes_are_accepted() {
 async fn connect_distinguishes_unreachable_from_timed_out_servers() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let port = listener.local_addr().expect("an address").port();
-    let mut database = super::error::tests::test_database();
+    let mut database = test_database();
     database.host = "127.0.0.1".to_owned();
     database.port = port;
     let limits = ConnectLimits { connect: Duration::from_millis(50) };
@@ -273,7 +274,7 @@ async fn connect_distinguishes_unreachable_from_timed_out_servers() {
 
 #[test]
 fn startup_parameters_cannot_override_the_user_or_enable_replication() {
-    let database = crate::upstream::error::tests::test_database();
+    let database = test_database();
     let extra = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     let given = [extra("user", "root"), extra("replication", "true"), extra("TimeZone", "UTC")];
     let message = startup_message(&database, &given).expect("a message");

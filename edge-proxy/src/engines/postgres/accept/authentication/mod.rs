@@ -3,9 +3,7 @@
 
 use std::io;
 use std::net::IpAddr;
-use std::sync::Arc;
 
-use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use writ_edge_postgres::auth::login::{self, AuthenticationRequest, SaslInitial};
 use writ_edge_postgres::auth::oauthbearer;
@@ -13,59 +11,29 @@ use writ_edge_postgres::auth::scram::{ChannelBindingData, ExpectClientFirst, NON
 use writ_edge_postgres::wire::startup::StartupMessage;
 use writ_enforcement::DiagnosticMessage;
 use writ_enforcement::login::LoginMethod;
-use writ_enforcement::login::throttle::{LoginFailureKind, LoginThrottle};
-use writ_model::config::{ActorError, EdgeConfig};
+use writ_enforcement::login::throttle::LoginFailureKind;
+use writ_model::config::EdgeConfig;
 use writ_model::login::OauthIssuer;
-use writ_model::password::KEY_BYTES;
 use writ_model::{Actor, Secret, sqlstate};
-use writ_node::Clock;
-use writ_node::token::{Audience, SignatureCache, TokenError, TokenVerifier, VerifiedToken};
+use writ_node::token::VerifiedToken;
 
+use crate::accept::authenticator::{
+    Authenticator, LoginAttempt, PASSWORD_HINT, authentication_timeout_refusal,
+    disconnected_refusal, inactive_actor_refusal,
+};
+use crate::accept::tls::ServerTls;
 use crate::identity::verified::{PresentedCredential, VerifiedIdentity};
 use crate::identity::{CurrentConfigFn, client_certificates, login_options};
 use crate::refusal::ClientRefusal;
 use crate::stream::ClientStream;
-use crate::telemetry::metrics::EdgeMetrics;
 
-mod attempt;
 #[cfg(test)]
 mod tests;
-
-pub(super) use attempt::LoginAttempt;
 
 /// Maximum size of a password message or SASL response, in bytes.
 const PASSWORD_BYTES_MAX: usize = 8 * 1024;
 /// Size of a message's length field, in bytes. The length includes the field itself.
 const LENGTH_BYTES: usize = 4;
-/// The hint after a wrong password.
-const PASSWORD_HINT: &str = "check the service's name and password; an administrator can list passwords with `writ \
-    identities password list`; with a token, connect with user=NAME, without `service:`";
-
-impl From<DiagnosticMessage> for ClientRefusal {
-    fn from(message: DiagnosticMessage) -> Self {
-        let DiagnosticMessage { code, message, detail, hint, .. } = message;
-        let reason = if detail.is_empty() { message } else { format!("{message}: {detail}") };
-        Self::new(code, reason, hint)
-    }
-}
-
-/// Authenticates clients and throttles repeated failures.
-pub struct Authenticator {
-    clock: Clock,
-    random: RandomFill,
-    metrics: Arc<EdgeMetrics>,
-    throttle: Mutex<LoginThrottle>,
-    /// Fallback key for the mock SCRAM salts of unknown users. It is used only while no principal
-    /// has a password, when comparing edges reveals nothing.
-    mock_salt_key: Secret<[u8; KEY_BYTES]>,
-    /// An MCP client presents its token with every request.
-    signatures: SignatureCache,
-    /// The time that a client has to authenticate.
-    timeout: std::time::Duration,
-}
-
-/// Fills a buffer with cryptographically secure random bytes.
-type RandomFill = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
 
 /// The authentication exchange with one client.
 struct AuthExchange<'a> {
@@ -75,104 +43,54 @@ struct AuthExchange<'a> {
     channel_binding: &'a ChannelBindingData,
 }
 
+/// Returns the SCRAM channel binding data of the edge's certificate.
+pub(super) fn channel_binding(tls: &ServerTls) -> ChannelBindingData {
+    tls.certificate_hash.clone().map_or(ChannelBindingData::Unbound, ChannelBindingData::EndPoint)
+}
+
 /// Returns true if the environment accepts client certificates.
-pub(crate) fn accepts_certificates(config: Option<&EdgeConfig>) -> bool {
+pub(super) fn accepts_certificates(config: Option<&EdgeConfig>) -> bool {
     config.and_then(login_options).is_some_and(|logins| logins.certificates.is_some())
 }
 
-impl Authenticator {
-    /// Creates an authenticator with no recorded failures.
-    #[must_use]
-    pub fn new(
-        clock: Clock,
-        random: RandomFill,
-        metrics: Arc<EdgeMetrics>,
-        timeout: std::time::Duration,
-    ) -> Self {
-        let mut mock_salt_key = [0; KEY_BYTES];
-        random(&mut mock_salt_key);
+/// Asks for a token and verifies it. Returns the token too, so that the edge can open a session with it.
+pub(super) async fn authenticate_with_token(
+    authenticator: &Authenticator,
+    stream: &mut ClientStream,
+    user: &str,
+    current_config: CurrentConfigFn<'_>,
+    address: IpAddr,
+) -> Result<(Secret<String>, VerifiedToken), ClientRefusal> {
+    let attempt = LoginAttempt { authenticator, user, current_config, address };
+    let mut login = AuthExchange { attempt, stream, channel_binding: &ChannelBindingData::Unbound };
+    let refusal =
+        |reason: String| ClientRefusal::new(sqlstate::BAD_PASSWORD, reason, "run `writ login`");
 
-        let number = || {
-            let mut bytes = [0; 8];
-            random(&mut bytes);
-            u64::from_ne_bytes(bytes)
-        };
-        let throttle = Mutex::new(LoginThrottle::new([number(), number(), number(), number()]));
-
-        let mock_salt_key = Secret::new(mock_salt_key);
-        Self {
-            clock,
-            random,
-            metrics,
-            throttle,
-            mock_salt_key,
-            signatures: SignatureCache::default(),
-            timeout,
-        }
-    }
-
-    /// Verifies a token for this edge's environment.
-    pub(crate) fn verify_token(
-        &self,
-        config: &EdgeConfig,
-        token: &str,
-    ) -> Result<VerifiedToken, TokenError> {
-        // Without an environment, there is no audience that a token could match.
-        let environment = config.environment.as_ref().map(|e| e.name.clone());
-        let asked = Audience::Edge(environment.ok_or(TokenError::Signature)?);
-        TokenVerifier::from(config).verify_cached(token, &asked, (self.clock)(), &self.signatures)
-    }
-
-    /// Asks for a token and verifies it. Returns the token too, so that the edge can open a session with it.
-    pub(super) async fn authenticate_with_token(
-        &self,
-        stream: &mut ClientStream,
-        user: &str,
-        current_config: CurrentConfigFn<'_>,
-        address: IpAddr,
-    ) -> Result<(Secret<String>, VerifiedToken), ClientRefusal> {
-        let attempt = LoginAttempt { authenticator: self, user, current_config, address };
-        let mut login =
-            AuthExchange { attempt, stream, channel_binding: &ChannelBindingData::Unbound };
-        let refusal =
-            |reason: String| ClientRefusal::new(sqlstate::BAD_PASSWORD, reason, "run `writ login`");
-
-        login.send(&AuthenticationRequest::Token.encode()).await?;
-        let token = login
-            .read_password()
-            .await?
-            .ok_or_else(|| refusal("no token was supplied".to_owned()))?;
-        let verified =
-            login.attempt.verify_token(&token).await?.map_err(|it| refusal(it.to_string()))?;
-        Ok((token, verified))
-    }
-
-    /// Runs the authentication exchange. `link` is the channel binding data, which is used only
-    /// over TLS.
-    pub(crate) async fn authenticate(
-        &self,
-        stream: &mut ClientStream,
-        startup: &StartupMessage,
-        current_config: CurrentConfigFn<'_>,
-        address: IpAddr,
-        link: &ChannelBindingData,
-    ) -> Result<VerifiedIdentity, ClientRefusal> {
-        let user = startup.get("user").unwrap_or_default();
-        let link = if stream.is_tls() { link } else { &ChannelBindingData::Unbound };
-        let attempt = LoginAttempt { authenticator: self, user, current_config, address };
-        let mut login = AuthExchange { attempt, stream, channel_binding: link };
-        tokio::time::timeout(self.timeout, login.run())
-            .await
-            .unwrap_or_else(|_| Err(authentication_timeout_refusal()))
-    }
+    login.send(&AuthenticationRequest::Token.encode()).await?;
+    let token =
+        login.read_password().await?.ok_or_else(|| refusal("no token was supplied".to_owned()))?;
+    let verified =
+        login.attempt.verify_token(&token).await?.map_err(|it| refusal(it.to_string()))?;
+    Ok((token, verified))
 }
 
-pub(super) fn authentication_timeout_refusal() -> ClientRefusal {
-    ClientRefusal::new(
-        sqlstate::AUTHENTICATION,
-        "authentication timed out",
-        "connect again, and have the token or password ready",
-    )
+/// Runs the authentication exchange. `link` is the channel binding data, which is used only
+/// over TLS.
+pub(super) async fn authenticate(
+    authenticator: &Authenticator,
+    stream: &mut ClientStream,
+    startup: &StartupMessage,
+    current_config: CurrentConfigFn<'_>,
+    address: IpAddr,
+    link: &ChannelBindingData,
+) -> Result<VerifiedIdentity, ClientRefusal> {
+    let user = startup.get("user").unwrap_or_default();
+    let link = if stream.is_tls() { link } else { &ChannelBindingData::Unbound };
+    let attempt = LoginAttempt { authenticator, user, current_config, address };
+    let mut login = AuthExchange { attempt, stream, channel_binding: link };
+    tokio::time::timeout(authenticator.timeout, login.run())
+        .await
+        .unwrap_or_else(|_| Err(authentication_timeout_refusal()))
 }
 
 impl AuthExchange<'_> {
@@ -344,28 +262,11 @@ fn with_password_hint(mut message: DiagnosticMessage) -> DiagnosticMessage {
     message
 }
 
-/// Returns the error for a principal that is authenticated but is not allowed to act.
-// The error is made here, and has no other use.
-#[allow(clippy::needless_pass_by_value)]
-fn inactive_actor_refusal(error: ActorError) -> ClientRefusal {
-    ClientRefusal::new(sqlstate::REFUSED, error.to_string(), "ask an administrator")
-}
-
 fn expected_sasl_refusal() -> ClientRefusal {
     ClientRefusal::new(
         sqlstate::PROTOCOL_VIOLATION,
         "expected a SASL response",
         "the client driver violated the protocol; try another driver or driver version",
-    )
-}
-
-// The error is the connection's own, and says nothing that the client could still read.
-#[allow(clippy::needless_pass_by_value)]
-pub(super) fn disconnected_refusal(_: io::Error) -> ClientRefusal {
-    ClientRefusal::new(
-        sqlstate::AUTHENTICATION,
-        "the connection closed during authentication",
-        "connect again; see the client's error message for the cause",
     )
 }
 

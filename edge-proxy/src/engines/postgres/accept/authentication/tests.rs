@@ -1,25 +1,28 @@
 //! Login tests over real TLS, with well-behaved and malicious clients.
 
+use std::sync::Arc;
+
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
 use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
 use rustls::pki_types::CertificateDer;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::client::TlsStream;
 use writ_edge_postgres::auth::scram::{SCRAM, SCRAM_PLUS};
 use writ_enforcement::login::throttle::FAILURES_PER_USER_AND_NETWORK_MAX;
-use writ_model::PrincipalId;
 use writ_model::config::{Environment, StaleConfigAction, TokenKey};
 use writ_model::login::LoginOptions;
-use writ_model::password::{PasswordKeys, PasswordVerifiers};
-use writ_model::{DurationMs, Timestamp};
-use writ_node::token::{TokenClaims, issue};
+use writ_model::password::{KEY_BYTES, PasswordKeys, PasswordVerifiers};
+use writ_model::{DurationMs, PrincipalId, Timestamp};
+use writ_node::token::{Audience, TokenClaims, issue};
 
 use super::*;
-use crate::accept::handshake::{HandshakeOutcome, run_handshake};
 use crate::accept::tls::ServerTlsProvider;
-use crate::accept::tls::testing::{SSL_REQUEST, connect_tls, localhost_tls};
+use crate::engines::postgres::accept::handshake::{HandshakeOutcome, run_handshake};
+use crate::engines::postgres::accept::testing::{SSL_REQUEST, connect_tls, localhost_tls};
+use crate::login::RandomSource;
 
 const PASSWORD: &[u8] = b"correct horse battery staple";
 const NOW: Timestamp = Timestamp(1_700_000_000_000_000);
@@ -75,7 +78,7 @@ impl Edge {
             mock_salts: Some(Secret::new([7; KEY_BYTES])),
             ..EdgeConfig::default()
         };
-        let random: RandomFill = Arc::new(|bytes: &mut [u8]| rand::fill(bytes));
+        let random: RandomSource = Arc::new(|bytes: &mut [u8]| rand::fill(bytes));
         Self {
             authenticator: Authenticator::new(
                 Arc::new(|| NOW),
@@ -96,9 +99,9 @@ impl Edge {
         let tls = self.tls.current();
         let opening = run_handshake(tcp, tls.acceptor(false)).await.expect("opened");
         let HandshakeOutcome::Session(mut stream, startup) = opening else { panic!("no session") };
-        let link = &tls.channel_binding;
+        let link = &channel_binding(&tls);
         let newest = || Some(Arc::clone(&self.config.lock()));
-        self.authenticator.authenticate(&mut stream, &startup, &newest, address.ip(), link).await
+        authenticate(&self.authenticator, &mut stream, &startup, &newest, address.ip(), link).await
     }
 
     /// Replaces the configuration with a modified copy.

@@ -2,7 +2,6 @@
 //! decisions.
 
 use std::io;
-use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -15,21 +14,17 @@ use writ_edge_postgres::wire::startup::{
 use writ_edge_postgres::wire::write::DiagnosticFrame;
 use writ_enforcement::{CancelRequest, DiagnosticMessage};
 
+use crate::accept::closing::close_after_last_message;
 use crate::stream::ClientStream;
 
 #[cfg(test)]
 mod tests;
 
-/// Maximum number of bytes to read and discard from a refused client.
-const DISCARDED_INPUT_BYTES_MAX: u64 = 64 * 1024;
-/// Time that a refused client gets to finish sending and close the connection.
-const DISCARD_INPUT_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// The result of the startup handshake.
 pub enum HandshakeOutcome {
     /// The client requests a session, and the protocol version is negotiated.
     Session(ClientStream, StartupMessage),
-    /// The client sent a cancel request. Close the connection with [`close_gracefully`] once the request is
+    /// The client sent a cancel request. Close the connection with `close_gracefully` once the request is
     /// delivered.
     Cancel(ClientStream, CancelRequest),
     /// The peer is not a PostgreSQL client, was refused, or disconnected. Holds the reason.
@@ -124,21 +119,4 @@ pub async fn close_with_error(
     message.write_frame(b'E', &mut out);
     send(stream, &out).await?;
     close_after_last_message(stream).await
-}
-
-/// Closes a connection. Remaining input is read for a short time, because closing with unread data resets the connection
-/// and the client would lose the last message.
-pub(super) async fn close_after_last_message(stream: &mut ClientStream) -> io::Result<()> {
-    stream.shutdown().await?;
-    let mut nothing = tokio::io::sink();
-    let mut leftover = stream.take(DISCARDED_INPUT_BYTES_MAX);
-    let read = tokio::io::copy(&mut leftover, &mut nothing);
-    let _ = tokio::time::timeout(DISCARD_INPUT_TIMEOUT, read).await;
-    Ok(())
-}
-
-/// Closes a connection with a TLS `close_notify`. Without it, libpq reports an error.
-pub async fn close_gracefully(mut stream: ClientStream) {
-    // Whether the client is still there to hear it does not matter any more.
-    let _ = tokio::time::timeout(DISCARD_INPUT_TIMEOUT, stream.shutdown()).await;
 }

@@ -2,6 +2,7 @@
 //! server.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -11,8 +12,9 @@ use tokio_rustls::client::TlsStream;
 use writ_edge_postgres::wire::frame::{body, error_field};
 
 use super::*;
-use crate::accept::tls::testing::{SSL_REQUEST, connect_tls, localhost_tls};
-use crate::upstream::testing::Postgres;
+use crate::accept::closing::close_gracefully;
+use crate::engines::postgres::accept::testing::{SSL_REQUEST, connect_tls, localhost_tls};
+use crate::engines::postgres::upstream::testing::Postgres;
 
 const GSSENC_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x30];
 const DANA: &[u8] = b"user\0dana\0database\0shop\0\0";

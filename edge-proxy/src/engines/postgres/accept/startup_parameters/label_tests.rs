@@ -5,8 +5,9 @@ use writ_model::SessionId;
 use writ_model::label::LabelMode;
 
 use super::ClientParameters;
-use crate::upstream::testing::{Postgres, query_one};
-use crate::upstream::{ConnectLimits, UpstreamConnection, connect};
+use crate::engines::postgres::upstream::testing::{Postgres, query_one};
+use crate::engines::postgres::upstream::{UpstreamConnection, connect};
+use crate::upstream::ConnectLimits;
 
 /// Makes the server prefix each log line with `application_name`.
 async fn log_application_names(server: &Postgres) {

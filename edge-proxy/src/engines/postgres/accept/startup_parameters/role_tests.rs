@@ -1,8 +1,9 @@
 //! Tests of the `role` startup parameter on a real PostgreSQL server: which statements return to
 //! that role, and which escape it and must be refused.
 
-use crate::upstream::testing::{Postgres, query_one};
-use crate::upstream::{ConnectLimits, UpstreamConnection, connect};
+use crate::engines::postgres::upstream::testing::{PASSWORD, Postgres, query_one};
+use crate::engines::postgres::upstream::{UpstreamConnection, connect};
+use crate::upstream::ConnectLimits;
 
 const WHO: &str = "SELECT current_user || ' ' || session_user || ' ' || current_setting('role')";
 /// Statements that the edge allows. The session still has its role afterwards.
@@ -59,10 +60,7 @@ async fn reset_commands_return_to_the_startup_role() {
     let server = Postgres::start();
     create_roles(&server).await;
     let mut admin = server.connect().await;
-    admin
-        .query(&format!("ALTER ROLE app PASSWORD '{}'", crate::upstream::testing::PASSWORD))
-        .await
-        .expect("set");
+    admin.query(&format!("ALTER ROLE app PASSWORD '{PASSWORD}'")).await.expect("set");
     const ACTING: &str = "analyst app analyst";
     for text in BACK.iter().chain(REFUSED_BACK) {
         let mut upstream = connect_as(&server, Some("analyst")).await.expect("acting");
@@ -98,10 +96,7 @@ async fn startup_role_determines_privileges_and_search_path() {
     let server = Postgres::start();
     create_roles(&server).await;
     let mut admin = server.connect().await;
-    admin
-        .query(&format!("ALTER ROLE app PASSWORD '{}'", crate::upstream::testing::PASSWORD))
-        .await
-        .expect("set");
+    admin.query(&format!("ALTER ROLE app PASSWORD '{PASSWORD}'")).await.expect("set");
     let mut upstream = connect_as(&server, Some("analyst")).await.expect("acting");
     let path = "SELECT array_to_string(current_schemas(true), ',')";
     assert_eq!(query_one(&mut upstream, path).await, "pg_catalog,analyst,public");

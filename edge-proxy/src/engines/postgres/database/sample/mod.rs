@@ -1,14 +1,22 @@
 //! Samples the tables of a PostgreSQL database.
 
+mod query;
+pub(super) mod row_counts;
+
 use writ_model::{Catalog, Relation, RelationKind};
 
-use super::query::{sample_query, tablesample_clause};
-use super::{SAMPLE_ROWS_MAX, SampleConnection, SampleOutcome, empty_columns};
-use crate::database::table_growth::RowCounts;
-use crate::database::{
-    DatabaseReadError, expect_single_text_value, open_read_only_connection, quote_ident, run_query,
+use self::query::{sample_query, tablesample_clause};
+use self::row_counts::read_row_statistics;
+use super::{
+    PostgresReadError, expect_single_text_value, open_read_only_connection, quote_ident, run_query,
 };
-use crate::upstream::{ConnectTarget, QueryError, ResultRow, UpstreamConnection};
+use crate::database::sample::empty_columns::{
+    SEARCHED_ROWS, empty_column_indexes, keep_only_columns,
+};
+use crate::database::sample::{SAMPLE_ROWS_MAX, SampleConnection, SampleOutcome};
+use crate::database::table_growth::RowCounts;
+use crate::engines::postgres::upstream::{QueryError, UpstreamConnection};
+use crate::upstream::{ConnectTarget, ResultRow};
 
 /// The SQLSTATE of a lock timeout.
 const LOCK_TIMEOUT_SQLSTATE: &str = "55P03";
@@ -16,12 +24,14 @@ const LOCK_TIMEOUT_SQLSTATE: &str = "55P03";
 const STATEMENT_TIMEOUT_SQLSTATE: &str = "57014";
 
 impl SampleConnection for UpstreamConnection {
-    async fn open(target: ConnectTarget<'_>) -> Result<Self, DatabaseReadError> {
+    type Error = PostgresReadError;
+
+    async fn open(target: ConnectTarget<'_>) -> Result<Self, PostgresReadError> {
         open_read_only_connection(target).await
     }
 
-    async fn row_counts(&mut self, _: &Catalog) -> Result<RowCounts, DatabaseReadError> {
-        RowCounts::fetch(self).await
+    async fn row_counts(&mut self, _: &Catalog) -> Result<RowCounts, PostgresReadError> {
+        read_row_statistics(self).await
     }
 
     async fn read_sample(
@@ -29,7 +39,7 @@ impl SampleConnection for UpstreamConnection {
         catalog: &Catalog,
         relation: &Relation,
         counts: &RowCounts,
-    ) -> Result<(SampleOutcome, Vec<ResultRow>), DatabaseReadError> {
+    ) -> Result<(SampleOutcome, Vec<ResultRow>), PostgresReadError> {
         read_sample(
             self,
             relation,
@@ -51,7 +61,7 @@ async fn read_sample(
     relation: &Relation,
     live: u64,
     is_standby: bool,
-) -> Result<(SampleOutcome, Vec<ResultRow>), DatabaseReadError> {
+) -> Result<(SampleOutcome, Vec<ResultRow>), PostgresReadError> {
     let is_scattered = tablesample_clause(relation, live).is_some();
     // If sampling across the whole table times out, fall back to its first rows.
     for scatter in tablesample_clause(relation, live).into_iter().chain([String::new()]) {
@@ -64,16 +74,16 @@ async fn read_sample(
                     && relation.kind != RelationKind::ForeignTable
                 {
                     let counted = count_rows_up_to_limit(upstream, relation).await?;
-                    if self::tablesample_clause(relation, counted).is_some() {
+                    if tablesample_clause(relation, counted).is_some() {
                         return Box::pin(read_sample(upstream, relation, counted, is_standby))
                             .await;
                     }
                 }
 
-                empty_columns::sample_empty_columns(upstream, relation, live, &mut rows).await?;
+                sample_empty_columns(upstream, relation, live, &mut rows).await?;
                 return Ok((SampleOutcome::Rows, rows));
             }
-            Err(DatabaseReadError::Query(error)) if error.connection_is_usable() => {
+            Err(PostgresReadError::Query(error)) if error.connection_is_usable() => {
                 let code = match &error {
                     QueryError::Server(server_error) => server_error.sqlstate.as_str(),
                     _ => "too large",
@@ -100,7 +110,7 @@ async fn read_sample(
 async fn count_rows_up_to_limit(
     upstream: &mut UpstreamConnection,
     relation: &Relation,
-) -> Result<u64, DatabaseReadError> {
+) -> Result<u64, PostgresReadError> {
     const ENOUGH: u64 = 1_000_000;
     let schema = quote_ident(&relation.schema);
     let table = quote_ident(&relation.name);
@@ -112,13 +122,48 @@ async fn count_rows_up_to_limit(
     )
     .await
     {
-        Err(DatabaseReadError::Query(error)) if error.connection_is_usable() => Ok(ENOUGH),
-        answer => expect_single_text_value(answer?)?.parse().map_err(|_| DatabaseReadError::Shape),
+        Err(PostgresReadError::Query(error)) if error.connection_is_usable() => Ok(ENOUGH),
+        answer => expect_single_text_value(answer?)?.parse().map_err(|_| PostgresReadError::Shape),
     }
 }
 
 /// Returns what a sample without rows means. The statistics count no writes on a standby or to a foreign table.
-pub(super) fn empty_sample_outcome(relation: &Relation, is_standby: bool) -> SampleOutcome {
+pub(crate) fn empty_sample_outcome(relation: &Relation, is_standby: bool) -> SampleOutcome {
     let is_uncounted = is_standby || relation.kind == RelationKind::ForeignTable;
     if relation.row_security || is_uncounted { SampleOutcome::Hidden } else { SampleOutcome::Empty }
+}
+
+/// Adds rows to a sample that have values for its empty columns, and NULL for the others.
+async fn sample_empty_columns(
+    upstream: &mut UpstreamConnection,
+    relation: &Relation,
+    live: u64,
+    rows: &mut Vec<ResultRow>,
+) -> Result<(), PostgresReadError> {
+    let empty = empty_column_indexes(relation, rows);
+    let is_whole_table = rows.len() < SAMPLE_ROWS_MAX as usize;
+    if empty.is_empty() || is_whole_table || relation.kind == RelationKind::ForeignTable {
+        return Ok(());
+    }
+
+    let has_value: Vec<String> = empty
+        .iter()
+        .filter_map(|at| relation.columns.get(*at))
+        .map(|column| {
+            format!("pg_catalog.length(t.{}::pg_catalog.text) > 0", quote_ident(&column.name))
+        })
+        .collect();
+    let percent =
+        (100.0 * SEARCHED_ROWS / relation.row_estimate.max(live as f32).max(1.0)).min(100.0);
+    let search =
+        format!(" TABLESAMPLE SYSTEM ({percent}) REPEATABLE (0) WHERE {}", has_value.join(" OR "));
+
+    let found = match run_query(upstream, &sample_query(relation, &search)).await {
+        Ok(found) => found,
+        // The columns stay empty, so the search is repeated after the next write.
+        Err(PostgresReadError::Query(error)) if error.connection_is_usable() => return Ok(()),
+        Err(error) => return Err(error),
+    };
+    rows.extend(found.into_iter().map(|row| keep_only_columns(row, &empty)));
+    Ok(())
 }

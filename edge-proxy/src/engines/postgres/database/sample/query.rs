@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 
 use writ_model::{Relation, RelationKind};
 
-use super::{SAMPLE_ROWS_MAX, SAMPLE_VALUE_CHARS_MAX};
-use crate::database::quote_ident;
+use crate::database::sample::{SAMPLE_ROWS_MAX, SAMPLE_VALUE_CHARS_MAX};
+use crate::engines::postgres::database::quote_ident;
 
 /// Returns the `TABLESAMPLE` clause that picks rows from the whole table, or `None` if the table is
 /// small. The first rows may not reflect how the table is used now. The selection is repeatable, so

@@ -3,7 +3,8 @@
 use writ_edge_postgres::catalog::{BUILT_INS_FINGERPRINT_QUERY, BuiltInObjects, DefinitionOids};
 
 use super::*;
-use crate::database::catalog_reader::read_catalog;
+use crate::engines::postgres::database::catalog_reader::read_catalog;
+use crate::engines::postgres::upstream::testing::{Postgres, query_one};
 
 #[tokio::test]
 async fn a_reload_skips_the_built_in_objects_until_one_of_them_changes() {

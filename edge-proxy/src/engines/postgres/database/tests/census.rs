@@ -1,12 +1,16 @@
 //! Tests that compare a server's session count with the connections that the edge opened.
 
+use std::sync::Arc;
+
 use parking_lot::Mutex;
 use writ_audit::{RecordBody, ServerRoles, ServerSessions};
 use writ_model::Timestamp;
 
-use super::super::census::{CensusPorts, ServerCensus, record_census_end};
+use super::super::census::ServerCensus;
 use super::*;
-use crate::upstream::testing::Postgres;
+use crate::database::CensusPorts;
+use crate::database::census::record_census_end;
+use crate::engines::postgres::upstream::testing::Postgres;
 use crate::upstream::{ConnectTarget, CredentialSources};
 
 const SECOND_US: i64 = 1_000_000;

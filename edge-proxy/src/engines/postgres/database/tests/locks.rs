@@ -1,9 +1,12 @@
 //! Tests of reading a database while other sessions hold locks on its objects.
 
+use std::sync::Arc;
+
 use writ_edge_postgres::catalog::{DefinitionOids, ParsedCatalog};
 
 use super::*;
-use crate::database::catalog_reader::read_catalog;
+use crate::engines::postgres::database::catalog_reader::read_catalog;
+use crate::engines::postgres::upstream::testing::Postgres;
 
 const MADE: &str = "
     CREATE TABLE people (name text, ssn text);

@@ -5,6 +5,7 @@ mod census;
 mod locks;
 mod name_resolution;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
@@ -13,11 +14,16 @@ use writ_edge_postgres::catalog::{CATALOG_FINGERPRINT_QUERY, CATALOG_QUERY, pars
 use writ_model::config::{ClassificationSource, ColumnClassification, Database};
 use writ_model::{Catalog, ColumnRef, Relation, RelationKind, Timestamp};
 
-use super::sample::{DatabaseFindings, sample_due_tables};
-use super::table_growth::RowCounts;
+use super::catalog_reader::start_watching;
+use super::sample::row_counts::read_row_statistics;
 use super::*;
-use crate::upstream::testing::{Postgres, query_one};
-use crate::upstream::{QueryParameters, UNRESTRICTED_SOURCES};
+use crate::database::sample::{DatabaseFindings, sample_due_tables};
+use crate::database::{
+    ColumnClassifierFn, DatabaseView, DatabaseWatch, SampledColumn, TableSample,
+};
+use crate::engines::postgres::upstream::testing::{Postgres, query_one};
+use crate::engines::postgres::upstream::{QueryParameters, UpstreamConnection};
+use crate::upstream::UNRESTRICTED_SOURCES;
 
 /// The maximum time to wait for the edge to notice a change in the database.
 const FOLLOW_MAX: Duration = Duration::from_secs(60);
@@ -167,7 +173,7 @@ fn email_classifier(seen: &Arc<Mutex<Vec<TableSample>>>) -> ColumnClassifierFn {
 }
 
 fn watch(database: Database, classifier: ColumnClassifierFn) -> DatabaseWatch {
-    DatabaseWatch::start(
+    start_watching(
         database,
         Arc::clone(&UNRESTRICTED_SOURCES),
         classifier,
@@ -353,7 +359,7 @@ async fn sensitive_tag_survives_flooding_the_table_with_harmless_rows() {
     let outgrown = async {
         while findings.lock().tables_due_for_sampling(&catalog).is_empty() {
             tokio::time::sleep(Duration::from_millis(20)).await;
-            let counts = RowCounts::fetch(&mut upstream).await.expect("asked");
+            let counts = read_row_statistics(&mut upstream).await.expect("asked");
             findings.lock().schedule_grown_table_resampling(&counts, &catalog, false);
         }
     };

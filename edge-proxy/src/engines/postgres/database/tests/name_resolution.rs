@@ -9,7 +9,7 @@ use writ_edge_postgres::catalog::{
 use writ_model::Catalog;
 
 use super::*;
-use crate::upstream::testing::{Postgres, query_one};
+use crate::engines::postgres::upstream::testing::{Postgres, query_one};
 
 async fn names(upstream: &mut UpstreamConnection) -> NameResolutionRow {
     let rows = upstream.query(NAME_RESOLUTION_QUERY).await.expect("names");

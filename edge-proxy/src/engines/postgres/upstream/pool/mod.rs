@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard};
-use permit_queue::{PermitCount, PermitQueue};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
@@ -21,10 +20,12 @@ use writ_edge_postgres::{BackendStatements, SessionNames};
 use writ_model::PrincipalId;
 use writ_model::config::Database;
 
+use self::permit_queue::{PermitCount, PermitQueue};
+use super::{CancelKey, UpstreamConnection};
 use crate::telemetry::metrics::EdgeMetrics;
 use crate::thread_number;
+use crate::upstream::UpstreamStream;
 use crate::upstream::buffering::buffered_peer::BufferedPeer;
-use crate::upstream::{CancelKey, UpstreamConnection, UpstreamStream};
 
 mod permit_queue;
 

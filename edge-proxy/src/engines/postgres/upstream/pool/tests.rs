@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 
 use super::*;
-use crate::upstream::testing::{Postgres, query_one};
+use crate::engines::postgres::upstream::testing::{Postgres, query_one};
 
 fn pool(max: usize) -> Arc<ConnectionPool> {
     pool_with_timeout(max, QUEUE_WAIT_MAX)

@@ -1,0 +1,151 @@
+//! The part of a served database that is the same for every engine.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
+use writ_enforcement::screening::ValueDetector;
+use writ_enforcement::usage::ledger::UsageLedger;
+use writ_enforcement::{ApprovedTemplate, InputSource};
+use writ_model::Timestamp;
+use writ_model::config::{Database, EdgeConfig, LoginKind};
+use writ_node::LastContact;
+
+use super::{AppliedConfig, DatabaseSetup};
+use crate::database::ddl_tracker::DdlTracker;
+use crate::database::{DatabaseView, DatabaseWatch};
+use crate::upstream::{ConnectTarget, CredentialSources};
+
+/// A database that this edge serves, with its logins and its catalog watcher.
+pub struct DatabaseHandle {
+    database: Database,
+    /// The database's entry with each of its limited logins.
+    limited_logins: BTreeMap<LoginKind, Database>,
+    credentials: Arc<CredentialSources>,
+    watch: DatabaseWatch,
+    ddl_tracker: Arc<DdlTracker>,
+    pub(super) applied: Arc<Mutex<Option<AppliedConfig>>>,
+    last_contact: Arc<ArcSwap<LastContact>>,
+    templates: Arc<ArcSwap<Vec<Arc<ApprovedTemplate>>>>,
+    ledger: Arc<UsageLedger>,
+    detector: Arc<dyn ValueDetector>,
+    /// The inputs of the current state. The lock also serializes rebuilds.
+    pub(super) state_inputs: Mutex<Option<(Arc<EdgeConfig>, Arc<DatabaseView>)>>,
+    pub(super) ready: watch::Sender<bool>,
+    tasks: Mutex<Vec<AbortOnDropHandle<()>>>,
+}
+
+impl DatabaseHandle {
+    pub(crate) fn new(setup: &DatabaseSetup<'_>, watcher: DatabaseWatch) -> Self {
+        let database = &setup.database;
+        let registry = setup.registry;
+        let entry = |kind| Some((kind, database.with_login(database.limited_login(kind)?)));
+
+        Self {
+            database: database.clone(),
+            limited_logins: LoginKind::LIMITED.into_iter().filter_map(entry).collect(),
+            credentials: Arc::clone(&setup.credentials),
+            ddl_tracker: Arc::clone(watcher.ddl_tracker()),
+            watch: watcher,
+            applied: Arc::clone(&registry.applied),
+            last_contact: Arc::clone(&registry.last_contact),
+            templates: Arc::clone(&registry.templates),
+            ledger: Arc::clone(&registry.ledger),
+            detector: Arc::clone(&registry.detector),
+            state_inputs: Mutex::new(None),
+            ready: watch::channel(false).0,
+            tasks: Mutex::default(),
+        }
+    }
+
+    /// Returns the database's configuration.
+    #[must_use]
+    pub fn database(&self) -> &Database {
+        &self.database
+    }
+
+    /// Returns the connection target for the main login, with the source of its credential.
+    #[must_use]
+    pub fn main_login_target(&self) -> ConnectTarget<'_> {
+        ConnectTarget { database: &self.database, credentials: &self.credentials }
+    }
+
+    /// Returns the connection target for a session's login, or `None` if the database has no such login. There is no fallback.
+    #[must_use]
+    pub fn connect_target_for_login(&self, login: LoginKind) -> Option<ConnectTarget<'_>> {
+        let database = if login == LoginKind::Main {
+            &self.database
+        } else {
+            self.limited_logins.get(&login)?
+        };
+        Some(ConnectTarget { database, credentials: &self.credentials })
+    }
+
+    /// Returns true if the database has a restricted login or a writer login.
+    pub(crate) fn has_limited_logins(&self) -> bool {
+        !self.limited_logins.is_empty()
+    }
+
+    /// Returns the watcher of the database's catalog and server.
+    #[must_use]
+    pub fn catalog_watcher(&self) -> &DatabaseWatch {
+        &self.watch
+    }
+
+    /// Returns the tracker of DDL that this edge's sessions run on the database.
+    #[must_use]
+    pub fn ddl_tracker(&self) -> &Arc<DdlTracker> {
+        &self.ddl_tracker
+    }
+
+    /// Returns the approved templates of all databases.
+    pub(crate) fn templates(&self) -> Arc<Vec<Arc<ApprovedTemplate>>> {
+        self.templates.load_full()
+    }
+
+    /// Returns the detector for sensitive values in results.
+    pub(crate) fn sensitive_value_detector(&self) -> &Arc<dyn ValueDetector> {
+        &self.detector
+    }
+
+    /// Returns true once the first state is built.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        *self.ready.borrow()
+    }
+
+    /// Makes the next rebuild replace the state, because an input that only the engine has was changed.
+    pub(crate) fn invalidate_state(&self) {
+        *self.state_inputs.lock() = None;
+    }
+
+    /// Lets a task run for as long as the database is served.
+    pub(crate) fn abort_on_drop(&self, task: JoinHandle<()>) {
+        self.tasks.lock().push(AbortOnDropHandle::new(task));
+    }
+}
+
+impl InputSource for DatabaseHandle {
+    #[inline]
+    fn last_contact_at(&self, now: Timestamp) -> Timestamp {
+        self.last_contact.load().effective_time(now)
+    }
+
+    #[inline]
+    fn catalog_as_of(&self) -> Timestamp {
+        self.watch.catalog_confirmed_at()
+    }
+
+    #[inline]
+    fn has_unread_ddl(&self) -> bool {
+        !self.ddl_tracker.is_catalog_current()
+    }
+
+    fn ledger(&self) -> Arc<UsageLedger> {
+        Arc::clone(&self.ledger)
+    }
+}

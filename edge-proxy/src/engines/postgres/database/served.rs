@@ -1,0 +1,199 @@
+//! A PostgreSQL database that this edge serves: its decision state, its connection pool and its dry runs.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
+use writ_decision::sensitivity::KnownColumns;
+use writ_edge_postgres::policy_gate::hardening::LimitedRoles;
+use writ_edge_postgres::policy_gate::state::DatabaseState;
+use writ_edge_postgres::policy_gate::{DatabaseStateSource, are_template_objects_unchanged};
+use writ_enforcement::screening::ValueDetector;
+use writ_enforcement::usage::ledger::UsageLedger;
+use writ_enforcement::{ApprovedTemplate, CatalogFreshness, InputSource};
+use writ_model::config::ColumnClassification;
+use writ_model::{Catalog, DurationMs, Timestamp};
+
+use super::catalog_reader::start_watching;
+use super::dry_run::DryRuns;
+use super::grants::PrivilegesByLogin;
+use super::limited_logins::{LimitedLogins, run_privilege_repair_loop};
+use crate::database::DatabaseView;
+use crate::database::override_bindings::OverrideBindingStore;
+use crate::database::registry::served::ServedDatabase;
+use crate::database::registry::{AppliedConfig, DatabaseHandle, DatabaseSetup};
+use crate::engines::postgres::upstream::pool::{
+    ConnectionPool, IDLE_TIME_MAX, QUEUE_WAIT_MAX, transaction_pool_size,
+};
+
+/// A PostgreSQL database that this edge serves.
+pub(crate) struct PostgresDatabase {
+    handle: DatabaseHandle,
+    state: ArcSwapOption<DatabaseState>,
+    pub(super) roles: LimitedLogins,
+    /// The last catalog in which every table had been classified.
+    classified: Mutex<Option<Arc<Catalog>>>,
+    override_bindings: Mutex<OverrideBindingStore>,
+    pool: Option<Arc<ConnectionPool>>,
+    pub(crate) dry_runs: DryRuns,
+}
+
+impl PostgresDatabase {
+    /// Starts to watch the database, and to repair the privileges of its roles.
+    pub(crate) fn start(setup: &DatabaseSetup<'_>) -> Arc<Self> {
+        let watcher = start_watching(
+            setup.database.clone(),
+            Arc::clone(&setup.credentials),
+            Arc::clone(&setup.classifier),
+            Arc::clone(&setup.clock),
+            setup.census.clone(),
+            setup.idle_after,
+        );
+        let override_bindings = match &setup.override_bindings_dir {
+            Some(dir) => OverrideBindingStore::open(dir, &setup.database.name),
+            None => OverrideBindingStore::default(),
+        };
+
+        let served = Arc::new(Self {
+            handle: DatabaseHandle::new(setup, watcher),
+            state: ArcSwapOption::empty(),
+            roles: LimitedLogins::default(),
+            classified: Mutex::new(None),
+            override_bindings: Mutex::new(override_bindings),
+            pool: start_pool(setup),
+            dry_runs: DryRuns::default(),
+        });
+
+        let changed = Arc::clone(&served.roles.changed);
+        let repairs = run_privilege_repair_loop(Arc::downgrade(&served), changed);
+        served.abort_on_drop(tokio::spawn(repairs));
+        served
+    }
+
+    /// Returns the connection pool, if the database uses transaction pooling.
+    pub(crate) fn pool(&self) -> Option<&Arc<ConnectionPool>> {
+        self.pool.as_ref()
+    }
+}
+
+fn start_pool(setup: &DatabaseSetup<'_>) -> Option<Arc<ConnectionPool>> {
+    let size = transaction_pool_size(&setup.database)?;
+    let metrics = Arc::clone(&setup.metrics);
+    let pool = Arc::new(ConnectionPool::new(size, QUEUE_WAIT_MAX, metrics, setup.runtime.clone()));
+
+    pool.spawn_idle_reaper(setup.idle_after.unwrap_or(IDLE_TIME_MAX).min(IDLE_TIME_MAX));
+    Some(pool)
+}
+
+#[async_trait::async_trait]
+impl ServedDatabase for PostgresDatabase {
+    fn install_state(
+        &self,
+        applied: &AppliedConfig,
+        configured: &[ColumnClassification],
+        view: &DatabaseView,
+    ) {
+        let Some(privileges) = view.engine_details.downcast_ref::<PrivilegesByLogin>() else {
+            return;
+        };
+
+        let configured = self.override_bindings.lock().follow_renames(configured, &view.catalog);
+        let known = KnownColumns::new(&configured, &view.findings);
+        // A renamed table keeps its classification until it is sampled again.
+        let mut classified = self.classified.lock();
+        let renamed =
+            classified.as_ref().and_then(|before| known.copy_to_renamed(before, &view.catalog));
+        let known = renamed.unwrap_or(known);
+        if view.is_classified {
+            *classified = Some(Arc::clone(&view.catalog));
+        }
+
+        let mut state = DatabaseState::new(
+            Arc::clone(&applied.config),
+            Arc::clone(&applied.policies),
+            self.database().clone(),
+            Arc::clone(&view.catalog),
+            known,
+        );
+        let excess = self.roles.excess.lock().clone();
+        state.roles = LimitedRoles { privileges: privileges.clone(), excess };
+        let state = match self.state.load_full() {
+            Some(before) => state.with_cache_from_predecessor(&before, self.catalog_as_of()),
+            None => state,
+        };
+
+        self.state.store(Some(Arc::new(state)));
+        self.roles.changed.notify_one();
+    }
+
+    fn clear_state(&self) {
+        self.state.store(None);
+    }
+
+    async fn repair_privileges(&self) {
+        self.repair_role_privileges().await;
+    }
+
+    fn template_catalog(&self) -> Option<Arc<Catalog>> {
+        self.state.load_full().map(|state| Arc::clone(&state.catalog))
+    }
+
+    fn is_template_intact(&self, template: &ApprovedTemplate, catalog: &Catalog) -> bool {
+        are_template_objects_unchanged(template, catalog)
+    }
+}
+
+impl Deref for PostgresDatabase {
+    type Target = DatabaseHandle;
+
+    #[inline]
+    fn deref(&self) -> &DatabaseHandle {
+        &self.handle
+    }
+}
+
+impl InputSource for PostgresDatabase {
+    fn last_contact_at(&self, now: Timestamp) -> Timestamp {
+        self.handle.last_contact_at(now)
+    }
+
+    fn catalog_as_of(&self) -> Timestamp {
+        self.handle.catalog_as_of()
+    }
+
+    fn has_unread_ddl(&self) -> bool {
+        self.handle.has_unread_ddl()
+    }
+
+    fn ledger(&self) -> Arc<UsageLedger> {
+        self.handle.ledger()
+    }
+}
+
+impl DatabaseStateSource for PostgresDatabase {
+    fn state(&self) -> Option<Arc<DatabaseState>> {
+        self.state.load_full()
+    }
+
+    fn is_newest(&self, state: &Arc<DatabaseState>) -> bool {
+        self.ddl_tracker().is_catalog_current()
+            && self.state.load().as_ref().is_some_and(|newest| Arc::ptr_eq(newest, state))
+    }
+
+    fn catalog_freshness(&self, own: bool) -> CatalogFreshness {
+        self.ddl_tracker().freshness(own)
+    }
+
+    fn catalog_check_time(&self) -> DurationMs {
+        self.catalog_watcher().last_catalog_check_duration()
+    }
+
+    fn approved_templates(&self) -> Arc<Vec<Arc<ApprovedTemplate>>> {
+        self.templates()
+    }
+
+    fn detector(&self) -> Option<Arc<dyn ValueDetector>> {
+        Some(Arc::clone(self.sensitive_value_detector()))
+    }
+}

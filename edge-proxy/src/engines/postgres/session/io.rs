@@ -1,0 +1,91 @@
+//! Reads and writes the two sockets of a PostgreSQL session.
+
+use std::task::{Context, Poll};
+
+use writ_edge_postgres::wire::frame::{FrameScan, scan_header};
+use writ_edge_postgres::{Outbox, client_message_bytes_max};
+
+use crate::stream::ClientStream;
+use crate::upstream::UpstreamStream;
+use crate::upstream::buffering::buffer_pool::release_buffer;
+use crate::upstream::buffering::buffered_peer::{BACKLOG_BYTES_MAX, BufferedPeer};
+
+/// The side whose connection failed.
+pub(super) enum FailedPeer {
+    /// The client connection.
+    Client,
+    /// The server connection.
+    Upstream,
+}
+
+/// Writes queued output to both sides and reads their input. Returns `Ready` if a read completed or
+/// a connection failed.
+pub(super) fn poll_sockets(
+    client: &mut BufferedPeer<ClientStream>,
+    mut upstream: Option<&mut BufferedPeer<UpstreamStream>>,
+    outbox: &mut Outbox,
+    cx: &mut Context<'_>,
+) -> Poll<Result<(), FailedPeer>> {
+    if let Poll::Ready(Err(_)) = client.poll_send(&mut outbox.to_client, cx) {
+        return Poll::Ready(Err(FailedPeer::Client));
+    }
+    if let Some(upstream) = &mut upstream {
+        if !outbox.upstream_bytes_mut().is_empty() {
+            upstream.stop_read_batching();
+        }
+        if let Poll::Ready(Err(_)) = upstream.poll_send(outbox.upstream_bytes_mut(), cx) {
+            return Poll::Ready(Err(FailedPeer::Upstream));
+        }
+    }
+
+    let mut read = false;
+    if !client.eof
+        && client.inbox.len() < receive_buffer_limit(&client.inbox)
+        && outbox.upstream_bytes_mut().len() < BACKLOG_BYTES_MAX
+    {
+        match client.poll_receive(cx) {
+            Poll::Ready(Ok(())) => read = true,
+            Poll::Ready(Err(_)) => return Poll::Ready(Err(FailedPeer::Client)),
+            Poll::Pending => {}
+        }
+    }
+
+    if let Some(upstream) = &mut upstream
+        && !upstream.eof
+        && outbox.to_client.len() < BACKLOG_BYTES_MAX
+    {
+        let before = upstream.inbox.len();
+        match upstream.poll_receive(cx) {
+            Poll::Ready(Ok(())) => {
+                read = true;
+                upstream.update_read_batching(upstream.inbox.len() - before);
+            }
+            Poll::Ready(Err(_)) => return Poll::Ready(Err(FailedPeer::Upstream)),
+            Poll::Pending => upstream.poll_batch_timeout(cx),
+        }
+    }
+
+    if read {
+        return Poll::Ready(Ok(()));
+    }
+
+    // Sessions are idle most of the time, so return empty buffers to the pool.
+    release_buffer(&mut client.inbox);
+    if let Some(upstream) = upstream {
+        release_buffer(&mut upstream.inbox);
+    }
+    release_buffer(&mut outbox.to_client);
+    release_buffer(outbox.upstream_bytes_mut());
+    Poll::Pending
+}
+
+/// Returns the size limit of the client's receive buffer. The limit is raised to fit a message that must
+/// be inspected whole.
+fn receive_buffer_limit(inbox: &[u8]) -> usize {
+    match scan_header(inbox) {
+        FrameScan::Frame(header) if header.total_len <= client_message_bytes_max(header.tag) => {
+            header.total_len.max(BACKLOG_BYTES_MAX)
+        }
+        _ => BACKLOG_BYTES_MAX,
+    }
+}
