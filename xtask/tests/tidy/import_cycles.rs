@@ -142,6 +142,16 @@ fn the_directories_of_the_edge_and_the_analyzer_have_no_import_cycle() {
 }
 
 #[test]
+fn only_the_composition_root_of_the_edge_imports_its_engines() {
+    let mut modules = BTreeMap::new();
+    read_modules(&crate::root().join("edge-proxy/src"), "crate", &mut modules);
+    let directories = group_by_directory(&import_graph(&modules));
+
+    let importers = directories.iter().filter(|it| it.1.contains("engines")).map(|it| it.0);
+    assert_eq!(importers.collect::<Vec<_>>(), ["app", "engines"]);
+}
+
+#[test]
 fn a_cycle_between_subdirectories_is_detected() {
     let mut modules = BTreeMap::new();
     read_modules(&crate::root().join("edge-proxy/postgres/src"), "crate", &mut modules);

@@ -1,6 +1,7 @@
 //! Checks the shape of the code base: the crate graph, module docs, type names and size limits.
 
 mod crate_graph;
+mod engines;
 mod gate;
 mod import_cycles;
 

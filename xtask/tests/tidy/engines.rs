@@ -1,0 +1,81 @@
+//! Checks that only an engine's own code names the engine. Other code asks for a capability.
+
+use std::fs;
+
+use crate::{is_code, root, sources};
+
+/// The file that defines `DatabaseEngine`.
+const DEFINITION: &str = "core/model/src/engine.rs";
+/// The crates of single engines, and the programs that only test Writ.
+const EXEMPT_DIRECTORIES: &[&str] = &[
+    "core/mysql/",
+    "core/postgres/",
+    "core/postgres-tree/",
+    "edge-proxy/mysql/",
+    "edge-proxy/postgres/",
+    "fuzz/",
+    "loadtest/",
+];
+
+/// Returns the variants of `DatabaseEngine`.
+fn engine_variants() -> Vec<String> {
+    let text = fs::read_to_string(root().join(DEFINITION)).expect("a source file");
+    let lines = text.lines().skip_while(|line| *line != "pub enum DatabaseEngine {").skip(1);
+
+    let body = lines.take_while(|line| *line != "}").filter(|line| is_code(line));
+    body.map(|line| line.trim().trim_end_matches(',').to_owned()).collect()
+}
+
+fn may_name_an_engine(path: &str) -> bool {
+    let is_exempt_part = |part: &str| {
+        matches!(part, "engines" | "tests" | "testkit" | "testing.rs") || part.ends_with("tests.rs")
+    };
+
+    path == DEFINITION
+        || EXEMPT_DIRECTORIES.iter().any(|it| path.starts_with(it))
+        || path.split('/').any(is_exempt_part)
+}
+
+/// Returns the place of each line that names a variant where it may not, or that imports variants.
+fn misplaced_variants(path: &str, text: &str, variants: &[String]) -> Vec<String> {
+    if may_name_an_engine(path) {
+        return Vec::new();
+    }
+
+    let names_variant = |line: &str| {
+        line.split("DatabaseEngine::").skip(1).any(|rest| {
+            rest.starts_with(['*', '{']) || variants.iter().any(|it| rest.starts_with(it.as_str()))
+        })
+    };
+
+    let lines = (1..).zip(text.lines().take_while(|line| *line != "mod tests {"));
+    lines
+        .filter(|(_, line)| is_code(line) && names_variant(line))
+        .map(|(number, _): (usize, &str)| format!("{path}:{number}"))
+        .collect()
+}
+
+#[test]
+fn only_an_engines_own_code_names_its_variant() {
+    let variants = engine_variants();
+    let mut found = Vec::new();
+    for (path, text) in sources() {
+        found.extend(misplaced_variants(&path, &text, &variants));
+    }
+
+    assert!(found.is_empty(), "read `EngineProperties`, or move this under `engines/`: {found:?}");
+}
+
+#[test]
+fn a_variant_outside_an_engines_own_code_is_detected() {
+    let variants = engine_variants();
+    let shared = "edge-proxy/src/login/mod.rs";
+    let text = "if engine == DatabaseEngine::Mysql {}\nuse DatabaseEngine::*;\nDatabaseEngine::ALL;\n\
+                mod tests {\nDatabaseEngine::Postgresql;\n}\n";
+
+    assert_eq!(
+        misplaced_variants(shared, text, &variants),
+        [1, 2].map(|it| format!("{shared}:{it}"))
+    );
+    assert!(misplaced_variants("edge-proxy/src/engines/mod.rs", text, &variants).is_empty());
+}
