@@ -199,8 +199,8 @@ pub(crate) async fn has_edge_port(
     environment: &str,
     name: &str,
 ) -> Result<bool> {
-    let request =
-        v1::FindEdgesRequest { database: database_reference::qualified_name(environment, name) };
+    let database = database_reference::qualified_name(environment, name);
+    let request = v1::FindEdgesRequest { database, main_port: false };
     Ok(!admin.find_edges(request).await?.into_inner().addresses.is_empty())
 }
 

@@ -167,7 +167,24 @@ pub(crate) async fn connect_tcp(edge: String) -> Result<(String, TcpStream)> {
 
 /// Returns the address of the edge of `database` that accepts a connection first.
 pub(crate) async fn find_fastest_edge(settings: &ClientSettings, database: &str) -> Result<String> {
-    let request = v1::FindEdgesRequest { database: database.to_owned() };
+    let request = v1::FindEdgesRequest { database: database.to_owned(), main_port: false };
+    find_fastest_port(settings, request).await
+}
+
+/// Like [`find_fastest_edge`], but returns the edge's main port whatever the database's engine is.
+pub(crate) async fn find_fastest_main_port(
+    settings: &ClientSettings,
+    database: &str,
+) -> Result<String> {
+    let request = v1::FindEdgesRequest { database: database.to_owned(), main_port: true };
+    find_fastest_port(settings, request).await
+}
+
+async fn find_fastest_port(
+    settings: &ClientSettings,
+    request: v1::FindEdgesRequest,
+) -> Result<String> {
+    let database = request.database.clone();
     let reply = client::connect(settings).await?.find_edges(request).await?;
     let mut addresses = reply.into_inner().addresses;
     if addresses.is_empty() {

@@ -229,10 +229,14 @@ impl FleetTracker {
         &self,
         state: &ControlState,
         database: &v1::Database,
+        is_main_port: bool,
     ) -> Vec<String> {
         let address = |(_, node, heartbeat): (_, &FleetNode, v1::EdgeHeartbeat)| {
             node.environment.as_ref().filter(|own| own.as_str() == database.environment)?;
-            let listener = heartbeat.listeners.iter().find(|it| serves_database(it, database))?;
+            let listener = match is_main_port {
+                true => heartbeat.listeners.first()?,
+                false => heartbeat.listeners.iter().find(|it| serves_database(it, database))?,
+            };
             listener_address(node, listener)
         };
         self.edges_accepting_sessions(state).into_iter().filter_map(address).collect()

@@ -284,7 +284,7 @@ impl AdminService for AdminRpcs {
         let visible = self.visibility.visible_databases(&state, &caller, self.leader.now());
         let database = database_reference::resolve(name, visible, |it| (&it.environment, &it.name));
         let database = database.map_err(|error| Status::not_found(error.to_string()))?;
-        let addresses = self.fleet.edge_addresses(&state, &database);
+        let addresses = self.fleet.edge_addresses(&state, &database, request.get_ref().main_port);
         Ok(Response::new(v1::FindEdgesReply { addresses }))
     }
 

@@ -14,7 +14,7 @@ use writ_proto::v1::{self, query_update::Update};
 
 use super::status_word;
 use crate::client::AdminClient;
-use crate::edge_route::{edge_target, find_fastest_edge};
+use crate::edge_route::{edge_target, find_fastest_main_port};
 use crate::failure::{CommandOutcome, Failure, Result, file_error};
 use crate::output::{
     OutputFormat, escape_unprintable, format_inline, print_json, print_result, render_grid, say,
@@ -151,7 +151,7 @@ async fn send_script(
 ) -> Result<Option<Update>> {
     let edge = match edge {
         Some(edge) => edge.to_owned(),
-        None => find_fastest_edge(settings, database).await?,
+        None => find_fastest_main_port(settings, database).await?,
     };
     let login = crate::token_exchange::for_database(settings, database).await?;
     let target = edge_target(settings, &edge, &login)?;

@@ -78,7 +78,7 @@ async fn render_page(
     let mut client = user.control_plane_client();
     let reference = DatabaseRef::from(database);
     let edges = client
-        .find_edges(v1::FindEdgesRequest { database: reference.to_string() })
+        .find_edges(v1::FindEdgesRequest { database: reference.to_string(), main_port: false })
         .await?
         .into_inner()
         .addresses;
