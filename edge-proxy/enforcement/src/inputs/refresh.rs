@@ -115,6 +115,13 @@ impl<S: EngineState> SessionInputs<S> {
         }
 
         let state = S::latest(source).ok_or(AuthorizationError::DatabaseRemoved)?;
+
+        // E5: the newest configuration has the staleness rule, also for a session that was idle when it arrived.
+        let latest = state.policy_inputs().config;
+        let newest = if latest.epoch >= config.epoch { latest } else { config };
+        let staleness = Staleness::at(now, newest, source);
+        let is_as_before = is_as_before && staleness == self.staleness;
+
         let staleness = staleness.with_unread_ddl(source.has_unread_ddl());
         if is_as_before && !staleness.needs_reload() && self.has_same_decisions_under(&state, now) {
             self.state = state;

@@ -250,9 +250,7 @@ fn statement_that_cannot_be_recorded_is_refused() {
     assert!(session.journal.lines.is_empty());
 }
 
-#[test]
-fn stale_edge_refuses_writes_although_the_engine_allows_them() {
-    let edge = Edge::new(1);
+fn become_read_only_after_a_minute(edge: &Edge) {
     edge.change_config(|config| {
         config.environment = Some(Environment {
             name: shop().environment,
@@ -263,6 +261,23 @@ fn stale_edge_refuses_writes_although_the_engine_allows_them() {
             logins: Default::default(),
         });
     });
+}
+
+#[test]
+fn idle_session_follows_a_staleness_rule_that_arrived_meanwhile() {
+    let edge = Edge::new(1);
+    let mut session = edge.connect(None);
+    assert_eq!(session.run("wipe 7"), Ok(7), "control");
+
+    become_read_only_after_a_minute(&edge);
+    session.now = NOW.plus(DurationMs(61_000));
+    session.assert_fails("wipe 7", "has not heard from its control plane");
+}
+
+#[test]
+fn stale_edge_refuses_writes_although_the_engine_allows_them() {
+    let edge = Edge::new(1);
+    become_read_only_after_a_minute(&edge);
     let mut session = edge.connect(None);
     assert_eq!(session.run("wipe 7"), Ok(7), "control");
 
