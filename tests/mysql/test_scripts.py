@@ -60,6 +60,13 @@ def test_a_script_runs_once_with_the_requesters_masks(dev, shop):
     assert (record["approval_id"], record["actor_user"]) == (request, "user:dana")
 
 
+def test_the_command_finds_an_edge_for_a_script_by_itself(dev, shop):
+    table = shop.create_table(3)
+    request = approved(shop, f"UPDATE {table} SET n = 5")
+    dev.run(["env", "-u", "WRIT_EDGE", dev.binary, "approvals", "run", request], WRIT_TOKEN=dev.env["WRIT_TOKEN_DEVELOPER"])
+    assert shop.count(table, "n = 5") == 3
+
+
 def test_a_request_lists_only_the_session_that_ran_the_script(dev, shop):
     table = shop.create_table(3)
     request = approved(shop, f"UPDATE {table} SET n = 2", f"DELETE FROM {table}")

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use writ_audit::{RecordedDelegation, SessionProfile};
 use writ_enforcement::script::ScriptPlan;
 use writ_enforcement::{ApprovalPurpose, ApprovalSubmission, RequestContent};
+use writ_model::sqlstate::SqlState;
 use writ_model::approval::GrantBinding;
 use writ_model::approval::script::{SCRIPT_APPLICATION_NAME, Script};
 use writ_model::sqlstate::SqlState;
@@ -87,7 +88,10 @@ impl ScriptJob {
         // A syntax error quotes the SQL, which can contain sensitive values.
         let is_syntax_error = error.sqlstate == sqlstate::SYNTAX_ERROR.0;
         let reason = if is_syntax_error { "it could not be parsed" } else { &error.message };
-        let code = if is_syntax_error { sqlstate::SYNTAX_ERROR } else { sqlstate::REFUSED };
+        let code = [sqlstate::SYNTAX_ERROR, sqlstate::UNAVAILABLE, SqlState("53300")]
+            .into_iter()
+            .find(|code| code.0 == error.sqlstate)
+            .unwrap_or(sqlstate::REFUSED);
         let refusal = ClientRefusal::new(code, format!("a script was refused: {reason}"), "");
 
         let TokenCaller { verified, address, database, .. } = &self.caller;
