@@ -166,11 +166,6 @@ impl RunningEdge {
             std::future::pending().await
         }
     }
-
-    /// Waits until one of the edge's tasks exits, which happens only on a fault.
-    pub async fn wait_for_task_exit(&mut self) {
-        self.tasks.join_next().await;
-    }
 }
 
 /// Starts an edge.
