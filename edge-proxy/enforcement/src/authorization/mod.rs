@@ -124,6 +124,20 @@ pub enum AuthorizationError {
     DelegationExpired,
 }
 
+impl AuthorizationError {
+    /// Returns true if the gate has switched to the latest inputs all the same, so it can still check a statement in flight.
+    #[must_use]
+    pub fn leaves_inputs_current(&self) -> bool {
+        match self {
+            Self::Denied(_) | Self::ReadOnly | Self::RoleChanged => true,
+            Self::DatabaseRemoved
+            | Self::LoginChanged(_)
+            | Self::DeploymentExpired
+            | Self::DelegationExpired => false,
+        }
+    }
+}
+
 /// The reason why a statement in flight may not go on. Its session must end.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LostAccess {

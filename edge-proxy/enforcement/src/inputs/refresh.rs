@@ -74,8 +74,12 @@ fn refresh_gate<G: EngineGate>(gate: &mut G, now: Timestamp) -> Result<(), Autho
 
     let Some(change) = gate.inputs_mut().find_change(now)? else { return Ok(()) };
     gate.check_next_state(&change.state)?;
-    gate.inputs_mut().apply_change(change, now)?;
-    gate.reset_decisions(now)?;
+
+    // The new state is adopted even if the principal has lost its access, so the decisions must follow it.
+    let reauthorized = gate.inputs_mut().apply_change(change, now);
+    let reset = gate.reset_decisions(now);
+    reauthorized.and(reset)?;
+
     gate.check_login(now)
 }
 

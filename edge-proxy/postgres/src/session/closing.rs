@@ -122,7 +122,7 @@ fn note_series_failed(replies: &mut ReplyTracker) {
 
 impl ReplyTracker {
     /// See [`may_commit_in_flight_write`].
-    fn may_commit_in_flight_write(&self, usage: &PostgresUsage) -> bool {
+    pub(super) fn may_commit_in_flight_write(&self, usage: &PostgresUsage) -> bool {
         match usage
             .meter
             .as_ref()

@@ -233,12 +233,20 @@ impl<G: Gate> Session<G> {
         let defines = freshness.stale.catalog_in_transaction;
         let earlier_digest = defines.then(|| dependency_digest(gate, &running));
 
-        if gate.refresh(cx.now).is_err()
-            && commits_without_returning_rows(protocol, &running, enforcer)
-        {
-            // E10: the revocation ends the session after this answer.
-            freshness.ddl_race.has_lost_race = true;
-            return false;
+        // E10: a revocation ends the session only after the answer to a change that may have committed.
+        if let Err(error) = gate.refresh(cx.now) {
+            if commits_without_returning_rows(protocol, &running, enforcer) {
+                freshness.ddl_race.has_lost_race = true;
+                return false;
+            }
+
+            let can_check_rows = error.leaves_inputs_current() && !freshness.ddl_race.check_failed;
+            if can_check_rows
+                && protocol.replies.may_commit_in_flight_write(&enforcer.usage)
+                && is_result_valid(gate, input, &running, earlier_digest, &protocol.prepared, cx)
+            {
+                return false;
+            }
         }
         if let Err(end) = freshness.refresh_config(gate, enforcer, &protocol.replies, cx.now) {
             self.end(end, cx);
