@@ -121,8 +121,7 @@ impl Service {
     }
 
     pub async fn edge(&self, name: &str) -> IngestServiceClient<Channel> {
-        let uri = format!("writ://edge/{name}");
-        self.ingest_client(Some(self.authority.certify(&[&uri]))).await
+        self.ingest_client(Some(self.authority.enrolled_certificate(name))).await
     }
 
     /// Runs psql with these arguments.
@@ -342,7 +341,7 @@ async fn unreachable_edge_does_not_block_shutdown() {
             _ = is_cut => (edge, lake),
         }
     });
-    let certified = service.authority.certify(&["writ://edge/edge-1"]);
+    let certified = service.authority.enrolled_certificate("edge-1");
     let mut client = IngestServiceClient::new(channel_to(&service.authority, by, Some(certified)));
     let (acks, _) =
         ship(&mut client, vec![batch("edge-1", &Source::new("edge-1").statements(1))]).await;
@@ -389,10 +388,10 @@ async fn ingest_requires_the_enrolled_key_of_the_source() {
     let edge = || authority.certify(&["writ://edge/edge-1"]);
     let own = edge();
     let other = edge();
-    let removed = authority.certify(&["writ://edge/edge-2"]);
+    let removed = authority.certify(&["writ://edge/edge-3"]);
     authority.enrol("edge-1", &own, "prod");
     let service = Service::with_authority(authority, SqlHost::InProcess).await;
-    for (name, certified) in [("edge-1", other), ("edge-2", removed)] {
+    for (name, certified) in [("edge-1", other), ("edge-3", removed)] {
         let mut client = service.ingest_client(Some(certified)).await;
         let refused = resume(&mut client, name).await.expect_err("not enrolled");
         assert_eq!(refused.code(), Code::PermissionDenied, "{name}: {refused}");

@@ -61,12 +61,6 @@ pub fn check_may_ship(
         return Err(ShipRefusal::NoConfiguration);
     }
 
-    // The lake itself is enrolled, so an empty list comes from an earlier control plane that does
-    // not send one.
-    if config.nodes.is_empty() {
-        return Ok(());
-    }
-
     let enrolled = peer.name.parse::<EdgeId>().ok().and_then(|name| config.nodes.get(&name));
     match enrolled {
         Some(own) if own.key == *key => Ok(()),
@@ -90,7 +84,7 @@ mod tests {
         };
         assert_eq!(may(&config, "a", 1), Err(ShipRefusal::NoConfiguration));
         config.epoch = Epoch(1);
-        assert_eq!(may(&config, "a", 1), Ok(()), "an earlier control plane");
+        assert_eq!(may(&config, "a", 1), Err(ShipRefusal::NotEnrolled("a".into())), "no nodes");
         let node = |key| EnrolledNode { key, environment: None };
         config.nodes.insert("a".parse().expect("id"), node([1; 32]));
         assert_eq!(may(&config, "a", 1), Ok(()));

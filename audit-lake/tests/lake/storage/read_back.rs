@@ -59,7 +59,7 @@ async fn control_plane_can_read_back_only_its_own_events() {
     assert_eq!(read(&mut client, OWN, 0).await.expect("all").1.len(), 12);
     let refused = read(&mut client, "edge-1", 0).await.expect_err("an edge's");
     assert_eq!(refused.code(), Code::PermissionDenied);
-    let edge = service.authority.certify(&["writ://edge/edge-1"]);
+    let edge = service.authority.enrolled_certificate("edge-1");
     let mut edge = ControlLogServiceClient::new(service.channel(Some(edge)));
     for source in [OWN, "edge-1"] {
         let refused = read(&mut edge, source, 0).await.expect_err("edges have no such log");

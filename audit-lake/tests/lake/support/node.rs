@@ -25,8 +25,10 @@ pub struct Authority {
     pub ca_pem: String,
     config_key: Ed25519KeyPair,
     token_key: Ed25519KeyPair,
-    /// The enrolled nodes. An empty list simulates a control plane that sends no node list.
-    nodes: Vec<v1::EnrolledNode>,
+    /// The enrolled nodes, by name.
+    nodes: BTreeMap<String, v1::EnrolledNode>,
+    /// The certificate with which each name is enrolled.
+    certificates: BTreeMap<String, Certified>,
 }
 
 /// A certificate and its key, in PEM format.
@@ -53,6 +55,8 @@ fn principal(id: &str, groups: &[&str], on_behalf_of: &str) -> v1::resource::Kin
 }
 
 impl Authority {
+    /// Creates the keys, and enrols `edge-1` and `edge-2`. They have no environment, so that a test
+    /// can ship the records of any.
     pub fn new() -> Self {
         let key = KeyPair::generate().expect("key");
         let mut params = CertificateParams::new(vec![]).expect("params");
@@ -63,7 +67,15 @@ impl Authority {
         let issuer = Issuer::new(params, key);
         let config_key = signing_key(1);
         let token_key = signing_key(2);
-        Self { issuer, ca_pem, config_key, token_key, nodes: Vec::new() }
+        let nodes = BTreeMap::new();
+        let certificates = BTreeMap::new();
+        let mut authority = Self { issuer, ca_pem, config_key, token_key, nodes, certificates };
+
+        for name in ["edge-1", "edge-2"] {
+            let certified = authority.certify(&[&format!("writ://edge/{name}")]);
+            authority.enrol(name, &certified, "");
+        }
+        authority
     }
 
     /// Binds `name` to the key of a certificate, for an environment.
@@ -73,7 +85,13 @@ impl Authority {
             writ_node::peer::public_key_digest(&certificate.expect("pem")).expect("a key").to_vec();
         let name = name.to_owned();
         let environment = environment.to_owned();
-        self.nodes.push(v1::EnrolledNode { name, key, environment });
+        self.certificates.insert(name.clone(), certified.clone());
+        self.nodes.insert(name.clone(), v1::EnrolledNode { name, key, environment });
+    }
+
+    /// Returns the certificate with which `name` is enrolled.
+    pub fn enrolled_certificate(&self, name: &str) -> Certified {
+        self.certificates.get(name).expect("an enrolled node").clone()
     }
 
     /// Issues a certificate for localhost with these URI identities.
@@ -139,7 +157,7 @@ impl Authority {
         ];
         let resources: BTreeMap<String, Vec<u8>> = kinds
             .into_iter()
-            .chain(self.nodes.iter().cloned().map(v1::resource::Kind::Node))
+            .chain(self.nodes.values().cloned().map(v1::resource::Kind::Node))
             .enumerate()
             .map(|(n, kind)| (format!("r/{n}"), v1::Resource { kind: Some(kind) }.encode_to_vec()))
             .collect();
