@@ -63,10 +63,9 @@ pub struct WorkingPaper {
     pub leaf: String,
     /// The inclusion proof from the leaf to the last checkpoint's root.
     pub proof: Vec<String>,
-    /// True if the inclusion proof is valid.
+    /// True if the inclusion proof is valid. It covers the statement's content, because a verified
+    /// pack has no redacted statement.
     pub is_proven: bool,
-    /// True if the proof covers the statement's content. False for a redacted record.
-    pub is_content_proven: bool,
 }
 
 /// A sample of statements.
@@ -122,12 +121,10 @@ pub fn draw_sample(
     let rows: BTreeMap<u64, &StatementRow> = rows.map(|row| (row.lake_index, row)).collect();
 
     let mut leaves = BTreeMap::new();
-    let mut whole = BTreeSet::new();
     for_each_record(files, |line| {
         let index = line.first_record_index();
         if rows.contains_key(&index) {
             leaves.extend(record_leaf_hash(&line).map(|leaf| (index, leaf)));
-            whole.extend(matches!(line, RecordLine::Whole { .. }).then_some(index));
         }
         Ok(())
     })
@@ -157,7 +154,6 @@ pub fn draw_sample(
             leaf: proof.leaf.to_string(),
             proof: proof.path.iter().map(ToString::to_string).collect(),
             is_proven,
-            is_content_proven: is_proven && whole.contains(&index),
         })
     };
 

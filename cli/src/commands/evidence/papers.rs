@@ -56,10 +56,6 @@ fn print_working_paper(paper: &WorkingPaper) {
     };
     say!("  outcome   {ended}");
 
-    let holds = match (paper.is_proven, paper.is_content_proven) {
-        (false, _) => "INVALID",
-        (true, true) => "valid",
-        (true, false) => "valid, but the record is redacted, so its content is not verified",
-    };
+    let holds = if paper.is_proven { "valid" } else { "INVALID" };
     say!("  proof     leaf {}, {} hashes: {holds}", paper.leaf, paper.proof.len());
 }

@@ -224,11 +224,10 @@ fn samples_are_deterministic_and_carry_inclusion_proofs_and_approval_checks() {
     let drawn = draw("2026-07-02 A. Auditor", 5);
     assert_eq!((drawn.population, drawn.papers.len()), (33, 5));
     assert!(drawn.papers.iter().all(|paper| paper.is_proven && !paper.proof.is_empty()));
-    assert!(drawn.papers.iter().all(|paper| paper.is_content_proven), "even without their texts");
     let (with_text, _) = Pack::sample_quarter(true);
     let all = with_text.verify().evidence.expect("it is read");
     let whole = draw_sample(&with_text, &all, Population::Statements, "x", 5).expect("drawn");
-    assert!(whole.papers.iter().all(|paper| paper.is_content_proven));
+    assert!(whole.papers.iter().all(|paper| paper.is_proven));
     assert_eq!(drawn, draw("2026-07-02 A. Auditor", 5), "anybody draws the same");
     let approved = draw_sample(&pack, &evidence, Population::Approved, "x", 9).expect("drawn");
     let mut approvals: Vec<_> = approved
