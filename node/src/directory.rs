@@ -187,7 +187,6 @@ mod tests {
         let path = parent.join("data");
         ensure_private_directory(&path).expect("made");
         assert_eq!(mode(&path), 0o700);
-        // One from before.
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("opened");
         fs::write(path.join("kept"), "x").expect("a file");
         ensure_private_directory(&path).expect("closed");

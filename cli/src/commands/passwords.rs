@@ -55,9 +55,6 @@ async fn list(settings: &ClientSettings, id: String) -> Result<CommandOutcome> {
     let reply = admin.list_passwords(request).await?.into_inner();
     let row = |p: v1::PasswordStatus| {
         let v1::PasswordStatus { number, set_at_micros, environments } = p;
-        // A password from before passwords had environments is valid in all of them.
-        let all = || vec!["all".to_owned()];
-        let environments = if environments.is_empty() { all() } else { environments };
         json!({ "number": number, "set_at": format_time(set_at_micros), "environments": environments })
     };
     let list: Vec<Value> = reply.passwords.into_iter().map(row).collect();

@@ -97,7 +97,7 @@ pub(crate) struct KeyGeneration {
     /// Signs configurations and log heads.
     pub(crate) config: SigningKey,
     /// The seed of the encryption keys.
-    pub(super) vault_seed: Secret<KeySeed>,
+    pub(super) encryption_seed: Secret<KeySeed>,
 }
 
 /// The storage format of a generation from a rotation.
@@ -108,7 +108,7 @@ struct StoredGeneration {
     cross_certificates: Vec<String>,
     token_seed: KeySeed,
     config_seed: KeySeed,
-    vault_seed: KeySeed,
+    encryption_seed: KeySeed,
 }
 
 /// The roles of the generations on disk, by token key id.
@@ -159,7 +159,7 @@ impl KeyGeneration {
             ca_key,
             token_seed: new_seed(random),
             config_seed: new_seed(random),
-            vault_seed: new_seed(random),
+            encryption_seed: new_seed(random),
         };
         serde_json::to_vec(&stored).map(Secret::new).map_err(|e| CaError::Authority(e.to_string()))
     }
@@ -176,7 +176,7 @@ impl KeyGeneration {
             ca: ca?.with_cross_certificates(stored.cross_certificates),
             token: SigningKey::new("token", &stored.token_seed, path)?,
             config: SigningKey::new("config", &stored.config_seed, path)?,
-            vault_seed: Secret::new(stored.vault_seed),
+            encryption_seed: Secret::new(stored.encryption_seed),
         })
     }
 
@@ -231,7 +231,7 @@ impl KeyGeneration {
 
         Ok(Self {
             ca: CertificateAuthority::load(&certificate, &key, random.clone())?,
-            vault_seed: Secret::new(load_or_create_seed(dir, "encryption", random)?),
+            encryption_seed: Secret::new(load_or_create_seed(dir, "encryption", random)?),
             token: load_or_create_key(dir, "token", random)?,
             config: load_or_create_key(dir, "config", random)?,
         })

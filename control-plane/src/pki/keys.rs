@@ -60,8 +60,10 @@ fn client_verifier<'a>(
     builder.allow_unauthenticated().build().map_err(|e| CaError::Authority(e.to_string()))
 }
 
-fn vault_seeds<'a>(generations: impl Iterator<Item = &'a Arc<KeyGeneration>>) -> Vec<&'a [u8]> {
-    generations.map(|keys| keys.vault_seed.expose().as_slice()).collect()
+fn encryption_seeds<'a>(
+    generations: impl Iterator<Item = &'a Arc<KeyGeneration>>,
+) -> Vec<&'a [u8]> {
+    generations.map(|keys| keys.encryption_seed.expose().as_slice()).collect()
 }
 
 impl KeySet {
@@ -76,7 +78,7 @@ impl KeySet {
         let current = current.ok_or_else(missing)?;
 
         let trusted = || std::iter::once(current).chain(in_use.overlapping.iter().filter_map(find));
-        let every_seed = vault_seeds(std::iter::once(current).chain(&generations));
+        let every_seed = encryption_seeds(std::iter::once(current).chain(&generations));
         let failed = |_| CaError::Authority("could not derive the encryption keys".to_owned());
 
         Ok(Self {
@@ -85,7 +87,7 @@ impl KeySet {
             trusted_pem: trusted().map(|keys| keys.ca.pem()).collect(),
             password_sealer: PasswordSealer::new(&every_seed).map_err(failed)?,
             stored_values: ValueSealer::new(&every_seed, random.clone()).map_err(failed)?,
-            client_values: ValueSealer::new(&vault_seeds(trusted()), random.clone())
+            client_values: ValueSealer::new(&encryption_seeds(trusted()), random.clone())
                 .map_err(failed)?,
             member_verifier: client_verifier(std::iter::once(current))?,
             fleet_verifier: client_verifier(trusted())?,

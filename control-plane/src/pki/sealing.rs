@@ -16,7 +16,7 @@ const MOCK_SALT_KDF_LABEL: &[u8] = b"writ vault: mock salts";
 /// The key derivation label of the secret from which the keys of the disclosure index are derived.
 const DISCLOSURE_KDF_LABEL: &[u8] = b"writ vault: disclosure index";
 
-/// Encrypts and decrypts password verifiers with keys derived from the vault seeds.
+/// Encrypts and decrypts password verifiers with keys derived from the encryption seeds.
 pub(crate) struct PasswordSealer {
     keys: SealingKeys,
     mock_salts: Secret<[u8; KEY_BYTES]>,

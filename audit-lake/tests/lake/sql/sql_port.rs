@@ -156,7 +156,6 @@ async fn data_directory_gets_mode_0700_at_every_start() {
     let authority = service.authority;
     let dir = service.dir;
     service.running.shutdown().await.expect("stopped");
-    // One from before this was so.
     std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).expect("opened");
     let again = Service::start_in(authority, dir, SqlHost::InProcess).await;
     assert_eq!(mode(again.dir.path()), 0o700);

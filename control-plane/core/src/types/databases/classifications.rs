@@ -19,7 +19,7 @@ pub struct ClassifiedColumns {
 }
 
 impl ClassifiedColumns {
-    /// Replaces the detected columns, or appends to them if the report is `continued` from the
+    /// Replaces the detected columns, or appends to them if the report continues the
     /// previous event.
     pub(crate) fn set_detected(&mut self, columns: &[ColumnClassification], continued: bool) {
         match continued {
