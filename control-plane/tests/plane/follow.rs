@@ -293,28 +293,35 @@ fn clock_ahead(by: DurationMs) -> Clock {
 
 const MONTH: DurationMs = DurationMs::from_seconds(29 * 24 * 3_600);
 
-/// These edges used to reconnect immediately after each failed write, and download the full
-/// configuration each time.
+/// An edge that reconnected after each failed write would download the full configuration each time.
 #[tokio::test(flavor = "multi_thread")]
 async fn edge_stays_connected_when_its_disk_writes_fail() {
     let world = World::new().await;
     world.add_shop().await;
-    for (name, file, clock) in [
-        ("edge-1", "last-known-good", ports().clock),
-        // Its new certificate is due, and cannot be kept.
-        ("edge-2", "identity", clock_ahead(MONTH)),
+    for (name, clock) in [
+        ("edge-1", ports().clock),
+        // Its new certificate is due, and cannot be saved.
+        ("edge-2", clock_ahead(MONTH)),
     ] {
         let config = world.node_config(name, v1::NodeKind::Edge).await;
         let identity = enroll_or_load(&config).await.expect("enrolled");
-        let path = config.data_dir.join(file);
-        // Files are written beside their place first, and a directory is there.
-        let beside = path.with_extension(format!("new-{}", std::process::id()));
-        std::fs::create_dir(&beside).expect("made");
+        let certificate = identity.certificate_pem.clone();
+        let saved_config = config.data_dir.join("last-known-good.pb");
+
+        // Every write through a dangling link fails, even for root.
+        let unmounted = config.data_dir.with_extension("unmounted");
+        let mounted = config.data_dir.with_extension("mounted");
+        std::fs::rename(&config.data_dir, &unmounted).expect("moved");
+        std::os::unix::fs::symlink(&mounted, &config.data_dir).expect("linked");
+
         let mut edge = Counted::start(config, identity, clock);
         assert_eq!(edge.configs_after_contacts(4).await, 1, "{name}");
         assert!(edge.follower.config.borrow().epoch.0 > 0, "in force all the same");
-        std::fs::remove_dir(&beside).expect("removed");
-        eventually(|| async { path.with_extension("pb").is_file().then_some(()) }).await;
+        assert!(!saved_config.exists(), "control: {name} could not save its configuration");
+        assert_eq!(edge.follower.identity.borrow().certificate_pem, certificate, "{name}");
+
+        std::fs::rename(&unmounted, &mounted).expect("moved");
+        eventually(|| async { saved_config.is_file().then_some(()) }).await;
     }
 }
 
