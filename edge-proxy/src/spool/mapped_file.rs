@@ -3,7 +3,7 @@
 //!
 //! Soundness:
 //! - A `MappedFile` is created together with its only `MappedFileWriter`, which cannot be cloned. Writing
-//!   requires `&mut MapWriter` and is refused below `published`.
+//!   requires `&mut MappedFileWriter` and is refused below `published`.
 //! - Readers see only the bytes below `published`, which are never written again. A returned
 //!   `&[u8]` therefore never changes. The writer's own view borrows the writer, which prevents
 //!   concurrent writes.

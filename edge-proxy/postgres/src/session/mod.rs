@@ -226,7 +226,7 @@ impl<G: Gate> Session<G> {
     }
 
     /// Reports that the journal has failed and accepts no more records. Returns true if the waiting statement will be
-    /// refused in the next [`Session::on_client`]. Otherwise it needed an approval, and the caller must end the session.
+    /// refused in the next [`Session::on_client_bytes`]. Otherwise it needed an approval, and the caller must end the session.
     pub fn on_sync_failed(&mut self, cx: &mut StepContext<'_>) -> bool {
         let waiting = self.enforcer.admission.statement_awaiting_durability();
         let is_allowed =
