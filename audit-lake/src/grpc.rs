@@ -13,7 +13,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status, Streaming};
-use writ_audit::record::RECORD_VERSION;
 use writ_audit::{ChainHash, ChainedRecord};
 use writ_lake_pg_server::listen;
 use writ_lake_store::bucket::BucketMirror;
@@ -221,11 +220,7 @@ impl IngestService for IngestHandler {
         }
 
         let state = self.ingest.resume(claimed).await.map_err(|error| to_grpc_status(&error))?;
-        Ok(Response::new(v1::ResumeReply {
-            seq: state.seq,
-            chain: state.chain.0.to_vec(),
-            record_version: RECORD_VERSION.into(),
-        }))
+        Ok(Response::new(v1::ResumeReply { seq: state.seq, chain: state.chain.0.to_vec() }))
     }
 
     type ShipStream = ReceiverStream<Result<v1::ShipAck, Status>>;

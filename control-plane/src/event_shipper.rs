@@ -283,7 +283,7 @@ impl EventShipper {
             return Ok(false);
         }
 
-        let v1::ResumeReply { seq, chain, record_version: _ } = there;
+        let v1::ResumeReply { seq, chain } = there;
         if self.cursor.source != source || *seq < self.cursor.chain.seq {
             self.cursor =
                 ShippingCursor { source: source.to_owned(), chain: ChainState::default() };

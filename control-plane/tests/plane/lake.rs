@@ -81,7 +81,7 @@ impl IngestService for Lake {
         let source = request.into_inner().source;
         let ChainState { seq, chain } = held.chain(&source);
         held.sources.push((source, peer));
-        Ok(Response::new(v1::ResumeReply { seq, chain: chain.0.to_vec(), ..Default::default() }))
+        Ok(Response::new(v1::ResumeReply { seq, chain: chain.0.to_vec() }))
     }
 
     type ShipStream = ReceiverStream<Result<v1::ShipAck, Status>>;

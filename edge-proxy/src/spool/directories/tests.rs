@@ -35,7 +35,7 @@ impl IngestService for FakeLake {
         let at = self.0.lock().get(&request.into_inner().source).copied().unwrap_or_default();
         let seq = at.seq;
         let chain = at.chain.0.to_vec();
-        Ok(Response::new(v1::ResumeReply { seq, chain, ..Default::default() }))
+        Ok(Response::new(v1::ResumeReply { seq, chain }))
     }
 
     type ShipStream = Pin<Box<dyn Stream<Item = Result<v1::ShipAck, Status>> + Send>>;

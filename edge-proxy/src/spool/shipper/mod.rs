@@ -295,7 +295,7 @@ fn find_resume_point(
     source: &str,
     reply: &v1::ResumeReply,
 ) -> Result<u64, ShipError> {
-    let v1::ResumeReply { seq, chain, record_version: _ } = reply;
+    let v1::ResumeReply { seq, chain } = reply;
     let lake = match ChainHash::from_slice(chain) {
         Some(chain) => ChainState { seq: *seq, chain },
         None if *seq == 0 => ChainState::default(),

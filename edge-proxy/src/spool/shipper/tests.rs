@@ -52,8 +52,7 @@ impl IngestService for Fake {
         let ChainState { seq, chain } = *self.0.state.lock();
         let forgets = self.0.reports_empty_chain.load(Ordering::SeqCst);
         let (seq, chain) = if forgets { (0, vec![]) } else { (seq, chain.0.to_vec()) };
-        let record_version = writ_audit::record::RECORD_VERSION.into();
-        Ok(Response::new(v1::ResumeReply { seq, chain, record_version }))
+        Ok(Response::new(v1::ResumeReply { seq, chain }))
     }
 
     type ShipStream = Pin<Box<dyn Stream<Item = Result<v1::ShipAck, Status>> + Send>>;
