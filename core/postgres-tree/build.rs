@@ -60,13 +60,19 @@ fn library_source_dir() -> PathBuf {
 fn generate_bindings(library: &Path, out: &Path) {
     let mut includes = vec!["", "src", "src/postgres/include"];
     let target = env::var("TARGET").expect("cargo sets TARGET");
-    includes.extend(target.contains("windows").then_some("src/postgres/include/port/win32"));
-    includes.extend(target.contains("msvc").then_some("src/postgres/include/port/win32_msvc"));
+    if target.contains("windows") {
+        includes.push("src/postgres/include/port/win32");
+    }
+    if target.contains("msvc") {
+        includes.push("src/postgres/include/port/win32_msvc");
+    }
+    let include_flags =
+        includes.iter().map(|directory| format!("-I{}", library.join(directory).display()));
 
-    let text: String = HEADERS.iter().map(|h| format!("#include \"{h}\"\n")).collect();
-    bindgen::Builder::default()
+    let text: String = HEADERS.iter().map(|header| format!("#include \"{header}\"\n")).collect();
+    let bindings = bindgen::Builder::default()
         .header_contents("tree.h", &text)
-        .clang_args(includes.iter().map(|i| format!("-I{}", library.join(i).display())))
+        .clang_args(include_flags)
         .allowlist_file(
             r".*[/\\]nodes[/\\](parsenodes|primnodes|value|nodes|pg_list|lockoptions)\.h",
         )
@@ -79,7 +85,7 @@ fn generate_bindings(library: &Path, out: &Path) {
         .generate_comments(false)
         .prepend_enum_name(false)
         .generate()
-        .expect("the parser's headers can be read; is libclang installed?")
-        .write_to_file(out.join("bindings.rs"))
-        .expect("OUT_DIR can be written");
+        .expect("the parser's headers can be read; is libclang installed?");
+
+    bindings.write_to_file(out.join("bindings.rs")).expect("OUT_DIR can be written");
 }

@@ -96,10 +96,14 @@ pub fn event_from_row<'a>(row: impl Fn(&str) -> Option<&'a str>) -> Value {
     });
 
     for (column, path) in NUMERIC_COLUMNS {
-        number(column).into_iter().for_each(|number| set_json_path(&mut event, path, number));
+        if let Some(value) = number(column) {
+            set_json_path(&mut event, path, value);
+        }
     }
     for (column, path) in STRING_COLUMNS.into_iter().chain(TRUNCATED_COLUMNS) {
-        text(column).into_iter().for_each(|text| set_json_path(&mut event, path, text));
+        if let Some(value) = text(column) {
+            set_json_path(&mut event, path, value);
+        }
     }
 
     let address = text(CLIENT_ADDRESS_COLUMN).unwrap_or("unknown");

@@ -74,29 +74,29 @@ pub(crate) fn find_other_tags(sample: &ColumnSample, tag: &Tag) -> BTreeSet<Tag>
     }
 
     let values = non_empty_values(sample);
-    let mut found: BTreeSet<_> = values.iter().filter_map(|it| distinctive_category(it)).collect();
+    let mut categories: BTreeSet<_> =
+        values.iter().filter_map(|value| distinctive_category(value)).collect();
     if has_card_numbers(&values) {
-        found.insert(DataCategory::Card);
+        categories.insert(DataCategory::Card);
     }
 
     // In a column of codes or addresses, the scanner would mistake parts of values for other data.
-    let is_free_text =
-        [DataCategory::FreeText, DataCategory::Key].iter().any(|it| it.as_str() == tag.as_str());
+    let is_free_text = tag.as_str() == DataCategory::FreeText.as_str()
+        || tag.as_str() == DataCategory::Key.as_str();
     let is_document = matches!(classify_column_type(sample), TypeClass::Document);
-    let is_prose = |value: &str| {
-        value.split_whitespace().filter(|it| it.chars().all(char::is_alphabetic)).count() >= 2
-    };
-    for value in values.into_iter().filter(|it| may_embed_values(it)) {
+    for value in values.into_iter().filter(|value| may_embed_values(value)) {
         if is_free_text
             || is_document
-            || is_prose(value)
+            || has_several_words(value)
             || documents::is_structured_document(value)
         {
-            found.extend(embedded::categories_in(value));
-            found.extend(documents::categories_of_keys(value));
+            categories.extend(embedded::categories_in(value));
+            categories.extend(documents::categories_of_keys(value));
         }
     }
-    found.into_iter().filter_map(|kind| kind.as_str().parse().ok()).filter(|it| it != tag).collect()
+
+    let tags = categories.into_iter().filter_map(|category| category.as_str().parse::<Tag>().ok());
+    tags.filter(|other| other != tag).collect()
 }
 
 /// Returns the category of a whole value whose format no other data has.
@@ -363,34 +363,26 @@ fn detect_by_column_name(hint: Option<DataCategory>, values: &[&str]) -> Option<
 
 /// Detects sensitive data embedded in text. A single match is enough.
 fn detect_embedded_sensitive_data(values: &[&str]) -> Option<ColumnAssessment> {
-    let found: BTreeSet<DataCategory> = values
-        .iter()
-        .filter(|v| may_embed_values(v))
-        .filter_map(|v| embedded::most_sensitive_category(v))
-        .collect();
-    if found.contains(&DataCategory::Key)
-        || values.iter().any(|v| formats::has_known_credential_format(v))
+    let phrases: Vec<_> = values.iter().copied().filter(|value| may_embed_values(value)).collect();
+    let categories: BTreeSet<DataCategory> =
+        phrases.iter().filter_map(|phrase| embedded::most_sensitive_category(phrase)).collect();
+    if categories.contains(&DataCategory::Key)
+        || values.iter().any(|value| formats::has_known_credential_format(value))
     {
-        return Some(assessed_as(
-            DataCategory::Key,
-            85,
-            "a sampled value contains a password, a key or a token",
-        ));
+        let reason = "a sampled value contains a password, a key or a token";
+        return Some(assessed_as(DataCategory::Key, 85, reason));
     }
 
     // A single match could be a part number.
-    let called = values.iter().filter(|v| formats::contains_national_phone(v)).count();
-    let phrases: Vec<_> = values.iter().copied().filter(|it| may_embed_values(it)).collect();
-    let is_personal = found.contains(&DataCategory::FreeText)
-        || has_card_numbers(&phrases)
-        || called >= WORD_HEURISTIC_VALUES_MIN && called * 20 >= values.len();
-    is_personal.then(|| {
-        assessed_as(
-            DataCategory::FreeText,
-            80,
-            "a sampled value contains an e-mail address, a telephone number or an account number",
-        )
-    })
+    let phone_count = values.iter().filter(|value| formats::contains_national_phone(value)).count();
+    let has_phones = phone_count >= WORD_HEURISTIC_VALUES_MIN && phone_count * 20 >= values.len();
+    if categories.contains(&DataCategory::FreeText) || has_card_numbers(&phrases) || has_phones {
+        let reason =
+            "a sampled value contains an e-mail address, a telephone number or an account number";
+        return Some(assessed_as(DataCategory::FreeText, 80, reason));
+    }
+
+    None
 }
 
 fn detect_person_names(
@@ -402,44 +394,41 @@ fn detect_person_names(
         return None; // cities, firms and streets are named after people
     }
 
+    let assess_as_names =
+        |percent, reason| assessment_from_match_rate(DataCategory::Name, percent, reason, hint);
     let distinct: BTreeSet<&str> = values.iter().copied().collect();
     let distinct: Vec<&str> = distinct.into_iter().collect();
+    let known_percent = percent_matching(&distinct, person_names::is_known_full_name);
+
     if distinct.len() < WORD_HEURISTIC_VALUES_MIN {
         // A few people answer many tickets.
-        let known = percent_matching(&distinct, person_names::is_known_full_name);
-        let all =
-            distinct.len() > 1 && distinct.iter().all(|v| person_names::has_full_name_format(v));
-        return (all && known >= 60).then(|| {
-            assessment_from_match_rate(DataCategory::Name, known, "are common personal names", hint)
-        });
+        let are_all_full_names = distinct.len() > 1
+            && distinct.iter().all(|value| person_names::has_full_name_format(value));
+        if are_all_full_names && known_percent >= 60 {
+            return Some(assess_as_names(known_percent, "are common personal names"));
+        }
+        return None;
     }
 
-    let form = percent_matching(&distinct, person_names::has_full_name_format);
-    let known = percent_matching(&distinct, person_names::is_known_full_name);
-    let repeated = distinct.len() * 4 < values.len() && distinct.len() < 20;
-    if form >= MATCH_PERCENT_MIN && known >= 40 || form >= 90 && known >= 20 && !repeated {
-        return Some(assessment_from_match_rate(
-            DataCategory::Name,
-            form,
-            "have the form of a person's name",
-            hint,
-        ));
+    let format_percent = percent_matching(&distinct, person_names::has_full_name_format);
+    let is_repetitive = distinct.len() * 4 < values.len() && distinct.len() < 20;
+    let has_many_known_names = format_percent >= MATCH_PERCENT_MIN && known_percent >= 40;
+    let has_uniform_format = format_percent >= 90 && known_percent >= 20 && !is_repetitive;
+    if has_many_known_names || has_uniform_format {
+        return Some(assess_as_names(format_percent, "have the form of a person's name"));
     }
 
-    let east_asian = percent_matching(&distinct, person_names::is_east_asian_name);
-    if east_asian >= 60 {
-        return Some(assessment_from_match_rate(
-            DataCategory::Name,
-            east_asian,
-            "have the form of a person's name",
-            hint,
-        ));
+    let east_asian_percent = percent_matching(&distinct, person_names::is_east_asian_name);
+    if east_asian_percent >= 60 {
+        return Some(assess_as_names(east_asian_percent, "have the form of a person's name"));
     }
 
-    let single = percent_matching(&distinct, person_names::is_known_name);
-    (single >= 50).then(|| {
-        assessment_from_match_rate(DataCategory::Name, single, "are common personal names", hint)
-    })
+    let single_name_percent = percent_matching(&distinct, person_names::is_known_name);
+    if single_name_percent >= 50 {
+        return Some(assess_as_names(single_name_percent, "are common personal names"));
+    }
+
+    None
 }
 
 /// Returns true if the values come from a small set, such as states, types or plans.
@@ -486,39 +475,39 @@ fn assess_unmatched_text(name: &str, values: &[&str]) -> ColumnAssessment {
 }
 
 fn assess_numeric(hint: Option<DataCategory>, values: &[&str]) -> ColumnAssessment {
-    let fits = |test: fn(&str) -> bool| {
-        values.is_empty() || percent_matching(values, test) >= HINTED_MATCH_PERCENT_MIN
-    };
-
-    let checked = detect_payment_cards(hint, values)
-        .or_else(|| numbers::detect_numeric_national_ids(hint, values));
-    if let Some(checked) = checked {
-        return checked;
+    if let Some(assessment) = detect_payment_cards(hint, values) {
+        return assessment;
+    }
+    if let Some(assessment) = numbers::detect_numeric_national_ids(hint, values) {
+        return assessment;
     }
 
-    let digits =
-        |least: usize| move |v: &str| v.len() >= least && v.bytes().all(|b| b.is_ascii_digit());
-    let long = percent_matching(values, digits(6)) >= HINTED_MATCH_PERCENT_MIN || values.is_empty();
+    let values_fit = |test: fn(&str) -> bool| {
+        values.is_empty() || percent_matching(values, test) >= HINTED_MATCH_PERCENT_MIN
+    };
+    let are_long_numbers =
+        values_fit(|value| value.len() >= 6 && value.bytes().all(|b| b.is_ascii_digit()));
+
     match hint {
-        Some(DataCategory::Card) if fits(checksums::has_card_format) => {
+        Some(DataCategory::Card) if values_fit(checksums::has_card_format) => {
             assessment_from_column_name(DataCategory::Card, 75)
         }
-        Some(DataCategory::Card) if fits(|v| matches!(v.len(), 3 | 4)) => {
+        Some(DataCategory::Card) if values_fit(|value| matches!(value.len(), 3 | 4)) => {
             assessment_from_column_name(DataCategory::Card, 70)
         }
         Some(
             kind @ (DataCategory::NationalId | DataCategory::Phone | DataCategory::BankAccount),
-        ) if long => assessment_from_column_name(kind, 85),
+        ) if are_long_numbers => assessment_from_column_name(kind, 85),
         Some(kind @ (DataCategory::Salary | DataCategory::Vehicle)) => {
             assessment_from_column_name(kind, 80)
         }
         Some(
             kind @ (DataCategory::Password | DataCategory::Special | DataCategory::HealthRecord),
         ) => assessment_from_column_name(kind, 70),
-        Some(DataCategory::Location) if fits(formats::is_decimal_degrees) => {
+        Some(DataCategory::Location) if values_fit(formats::is_decimal_degrees) => {
             assessment_from_column_name(DataCategory::Location, 85)
         }
-        Some(DataCategory::Address) if fits(formats::is_post_code) => {
+        Some(DataCategory::Address) if values_fit(formats::is_post_code) => {
             assessment_from_column_name(DataCategory::Address, 70)
         }
         _ => ColumnAssessment::Harmless(85, "numbers with no sign of personal data"),
@@ -560,4 +549,9 @@ fn assess_document(hint: Option<DataCategory>, values: &[&str]) -> ColumnAssessm
         50,
         "documents with no personal data in the sampled values",
     ))
+}
+
+/// Returns true if `value` has at least two words that consist only of letters.
+fn has_several_words(value: &str) -> bool {
+    value.split_whitespace().filter(|word| word.chars().all(char::is_alphabetic)).count() >= 2
 }

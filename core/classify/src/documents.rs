@@ -13,6 +13,7 @@ use crate::tags::DataCategory;
 const PERSONAL_PERCENT_MIN: usize = 30;
 
 /// A string in a document.
+#[derive(Clone, Copy)]
 enum DocumentPart<'a> {
     Key(&'a str),
     Value(&'a str),
@@ -45,26 +46,14 @@ pub(crate) fn categories_of_keys(text: &str) -> Vec<DataCategory> {
 
 /// Returns a verdict if the keys or the values of `documents` show personal data.
 pub(crate) fn assess_documents(documents: &[&str]) -> Option<ColumnAssessment> {
-    let names_field = |part: DocumentPart<'_>| match part {
-        DocumentPart::Key(key) => category_of_field(key).is_some(),
-        DocumentPart::Value(_) => false,
-    };
-    // `{"field": "last_name"}` names a field too. `{"provider": "email"}` may, but then the text
-    // scanner finds the address.
-    let is_field_name = |part: DocumentPart<'_>| {
-        matches!(part, DocumentPart::Value(value) if !value.contains(' ')
-            && !matches!(category_of_field(value), None | Some(DataCategory::Email | DataCategory::Phone)))
-    };
-    let is_person = |part: DocumentPart<'_>| matches!(part, DocumentPart::Value(it) if person_names::is_known_full_name(it) || formats::is_street_address(it));
-    let has = |test: &dyn Fn(DocumentPart<'_>) -> bool| {
-        documents.iter().any(|document| split_keys_and_values(document).into_iter().any(test))
-    };
+    let names_personal_field =
+        |document: &&str| split_keys_and_values(document).into_iter().any(is_personal_field_name);
+    let contains_person =
+        |document: &str| split_keys_and_values(document).into_iter().any(is_name_or_address_value);
 
-    let reason = if has(&names_field) || has(&is_field_name) {
+    let reason = if documents.iter().any(names_personal_field) {
         "a key in a sampled document suggests personal data"
-    } else if percent_matching(documents, |it| split_keys_and_values(it).into_iter().any(is_person))
-        >= PERSONAL_PERCENT_MIN
-    {
+    } else if percent_matching(documents, contains_person) >= PERSONAL_PERCENT_MIN {
         "the sampled documents contain names or addresses"
     } else {
         return None;
@@ -80,20 +69,24 @@ fn split_keys_and_values(document: &str) -> Vec<DocumentPart<'_>> {
 
     let mut parts = Vec::new();
     if document.starts_with('<') {
-        for (tag, text) in document.split('<').filter_map(|it| it.split_once('>')) {
-            parts.extend(tag.split_whitespace().next().map(DocumentPart::Key));
+        for element in document.split('<') {
+            let Some((tag, text)) = element.split_once('>') else { continue };
+            if let Some(tag_name) = tag.split_whitespace().next() {
+                parts.push(DocumentPart::Key(tag_name));
+            }
             parts.push(DocumentPart::Value(text.trim()));
         }
     }
 
     // A document can be inside a string of another, so the text between any two quotes may be a string.
     for quote in ['"', '\''] {
-        let pieces = || document.split(quote).map(|piece| piece.trim_end_matches('\\'));
-        for (string, after) in pieces().skip(1).zip(pieces().skip(2).chain([""])) {
-            parts.push(match after.trim_start().starts_with([':', '=']) {
-                true => DocumentPart::Key(string),
-                false => DocumentPart::Value(string),
-            });
+        let mut pieces =
+            document.split(quote).skip(1).map(|piece| piece.trim_end_matches('\\')).peekable();
+        while let Some(string) = pieces.next() {
+            let is_key =
+                pieces.peek().is_some_and(|next| next.trim_start().starts_with([':', '=']));
+            let part = if is_key { DocumentPart::Key(string) } else { DocumentPart::Value(string) };
+            parts.push(part);
         }
     }
 
@@ -105,4 +98,24 @@ fn parse_yaml_line(line: &str) -> Vec<DocumentPart<'_>> {
     let line = line.trim_start_matches([' ', '-', ':']);
     let (key, value) = line.split_once(':').unwrap_or(("", line));
     vec![DocumentPart::Key(key), DocumentPart::Value(value.trim_matches([' ', '"', '\'']))]
+}
+
+/// Returns true if `part` is the name of a field with personal data.
+fn is_personal_field_name(part: DocumentPart<'_>) -> bool {
+    match part {
+        DocumentPart::Key(key) => category_of_field(key).is_some(),
+        DocumentPart::Value(value) if value.contains(' ') => false,
+        // `{"field": "last_name"}` names a field too. `{"provider": "email"}` may, but then the text
+        // scanner finds the address.
+        DocumentPart::Value(value) => !matches!(
+            category_of_field(value),
+            None | Some(DataCategory::Email | DataCategory::Phone)
+        ),
+    }
+}
+
+/// Returns true if `part` is a value with a person's full name or a street address.
+fn is_name_or_address_value(part: DocumentPart<'_>) -> bool {
+    let DocumentPart::Value(value) = part else { return false };
+    person_names::is_known_full_name(value) || formats::is_street_address(value)
 }

@@ -52,34 +52,42 @@ fn tag_pay_and_appraisal_columns(
     places: &HashMap<ColumnRef, usize>,
     catalog: &Catalog,
 ) {
-    let is_salary = |it: &&ColumnClassification| {
-        it.tag.as_ref().is_some_and(|tag| tag.as_str() == DataCategory::Salary.as_str())
-            && name_hints::suggests_people_table(&it.column.relation)
-    };
-    let salaries = findings.iter().filter(is_salary);
-    let tables = salaries.filter_map(|it| catalog.relation(&it.column.schema, &it.column.relation));
-    let employees: HashSet<u32> = tables.map(|it| it.oid).collect();
-
-    let mut is_about_employees = BTreeMap::new();
-    for key in
-        catalog.implicit_code().keys.iter().filter(|it| it.kind == RelationConstraintKind::Foreign)
-    {
-        *is_about_employees.entry(key.relation).or_insert(true) &=
-            employees.contains(&key.referenced);
+    let mut employee_tables: HashSet<u32> = HashSet::new();
+    for finding in findings.iter() {
+        let column = &finding.column;
+        let is_salary =
+            finding.tag.as_ref().is_some_and(|tag| tag.as_str() == DataCategory::Salary.as_str());
+        if is_salary
+            && name_hints::suggests_people_table(&column.relation)
+            && let Some(table) = catalog.relation(&column.schema, &column.relation)
+        {
+            employee_tables.insert(table.oid);
+        }
     }
 
-    let tables = is_about_employees.into_iter().filter(|(_, is)| *is);
-    for table in tables.filter_map(|(oid, _)| catalog.relation_by_oid(oid)) {
+    let mut references_only_employees = BTreeMap::new();
+    for key in catalog.implicit_code().keys.iter() {
+        if key.kind == RelationConstraintKind::Foreign {
+            let is_about_employees = references_only_employees.entry(key.relation).or_insert(true);
+            *is_about_employees &= employee_tables.contains(&key.referenced);
+        }
+    }
+
+    for (oid, is_about_employees) in references_only_employees {
+        if !is_about_employees {
+            continue;
+        }
+        let Some(table) = catalog.relation_by_oid(oid) else { continue };
+
         for column in &table.columns {
             let name = column_ref(table, &column.name);
-            let found = employment::employment_category(
-                &name,
-                column.type_category,
-                EmployeeLink::ForeignKey,
-            );
-            let finding = places.get(&name).and_then(|at| findings.get_mut(*at));
-            if let (Some((kind, reason)), Some(finding)) =
-                (found, finding.filter(|it| it.tag.is_none()))
+            let link = EmployeeLink::ForeignKey;
+            let category = employment::employment_category(&name, column.type_category, link);
+            let Some((kind, reason)) = category else { continue };
+
+            if let Some(&index) = places.get(&name)
+                && let Some(finding) = findings.get_mut(index)
+                && finding.tag.is_none()
             {
                 finding.tag = kind.as_str().parse().ok();
                 finding.confidence_percent = CONCLUSIVE_PERCENT_MIN;

@@ -87,48 +87,32 @@ pub(crate) fn detect_by_format(
     hint: Option<DataCategory>,
     values: &[&str],
 ) -> Option<ColumnAssessment> {
-    let different = distinct_count(values);
-    let proven = |kind| hint == Some(kind) || different >= WEAK_CHECK_VALUES_MIN;
+    let has_many_values = distinct_count(values) >= WEAK_CHECK_VALUES_MIN;
+    let has_evidence_for = |kind| hint == Some(kind) || has_many_values;
 
-    let found = percent_matching(values, formats::is_mac_address);
-    if found >= FORMAT_PERCENT_MIN {
-        return Some(assessment_from_match_rate(
-            DataCategory::Mac,
-            found,
-            "are MAC addresses",
-            hint,
-        ));
+    let percent = percent_matching(values, formats::is_mac_address);
+    if percent >= FORMAT_PERCENT_MIN {
+        let reason = "are MAC addresses";
+        return Some(assessment_from_match_rate(DataCategory::Mac, percent, reason, hint));
     }
 
-    let found = percent_matching(values, formats::is_lat_long);
-    if found >= FORMAT_PERCENT_MIN
-        && (hint == Some(DataCategory::Location) || different >= WEAK_CHECK_VALUES_MIN)
-    {
-        return Some(assessment_from_match_rate(
-            DataCategory::Location,
-            found,
-            "are geographic positions",
-            hint,
-        ));
+    let percent = percent_matching(values, formats::is_lat_long);
+    if percent >= FORMAT_PERCENT_MIN && has_evidence_for(DataCategory::Location) {
+        let reason = "are geographic positions";
+        return Some(assessment_from_match_rate(DataCategory::Location, percent, reason, hint));
     }
 
-    let found = percent_matching(values, checksums::is_nhs_number);
-    if found >= NHS_CHECKSUM_PERCENT_MIN && proven(DataCategory::HealthRecord) {
-        return Some(assessment_from_match_rate(
-            DataCategory::HealthRecord,
-            found,
-            "pass the check of NHS numbers",
-            hint,
-        ));
+    let percent = percent_matching(values, checksums::is_nhs_number);
+    if percent >= NHS_CHECKSUM_PERCENT_MIN && has_evidence_for(DataCategory::HealthRecord) {
+        let reason = "pass the check of NHS numbers";
+        return Some(assessment_from_match_rate(DataCategory::HealthRecord, percent, reason, hint));
     }
 
-    let found = percent_matching(values, formats::is_bic);
-    (found >= CHECKSUM_PERCENT_MIN && proven(DataCategory::BankAccount)).then(|| {
-        assessment_from_match_rate(
-            DataCategory::BankAccount,
-            found,
-            "are bank identifier codes",
-            hint,
-        )
-    })
+    let percent = percent_matching(values, formats::is_bic);
+    if percent >= CHECKSUM_PERCENT_MIN && has_evidence_for(DataCategory::BankAccount) {
+        let reason = "are bank identifier codes";
+        return Some(assessment_from_match_rate(DataCategory::BankAccount, percent, reason, hint));
+    }
+
+    None
 }

@@ -22,35 +22,32 @@ const SMALL_SAMPLE_CONFIDENCE_MAX: u8 = 60;
 /// personal data, and harmless otherwise.
 #[must_use]
 pub fn classify_table(samples: &[ColumnSample]) -> Vec<ColumnFinding> {
-    let judged: Vec<(&ColumnSample, ColumnAssessment)> =
-        samples.iter().map(|s| (s, assess_column(s))).collect();
-    let personal = judged.iter().any(|(s, j)| {
-        matches!(j, ColumnAssessment::Is(kind, ..) if kind.marks_table_as_personal())
-            || is_person_name_column(s)
-    });
-    let kind = |(_, judged): &(_, ColumnAssessment)| match judged {
+    let assessments: Vec<ColumnAssessment> = samples.iter().map(assess_column).collect();
+    let categories = assessments.iter().filter_map(|assessment| match assessment {
         ColumnAssessment::Is(kind, ..) => Some(*kind),
         _ => None,
-    };
+    });
+    let is_personal = categories.clone().any(|kind| kind.marks_table_as_personal())
+        || samples.iter().any(is_person_name_column);
     let table = TableContext {
-        is_personal: personal,
+        is_personal,
         has_personal_keys: samples.iter().any(table_context::has_personal_field_name_values),
-        kinds: judged.iter().filter_map(kind).collect(),
+        kinds: categories.collect(),
     };
-    let in_table = |(sample, judged): (&ColumnSample, ColumnAssessment)| {
-        let found = assessment_to_finding(sample, judged, personal);
-        let is_open = found
-            .tag
-            .as_ref()
-            .is_none_or(|tag| tag.as_str() == DataCategory::Unclassified.as_str());
-        match is_open.then(|| table_context::category_from_context(sample, &table)).flatten() {
-            Some((kind, reason)) => {
-                build_finding(&sample.column, Some(kind), 70, reason.to_owned())
-            }
-            None => found,
+
+    let mut findings = Vec::new();
+    for (sample, assessment) in samples.iter().zip(assessments) {
+        let mut finding = assessment_to_finding(sample, assessment, is_personal);
+        let tag = finding.tag.as_ref();
+        let is_undecided =
+            tag.is_none_or(|tag| tag.as_str() == DataCategory::Unclassified.as_str());
+        if is_undecided
+            && let Some((kind, reason)) = table_context::category_from_context(sample, &table)
+        {
+            finding = build_finding(&sample.column, Some(kind), 70, reason.to_owned());
         }
-    };
-    let mut findings: Vec<ColumnFinding> = judged.into_iter().map(in_table).collect();
+        findings.push(finding);
+    }
     search_vectors::untag_harmless_tsvectors(samples, &mut findings);
 
     for (finding, sample) in findings.iter_mut().zip(samples) {

@@ -103,19 +103,23 @@ pub(crate) fn detect_by_value(
     hint: Option<DataCategory>,
     values: &[&str],
 ) -> Option<ColumnAssessment> {
-    let distinct = values.iter().collect::<BTreeSet<_>>().len();
-    let checked = detect_payment_cards(hint, values)
+    let by_checksum_or_format = detect_payment_cards(hint, values)
         .or_else(|| numbers::detect_by_format(hint, values))
         .or_else(|| numbers::detect_national_ids_in_text(hint, values));
-    if checked.is_some() {
-        return checked;
+    if by_checksum_or_format.is_some() {
+        return by_checksum_or_format;
     }
 
+    let distinct_count = values.iter().collect::<BTreeSet<_>>().len();
     for ValueRule { category, test, percent_min, reason } in VALUE_RULES {
-        let found = percent_matching(values, test);
+        let percent = percent_matching(values, test);
+        if percent < percent_min {
+            continue;
+        }
+
         // The dashes of a social security number are distinctive. The other formats need enough
         // distinct values.
-        let weak = reason != SSN_REASON
+        let is_weak_format = reason != SSN_REASON
             && matches!(
                 category,
                 DataCategory::Diagnosis
@@ -123,12 +127,12 @@ pub(crate) fn detect_by_value(
                     | DataCategory::BankAccount
                     | DataCategory::NationalId
             );
-        let proven = match category {
-            DataCategory::HealthRecord => distinct > 2 && values.len() >= CHECKSUM_VALUES_MIN,
-            _ => distinct >= WEAK_CHECK_VALUES_MIN,
+        let has_enough_values = match category {
+            DataCategory::HealthRecord => distinct_count > 2 && values.len() >= CHECKSUM_VALUES_MIN,
+            _ => distinct_count >= WEAK_CHECK_VALUES_MIN,
         };
-        if found >= percent_min && (!weak || hint == Some(category) || proven) {
-            return Some(assessment_from_match_rate(category, found, reason, hint));
+        if !is_weak_format || hint == Some(category) || has_enough_values {
+            return Some(assessment_from_match_rate(category, percent, reason, hint));
         }
     }
 

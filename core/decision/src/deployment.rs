@@ -29,45 +29,45 @@ pub fn hold_unapproved_effects(
 ) -> Decision {
     let mut holds = Vec::new();
     match effects {
-        Err(why) => holds.push((
-            UNBOUNDED_RULE,
-            format!("the deployment's guard cannot read the statement: {}", why.detail()),
-        )),
+        Err(why) => {
+            let reason =
+                format!("the deployment's guard cannot read the statement: {}", why.detail());
+            holds.push((UNBOUNDED_RULE, reason));
+        }
         Ok(effects) => {
             let names: Vec<&str> =
                 effects.destroyed.iter().take(NAMES_SHOWN_MAX).map(String::as_str).collect();
-            let more = if effects.destroyed.len() > NAMES_SHOWN_MAX { " and more" } else { "" };
-            let drops = format!(
-                "the deployment destroys data that its request did not name with --may-drop: {}{more}",
-                names.join(", ")
-            );
-            let grants =
-                "the deployment changes roles or grants, and was not requested with --may-grant";
-            let unbounded =
-                "the deployment changes the server, or drops objects that Writ cannot list";
-
-            holds.extend((!names.is_empty()).then_some((DROP_RULE, drops)));
-            holds.extend(effects.changes_privileges.then(|| (GRANT_RULE, grants.to_owned())));
-            holds.extend(effects.is_unbounded.then(|| (UNBOUNDED_RULE, unbounded.to_owned())));
+            if !names.is_empty() {
+                let more = if effects.destroyed.len() > NAMES_SHOWN_MAX { " and more" } else { "" };
+                let reason = format!(
+                    "the deployment destroys data that its request did not name with --may-drop: {}{more}",
+                    names.join(", ")
+                );
+                holds.push((DROP_RULE, reason));
+            }
+            if effects.changes_privileges {
+                let reason = "the deployment changes roles or grants, and was not requested with --may-grant";
+                holds.push((GRANT_RULE, reason.to_owned()));
+            }
+            if effects.is_unbounded {
+                let reason =
+                    "the deployment changes the server, or drops objects that Writ cannot list";
+                holds.push((UNBOUNDED_RULE, reason.to_owned()));
+            }
         }
     }
     if holds.is_empty() {
         return allowed;
     }
 
-    let (rules, reasons): (Vec<&str>, Vec<String>) = holds.into_iter().unzip();
-    let approvers = terms.approvers.clone();
-    let reason = reasons.join("; ");
-    Decision {
-        verdict: Verdict::Hold(HoldTerms {
-            approvers,
-            quorum: terms.quorum,
-            expires: GUARD_HOLD_TIMEOUT,
-            reason,
-            ..HoldTerms::default()
-        }),
-        rules: rules.into_iter().filter_map(|rule| rule.parse().ok()).collect(),
-        strict: true,
-        ..allowed
-    }
+    let (rule_names, reasons): (Vec<&str>, Vec<String>) = holds.into_iter().unzip();
+    let rules = rule_names.into_iter().filter_map(|name| name.parse().ok()).collect();
+    let hold_terms = HoldTerms {
+        approvers: terms.approvers.clone(),
+        quorum: terms.quorum,
+        expires: GUARD_HOLD_TIMEOUT,
+        reason: reasons.join("; "),
+        ..HoldTerms::default()
+    };
+    Decision { verdict: Verdict::Hold(hold_terms), rules, strict: true, ..allowed }
 }

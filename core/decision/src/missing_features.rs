@@ -58,27 +58,29 @@ fn find_missing_feature(
         return None;
     }
 
-    let has_plan =
-        facts.kinds.iter().any(|it| matches!(it, K::Select | K::Insert | K::Update | K::Delete))
-            && !facts.kinds.contains(&K::Explain);
-    if !(has_plan && policies.needs_row_estimates())
-        || (facts.reads.is_empty() && facts.writes.is_empty())
-    {
+    let has_plan = facts
+        .kinds
+        .iter()
+        .any(|kind| matches!(kind, K::Select | K::Insert | K::Update | K::Delete))
+        && !facts.kinds.contains(&K::Explain);
+    let uses_relations = !facts.reads.is_empty() || !facts.writes.is_empty();
+    if !has_plan || !policies.needs_row_estimates() || !uses_relations {
         return None;
     }
 
     // The estimate matters if a value near one of the rules' numbers, or some order of magnitude, gives another decision.
-    let near = |number: u64| [number.saturating_sub(1), number, number.saturating_add(1)];
+    let neighbors = |number: u64| [number.saturating_sub(1), number, number.saturating_add(1)];
+    let near_thresholds = policies.row_estimate_thresholds().flat_map(neighbors);
     let magnitudes = (0..10).map(|exponent| 5 * 10_u64.pow(exponent));
-    let mut estimates = [u64::MAX, 0]
-        .into_iter()
-        .chain(policies.row_estimate_thresholds().flat_map(near))
-        .chain(magnitudes);
-    estimates.find_map(|rows| {
+    let estimates = [u64::MAX, 0].into_iter().chain(near_thresholds).chain(magnitudes);
+    for rows in estimates {
         let context = RequestContext { rows_expected: Some(rows), ..context.clone() };
-        let other = PolicyContext { context: &context, ..*policy }.evaluate(facts, used);
-        let rules = other.rules.into_iter().filter(|it| !decision.rules.contains(it));
-        ((&other.verdict, &other.limits) != (&decision.verdict, &decision.limits))
-            .then(|| (rules.collect(), "a row estimate"))
-    })
+        let alternative = PolicyContext { context: &context, ..*policy }.evaluate(facts, used);
+        if alternative.verdict != decision.verdict || alternative.limits != decision.limits {
+            let skipped_rules =
+                alternative.rules.into_iter().filter(|rule| !decision.rules.contains(rule));
+            return Some((skipped_rules.collect(), "a row estimate"));
+        }
+    }
+    None
 }

@@ -41,30 +41,28 @@ pub fn apply_observe_mode(
         return decision;
     }
 
-    // No mask applies inside a function, not even one on a system catalog.
-    let only_calls = masks.is_empty()
-        && !facts.opaque.is_empty()
-        && facts.opaque.iter().all(|it| user_function_name(it).is_some());
     match decision.verdict {
-        Verdict::Hold(_) => allow_with_observe_rule_id(decision, OBSERVED_HOLD_RULE),
-        Verdict::Deny(_)
-            if only_calls && decision.rules.iter().all(|it| it.as_str() == OPAQUE_DENIAL_RULE) =>
-        {
-            // Evaluation stopped at the function, before any rule about the statement's tables.
-            let rest = policy.evaluate(
-                &StatementFacts { opaque: [].into(), ..facts.clone() },
-                &sensitive.used_by_statement(facts),
-            );
-            match rest.verdict {
-                Verdict::Deny(_) => rest,
-                _ => allow_with_observe_rule_id(
-                    Decision { strict: true, ..rest },
-                    OBSERVED_REFUSAL_RULE,
-                ),
-            }
-        }
-        _ => decision,
+        Verdict::Allow => return decision,
+        Verdict::Hold(_) => return allow_with_observe_rule_id(decision, OBSERVED_HOLD_RULE),
+        Verdict::Deny(_) => {}
     }
+
+    // No mask applies inside a function, not even one on a system catalog.
+    let is_denied_only_for_calls = masks.is_empty()
+        && !facts.opaque.is_empty()
+        && facts.opaque.iter().all(|reason| user_function_name(reason).is_some())
+        && decision.rules.iter().all(|rule| rule.as_str() == OPAQUE_DENIAL_RULE);
+    if !is_denied_only_for_calls {
+        return decision;
+    }
+
+    // Evaluation stopped at the function, before any rule about the statement's tables.
+    let facts_without_calls = StatementFacts { opaque: [].into(), ..facts.clone() };
+    let table_decision = policy.evaluate(&facts_without_calls, &sensitive.used_by_statement(facts));
+    if matches!(table_decision.verdict, Verdict::Deny(_)) {
+        return table_decision;
+    }
+    allow_with_observe_rule_id(Decision { strict: true, ..table_decision }, OBSERVED_REFUSAL_RULE)
 }
 
 fn allow_with_observe_rule_id(mut decision: Decision, marker: &str) -> Decision {

@@ -38,39 +38,48 @@ impl OverrideBindings {
         known: &[ColumnClassification],
         now: &Catalog,
     ) -> Vec<ColumnClassification> {
-        let mut meant = BTreeMap::new();
-        let mut all = Vec::with_capacity(known.len());
+        let mut bindings = BTreeMap::new();
+        let mut classifications = Vec::with_capacity(known.len());
         for entry in known {
             if entry.source != ClassificationSource::Override {
-                all.push(entry.clone());
+                classifications.push(entry.clone());
                 continue;
             }
 
-            let here = resolve_source_column(now, &entry.column);
-            let before = self.0.get(&entry.column).copied();
-            let gone_over = before.filter(|before| here.is_some_and(|here| here != *before));
-            let called = gone_over.and_then(|before| resolve_column_name(now, before));
-            let is_gone = |before: SourceColumn| {
-                here.is_some_and(|here| here.relation == before.relation) && called.is_none()
-            };
-            if let Some(gone) = gone_over.filter(|gone| is_gone(*gone) && entry.tag.is_none()) {
-                meant.insert(entry.column.clone(), gone);
-                continue;
+            let name_holder = resolve_source_column(now, &entry.column);
+            let bound_column = self.0.get(&entry.column).copied();
+            let is_harmless = entry.tag.is_none();
+
+            let mut new_name = None;
+            if let Some(bound) = bound_column
+                && let Some(holder) = name_holder
+                && holder != bound
+            {
+                new_name = resolve_column_name(now, bound);
+                let was_added_again = new_name.is_none() && holder.relation == bound.relation;
+                if was_added_again && is_harmless {
+                    bindings.insert(entry.column.clone(), bound);
+                    continue;
+                }
             }
 
-            if let Some(place) = if called.is_some() { before } else { here.or(before) } {
-                meant.insert(entry.column.clone(), place);
+            let is_renamed = new_name.is_some();
+            let binding = if is_renamed { bound_column } else { name_holder.or(bound_column) };
+            if let Some(binding) = binding {
+                bindings.insert(entry.column.clone(), binding);
             }
 
             // The column that now has the name may hold the same data. At worst it is masked
             // needlessly.
-            if called.is_none() || entry.tag.is_some() {
-                all.push(entry.clone());
+            if !is_renamed || !is_harmless {
+                classifications.push(entry.clone());
             }
-            all.extend(called.map(|column| ColumnClassification { column, ..entry.clone() }));
+            if let Some(column) = new_name {
+                classifications.push(ColumnClassification { column, ..entry.clone() });
+            }
         }
 
-        self.0 = meant;
-        all
+        self.0 = bindings;
+        classifications
     }
 }

@@ -86,29 +86,32 @@ impl ClassifiedCatalog<'_> {
         now: Timestamp,
     ) -> bool {
         let (name, number) = column;
-        let shows = |holder: &Relation, sensitive: &[ColumnSensitivity]| {
-            let known = holder.column(&name.column);
-            let same = holder.oid == oid && known.is_none_or(|known| known.number == number);
-            let hides = match known {
-                Some(_) => sensitive.iter().any(|s| s.column == *name && s.tag == *tag),
+        let exposes_column = |holder: &Relation, sensitive: &[ColumnSensitivity]| {
+            let namesake = holder.column(&name.column);
+            let is_same_column =
+                holder.oid == oid && namesake.is_none_or(|namesake| namesake.number == number);
+            let is_hidden = match namesake {
+                Some(_) => sensitive.iter().any(|entry| entry.column == *name && entry.tag == *tag),
                 // A relation with masked columns is read through an explicit column list, which
                 // omits this column.
                 None => !sensitive.is_empty(),
             };
-            !same && !hides
+            !is_same_column && !is_hidden
         };
 
-        let here = self.catalog.relation(&name.schema, &name.relation);
-        let here = here
-            .filter(|holder| shows(holder, &sensitive_columns_in(self.sensitive.list(), holder)));
+        if let Some(holder) = self.catalog.relation(&name.schema, &name.relation) {
+            let sensitive = sensitive_columns_in(self.sensitive.list(), holder);
+            if exposes_column(holder, &sensitive) {
+                return true;
+            }
+        }
 
-        let is_called_so = |former: &&FormerRelation| {
+        let recently_had_name = |former: &&FormerRelation| {
             former.relation.schema == name.schema
                 && former.relation.name == name.relation
                 && now.since(former.detected_at) <= OLD_NAME_RETENTION
         };
-        let mut former = self.renames.0.iter().filter(is_called_so);
-
-        here.is_some() || former.any(|former| shows(&former.relation, &former.sensitive))
+        let mut former_holders = self.renames.0.iter().filter(recently_had_name);
+        former_holders.any(|former| exposes_column(&former.relation, &former.sensitive))
     }
 }

@@ -167,46 +167,51 @@ impl KnownColumns {
 
     /// Copies the classifications of `old` in `known` to the names of `relation`.
     fn copy_classifications(&mut self, known: &Self, old: Option<&Relation>, relation: &Relation) {
-        let mut columns = BTreeMap::new();
-        let found = old.and_then(|old| known.column_tags_of_relation(&old.schema, &old.name));
+        let old_tags = old.and_then(|old| known.column_tags_of_relation(&old.schema, &old.name));
+        let tags_by_new_name = known.column_tags_of_relation(&relation.schema, &relation.name);
 
+        let mut columns = BTreeMap::new();
         for column in &relation.columns {
-            let here = column_ref(relation, &column.name);
-            let before = old.and_then(|old| {
-                let same = old.columns.iter().find(|other| other.number == column.number)?;
-                Some((column_ref(old, &same.name), found?.get(&same.name)?.clone()))
-            });
+            let new_name = column_ref(relation, &column.name);
+            let mut inherited = None;
+            if let Some(old) = old
+                && let Some(old_column) =
+                    old.columns.iter().find(|other| other.number == column.number)
+                && let Some(tags) = old_tags.and_then(|old_tags| old_tags.get(&old_column.name))
+            {
+                inherited = Some((column_ref(old, &old_column.name), tags.clone()));
+            }
 
             // A "harmless" override applies only to the column that had the name.
-            if before.as_ref().is_none_or(|(before, _)| *before != here) {
-                self.harmless.remove(&here);
+            let keeps_name = inherited.as_ref().is_some_and(|(old_name, _)| *old_name == new_name);
+            if !keeps_name {
+                self.harmless.remove(&new_name);
             }
-            self.low_confidence.remove(&here);
+            self.low_confidence.remove(&new_name);
 
-            let override_tags = known.column_tags_of_relation(&relation.schema, &relation.name);
-            let override_tags =
-                override_tags.and_then(|override_tags| override_tags.get(&column.name).cloned());
-            let override_tags = override_tags
-                .filter(|tags| !tags.is_empty() && known.tagged_by_override.contains(&here));
+            let mut override_tags = Vec::new();
+            if known.tagged_by_override.contains(&new_name)
+                && let Some(tags) = tags_by_new_name.and_then(|by_name| by_name.get(&column.name))
+            {
+                override_tags.clone_from(tags);
+            }
 
-            match before {
-                Some((before, tags)) => {
-                    if known.low_confidence.contains(&before) {
-                        self.low_confidence.insert(here);
-                    }
-                    let tags =
-                        if tags.is_empty() { override_tags.unwrap_or_default() } else { tags };
-                    columns.insert(column.name.clone(), tags);
+            if let Some((old_name, tags)) = inherited {
+                if known.low_confidence.contains(&old_name) {
+                    self.low_confidence.insert(new_name);
                 }
-                None => columns.extend(override_tags.map(|tags| (column.name.clone(), tags))),
+                let tags = if tags.is_empty() { override_tags } else { tags };
+                columns.insert(column.name.clone(), tags);
+            } else if !override_tags.is_empty() {
+                columns.insert(column.name.clone(), override_tags);
             }
         }
 
-        let of_schema = self.tags.entry(relation.schema.clone()).or_default();
-        if found.is_none() && columns.is_empty() {
-            of_schema.remove(&relation.name);
+        let schema_tags = self.tags.entry(relation.schema.clone()).or_default();
+        if old_tags.is_none() && columns.is_empty() {
+            schema_tags.remove(&relation.name);
         } else {
-            of_schema.insert(relation.name.clone(), columns);
+            schema_tags.insert(relation.name.clone(), columns);
         }
     }
 

@@ -28,28 +28,34 @@ pub fn visible_columns<'a>(
             oid: relation.oid,
             schema: relation.schema.clone(),
             name: relation.name.clone(),
-            columns: columns.iter().map(|it| it.name.clone()).collect(),
+            columns: columns.iter().map(|column| column.name.clone()).collect(),
             through_view: false,
         });
-        !matches!(
-            policy.evaluate(&facts, &sensitive.used_by_statement(&facts)).verdict,
-            Verdict::Deny(_)
-        )
+        let decision = policy.evaluate(&facts, &sensitive.used_by_statement(&facts));
+        !matches!(decision.verdict, Verdict::Deny(_))
     };
 
-    let visible = |column: &'a Column| {
-        let schema = relation.schema.clone();
-        let relation = relation.name.clone();
-        let place = ColumnRef { schema, relation, column: column.name.clone() };
-        VisibleColumn {
+    let may_read_all = may_read(&relation.columns);
+    if !may_read_all && !may_read(&[]) {
+        return None;
+    }
+
+    let mut visible = Vec::new();
+    for column in &relation.columns {
+        if !may_read_all && !may_read(std::slice::from_ref(column)) {
+            continue;
+        }
+
+        let qualified_name = ColumnRef {
+            schema: relation.schema.clone(),
+            relation: relation.name.clone(),
+            column: column.name.clone(),
+        };
+        visible.push(VisibleColumn {
             column,
             mask_tag: mask_tag(&column.name),
-            is_untrusted: sensitive.holds_untrusted_text(&place),
-        }
-    };
-
-    let has_all = may_read(&relation.columns);
-    let readable =
-        relation.columns.iter().filter(|it| has_all || may_read(std::slice::from_ref(it)));
-    (has_all || may_read(&[])).then(|| readable.map(visible).collect())
+            is_untrusted: sensitive.holds_untrusted_text(&qualified_name),
+        });
+    }
+    Some(visible)
 }

@@ -188,32 +188,39 @@ impl CheckpointRange {
     }
 
     fn check_stream_counts(&self, found: &BTreeMap<String, StreamCount>) -> Vec<IntegrityError> {
-        let before = |source: &str| {
-            let heads = self.first.iter().flat_map(|first| &first.content.heads);
-            heads.filter(|head| head.source == source).map(|head| head.seq).next().unwrap_or(0)
+        let first_heads: &[SourceHead] = match &self.first {
+            Some(first) => &first.content.heads,
+            None => &[],
         };
-        let differs = |head: &SourceHead| {
-            let signed = head.seq.saturating_sub(before(&head.source));
+        let last_heads = &self.last.content.heads;
+
+        let mut errors = Vec::new();
+        for head in last_heads {
+            let first_head = first_heads.iter().find(|first_head| first_head.source == head.source);
+            let seq_before = first_head.map_or(0, |first_head| first_head.seq);
+            let signed = head.seq.saturating_sub(seq_before);
+
             let count = found.get(&head.source).copied().unwrap_or_default();
-            let is_whole = count.records == signed
-                && (signed == 0 || (count.is_contiguous && count.last_seq == head.seq));
-            let source_name = head.source.clone();
-            (!is_whole).then_some(IntegrityError::Stream {
-                source_name,
-                signed,
-                found: count.records,
-            })
-        };
+            let reaches_head = count.is_contiguous && count.last_seq == head.seq;
+            let is_complete = count.records == signed && (signed == 0 || reaches_head);
+            if !is_complete {
+                let source_name = head.source.clone();
+                errors.push(IntegrityError::Stream { source_name, signed, found: count.records });
+            }
+        }
 
-        let heads = &self.last.content.heads;
-        let unsigned =
-            found.iter().filter(|(source, _)| !heads.iter().any(|h| h.source == **source));
-        let unsigned = unsigned.map(|(source, count)| IntegrityError::Stream {
-            source_name: source.clone(),
-            signed: 0,
-            found: count.records,
-        });
+        for (source, count) in found {
+            let is_signed = last_heads.iter().any(|head| head.source == *source);
+            if !is_signed {
+                let source_name = source.clone();
+                errors.push(IntegrityError::Stream {
+                    source_name,
+                    signed: 0,
+                    found: count.records,
+                });
+            }
+        }
 
-        heads.iter().filter_map(differs).chain(unsigned).collect()
+        errors
     }
 }

@@ -65,22 +65,34 @@ impl DetailCollector<'_> {
 
     fn add_activity_details(&mut self, tables: &PopulationTables, population: &str) {
         match population {
-            "statements" => tables.statements.iter().for_each(|row| {
-                let id = &row.statement_id;
-                let user = row.actor_user.as_deref().unwrap_or_default();
-                self.add_detail(id, row.time, user, || {
-                    format!("Database {}: {} (statement {id})", row.database, row.statement_kinds)
-                });
-            }),
-            "sessions" => tables.sessions.iter().for_each(|row| {
-                self.add_detail(&row.session_id, row.time, &row.actor_user, || {
-                    let client = &row.client.client_address;
-                    format!("Database {}, from {client} (session {})", row.database, row.session_id)
-                });
-            }),
+            "statements" => {
+                for row in &tables.statements {
+                    let id = &row.statement_id;
+                    let user = row.actor_user.as_deref().unwrap_or_default();
+                    self.add_detail(id, row.time, user, || {
+                        format!(
+                            "Database {}: {} (statement {id})",
+                            row.database, row.statement_kinds
+                        )
+                    });
+                }
+            }
+            "sessions" => {
+                for row in &tables.sessions {
+                    self.add_detail(&row.session_id, row.time, &row.actor_user, || {
+                        let client = &row.client.client_address;
+                        format!(
+                            "Database {}, from {client} (session {})",
+                            row.database, row.session_id
+                        )
+                    });
+                }
+            }
             "access" => {
-                let unmasked = tables.access.iter().filter(|row| checks::is_unmasked_read(row));
-                for row in unmasked.filter(|row| &*row.operation == "read") {
+                for row in &tables.access {
+                    if !checks::is_unmasked_read(row) || &*row.operation != "read" {
+                        continue;
+                    }
                     let column =
                         format!("{}.{}.{}", row.database, row.relation_name, row.column_name);
                     let item = format!("{} {column}", row.actor_user);
@@ -89,30 +101,39 @@ impl DetailCollector<'_> {
                     });
                 }
             }
-            "connections_refused" => tables.connections_refused.iter().for_each(|row| {
-                self.add_detail(&row.claimed_user, row.time, &row.claimed_user, || {
-                    format!("Database {}, from {}", row.database, row.client_address)
-                });
-            }),
-            "record_reads" => tables.record_reads.iter().for_each(|row| {
-                self.add_detail(&row.reader, row.time, &row.reader, || "Audit log".to_owned());
-            }),
+            "connections_refused" => {
+                for row in &tables.connections_refused {
+                    self.add_detail(&row.claimed_user, row.time, &row.claimed_user, || {
+                        format!("Database {}, from {}", row.database, row.client_address)
+                    });
+                }
+            }
+            "record_reads" => {
+                for row in &tables.record_reads {
+                    self.add_detail(&row.reader, row.time, &row.reader, || "Audit log".to_owned());
+                }
+            }
             _ => {}
         }
     }
 
     fn add_approval_and_change_details(&mut self, tables: &PopulationTables, population: &str) {
         match population {
-            "approvals" => tables.approvals.iter().for_each(|row| {
-                let approvers = row.approved_by.as_deref().filter(|names| !names.is_empty());
-                self.add_detail(&row.approval_id, row.time, &row.actor_user, || {
+            "approvals" => {
+                for row in &tables.approvals {
+                    let approvers = row.approved_by.as_deref().filter(|names| !names.is_empty());
                     let approvers = approvers.unwrap_or("nobody");
-                    format!("Request {}, approved by {approvers}", row.approval_id)
-                });
-            }),
+                    self.add_detail(&row.approval_id, row.time, &row.actor_user, || {
+                        format!("Request {}, approved by {approvers}", row.approval_id)
+                    });
+                }
+            }
             "approval_uses" => {
-                let requesters: BTreeMap<&str, &str> =
-                    tables.approvals.iter().map(|r| (&*r.approval_id, &*r.actor_user)).collect();
+                let requesters: BTreeMap<&str, &str> = tables
+                    .approvals
+                    .iter()
+                    .map(|row| (&*row.approval_id, &*row.actor_user))
+                    .collect();
                 for row in &tables.approval_uses {
                     let id = &*row.approval_id;
                     let session = &row.session_id;
@@ -122,65 +143,76 @@ impl DetailCollector<'_> {
                     });
                 }
             }
-            "account_changes" => tables.account_changes.iter().for_each(|row| {
-                self.add_detail(&row.event_seq.to_string(), row.time, &row.actor, || {
-                    if &*row.kind == checks::EMERGENCY_ACCESS {
-                        return format!(
-                            "Group {}, {}",
-                            row.after,
-                            describe_emergency_review(tables, &row.after)
-                        );
-                    }
-                    format!("Account {}: {}", row.subject, row.kind.replace('_', " "))
-                });
-            }),
-            "rule_changes" => tables.rule_changes.iter().for_each(|row| {
-                self.add_detail(&row.event_seq.to_string(), row.time, &row.actor, || {
-                    format!("Configuration ({}): {}", row.kind.replace('_', " "), row.summary)
-                });
-            }),
-            "refused_commands" => tables.refused_commands.iter().for_each(|row| {
-                let item = format!("{} {}", row.actor, row.command);
-                self.add_detail(&item, row.time, &row.actor, || {
-                    format!("Command: {}", row.command)
-                });
-            }),
+            "account_changes" => {
+                for row in &tables.account_changes {
+                    self.add_detail(&row.event_seq.to_string(), row.time, &row.actor, || {
+                        if &*row.kind == checks::EMERGENCY_ACCESS {
+                            let review = describe_emergency_review(tables, &row.after);
+                            return format!("Group {}, {review}", row.after);
+                        }
+                        format!("Account {}: {}", row.subject, row.kind.replace('_', " "))
+                    });
+                }
+            }
+            "rule_changes" => {
+                for row in &tables.rule_changes {
+                    self.add_detail(&row.event_seq.to_string(), row.time, &row.actor, || {
+                        format!("Configuration ({}): {}", row.kind.replace('_', " "), row.summary)
+                    });
+                }
+            }
+            "refused_commands" => {
+                for row in &tables.refused_commands {
+                    let item = format!("{} {}", row.actor, row.command);
+                    self.add_detail(&item, row.time, &row.actor, || {
+                        format!("Command: {}", row.command)
+                    });
+                }
+            }
             _ => {}
         }
     }
 
     fn add_oversight_details(&mut self, tables: &PopulationTables, population: &str) {
         match population {
-            "alerts" => tables.alerts.iter().for_each(|row| {
-                self.add_detail(&row.number.to_string(), row.time, &row.subject, || {
-                    let state = match row.closed_by.as_ref().zip(row.closed_at) {
-                        Some((by, at)) => format!("closed by {by} on {}", at.short()),
-                        None => "still open".to_owned(),
-                    };
-                    format!("Alert {} ({}), {state}", row.number, row.rule)
-                });
-            }),
-            "detection_days" => tables.detection_days.iter().for_each(|row| {
-                let day = row.day.parse().unwrap_or(tables.settings.period_start);
-                self.add_detail(&row.day, day, "System", || {
-                    format!("Detection rules (failed runs: {})", row.failures)
-                });
-            }),
-            "review_items" => tables.review_items.iter().for_each(|row| {
-                self.add_detail(&review_item_label(row), row.due_at, &row.principal, || {
-                    let state = match (row.closed_at, row.decision.as_deref()) {
-                        (Some(at), _) => format!("closed on {}", at.short()),
-                        (None, Some(_)) => "removal still pending".to_owned(),
-                        (None, None) => "not decided".to_owned(),
-                    };
-                    format!("Group {} in review {}, {state}", row.group_name, row.review)
-                });
-            }),
-            "deployments" => tables.deployments.iter().for_each(|row| {
-                self.add_detail(&row.approval_id, row.time, &row.actor_user, || {
-                    format!("Deployment {}: {}", row.approval_id, row.summary)
-                });
-            }),
+            "alerts" => {
+                for row in &tables.alerts {
+                    self.add_detail(&row.number.to_string(), row.time, &row.subject, || {
+                        let state = match (&row.closed_by, row.closed_at) {
+                            (Some(by), Some(at)) => format!("closed by {by} on {}", at.short()),
+                            _ => "still open".to_owned(),
+                        };
+                        format!("Alert {} ({}), {state}", row.number, row.rule)
+                    });
+                }
+            }
+            "detection_days" => {
+                for row in &tables.detection_days {
+                    let day = row.day.parse().unwrap_or(tables.settings.period_start);
+                    self.add_detail(&row.day, day, "System", || {
+                        format!("Detection rules (failed runs: {})", row.failures)
+                    });
+                }
+            }
+            "review_items" => {
+                for row in &tables.review_items {
+                    self.add_detail(&review_item_label(row), row.due_at, &row.principal, || {
+                        let state = match row.closed_at {
+                            Some(at) => format!("closed on {}", at.short()),
+                            None if row.decision.is_some() => "removal still pending".to_owned(),
+                            None => "not decided".to_owned(),
+                        };
+                        format!("Group {} in review {}, {state}", row.group_name, row.review)
+                    });
+                }
+            }
+            "deployments" => {
+                for row in &tables.deployments {
+                    self.add_detail(&row.approval_id, row.time, &row.actor_user, || {
+                        format!("Deployment {}: {}", row.approval_id, row.summary)
+                    });
+                }
+            }
             _ => {}
         }
     }
@@ -194,28 +226,35 @@ impl DetailCollector<'_> {
         let end = tables.settings.period_end;
 
         match check.population {
-            "accounts" => tables.accounts.iter().for_each(|row| {
+            "accounts" => {
                 let is_leaver_test = checks::LEAVER_TESTS.contains(&check.id);
-                let left_at = if is_leaver_test { row.left_at } else { None };
-                let object = || describe_account_state(check.id, row);
-                self.add_detail(&row.principal, left_at.unwrap_or(end), &row.principal, object);
-            }),
-            "streams" => tables.streams.iter().for_each(|row| {
-                self.add_detail(&row.source, end, "System", || {
-                    format!("Audit log of {}", row.source)
-                });
-            }),
-            "server_sessions" => tables.server_sessions.iter().for_each(|row| {
-                let day = row.day.parse().map_or(start, |day: Moment| day.max(start));
-                self.add_detail(&checks::database_day_label(row), day, "", || {
-                    format!("Database {}; see its server log for that day", row.database)
-                });
-            }),
-            "server_roles" => tables.server_roles.iter().for_each(|row| {
-                let item = format!("{} {}", row.database, row.role);
-                let object = || format!("Login role on database {}", row.database);
-                self.add_detail(&item, end, &row.role, object);
-            }),
+                for row in &tables.accounts {
+                    let time = if is_leaver_test { row.left_at.unwrap_or(end) } else { end };
+                    let describe = || describe_account_state(check.id, row);
+                    self.add_detail(&row.principal, time, &row.principal, describe);
+                }
+            }
+            "streams" => {
+                for row in &tables.streams {
+                    let describe = || format!("Audit log of {}", row.source);
+                    self.add_detail(&row.source, end, "System", describe);
+                }
+            }
+            "server_sessions" => {
+                for row in &tables.server_sessions {
+                    let day = row.day.parse::<Moment>().unwrap_or(start).max(start);
+                    let describe =
+                        || format!("Database {}; see its server log for that day", row.database);
+                    self.add_detail(&checks::database_day_label(row), day, "", describe);
+                }
+            }
+            "server_roles" => {
+                for row in &tables.server_roles {
+                    let item = format!("{} {}", row.database, row.role);
+                    let describe = || format!("Login role on database {}", row.database);
+                    self.add_detail(&item, end, &row.role, describe);
+                }
+            }
             _ => {}
         }
     }

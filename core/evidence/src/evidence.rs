@@ -220,10 +220,6 @@ impl Evidence {
             without_census,
         } = folded;
 
-        let can_run = |check: &&TestDefinition| {
-            options.leavers.is_some() || !LEAVER_TESTS.contains(&check.id)
-        };
-
         let integrity_errors =
             checkpoints.integrity_errors(&roots, size, &streams, &options.settings);
         let is_reconciled = uncounted_databases.is_empty()
@@ -233,24 +229,17 @@ impl Evidence {
                 .iter()
                 .all(|row| checks::has_comparable_session_counts(row) && row.uncertain == 0);
 
-        let outcome = |check: &TestDefinition| {
-            let has_evidence = is_reconciled || !COUNTER_TESTS.contains(&check.id);
-            TestResult::new(
-                check,
-                &tables,
-                &options.responses,
-                has_evidence && integrity_errors.is_empty(),
-            )
-        };
-        let results = CHECKS
-            .iter()
-            .filter(can_run)
-            .filter(|it| checks::sessions::applies_to_framework(it, options.framework))
-            .map(outcome)
-            .collect();
-
-        let skipped_tests =
-            CHECKS.iter().filter(|check| !can_run(check)).map(SkippedTest::new).collect();
+        let mut results = Vec::new();
+        let mut skipped_tests = Vec::new();
+        for check in CHECKS.iter() {
+            if options.leavers.is_none() && LEAVER_TESTS.contains(&check.id) {
+                skipped_tests.push(SkippedTest::new(check));
+            } else if checks::sessions::applies_to_framework(check, options.framework) {
+                let has_evidence = is_reconciled || !COUNTER_TESTS.contains(&check.id);
+                let is_conclusive = has_evidence && integrity_errors.is_empty();
+                results.push(TestResult::new(check, &tables, &options.responses, is_conclusive));
+            }
+        }
 
         Self {
             options,
@@ -327,41 +316,48 @@ impl Evidence {
     /// Describes each reason that the audit log may be incomplete.
     #[must_use]
     pub fn completeness_gaps(&self) -> Vec<String> {
-        let start = self.options.settings.period_start;
-        let gone = self.events_missing.map(|(first, last)| {
-            format!("administrative events {first} to {last} are missing, so some accounts, gateways and approvals may be unknown")
-        });
-        let begins = self.first_record.filter(|at| self.checkpoints.first.is_none() && *at > start);
-        let begins = begins.map(|at| format!("the audit log only starts at {}", at.short()));
+        let mut gaps = Vec::new();
+        if let Some((first, last)) = self.events_missing {
+            gaps.push(format!(
+                "administrative events {first} to {last} are missing, so some accounts, gateways and approvals may be unknown"
+            ));
+        }
+        if let Some(first_record_at) = self.first_record
+            && self.checkpoints.first.is_none()
+            && first_record_at > self.options.settings.period_start
+        {
+            gaps.push(format!("the audit log only starts at {}", first_record_at.short()));
+        }
 
-        let list = |names: &BTreeSet<String>, gap: &str| {
-            (!names.is_empty()).then(|| format!("{gap} ({})", join_first_few(names)))
-        };
-        let found = |id: &str, gap: &str| list(&self.result(id)?.findings.items, gap);
-        let count = |count: u64, gap: &str| (count > 0).then(|| format!("{gap} ({count})"));
+        let findings_of = |id: &str| self.result(id).map(|test| &test.findings.items);
+        add_gap_with_names(&mut gaps, "audit records were lost", findings_of("nothing-lost"));
+        let late = "a gateway has not reported since the period ended";
+        add_gap_with_names(&mut gaps, late, findings_of("nothing-late"));
 
-        let open = self.result("outcome-known").map_or(0, |test| test.findings.items.len() as u64);
-        let unsure = self.connection_totals().map_or(0, |counts| counts.unreconciled);
+        let unfinished_count = findings_of("outcome-known").map_or(0, BTreeSet::len);
+        if unfinished_count > 0 {
+            gaps.push(format!("some statements have no recorded outcome ({unfinished_count})"));
+        }
 
-        let missing = [
-            gone,
-            begins,
-            found("nothing-lost", "audit records were lost"),
-            found("nothing-late", "a gateway has not reported since the period ended"),
-            count(open, "some statements have no recorded outcome"),
-            found("nobody-went-around", "connections bypassed Writ"),
-            found("server-count-usable", "connection counts could not be reconciled"),
-            count(
-                unsure,
-                "some connections started while a counter was being read and could not be reconciled",
-            ),
-            list(
-                &self.uncounted_databases,
-                "a connection counter has not been read since the period ended",
-            ),
-            list(&self.without_census, &describe_missing_census()),
-        ];
-        missing.into_iter().flatten().collect()
+        add_gap_with_names(
+            &mut gaps,
+            "connections bypassed Writ",
+            findings_of("nobody-went-around"),
+        );
+        let unusable = "connection counts could not be reconciled";
+        add_gap_with_names(&mut gaps, unusable, findings_of("server-count-usable"));
+
+        let unreconciled_count = self.connection_totals().map_or(0, |counts| counts.unreconciled);
+        if unreconciled_count > 0 {
+            gaps.push(format!(
+                "some connections started while a counter was being read and could not be reconciled ({unreconciled_count})"
+            ));
+        }
+
+        let unread = "a connection counter has not been read since the period ended";
+        add_gap_with_names(&mut gaps, unread, Some(&self.uncounted_databases));
+        add_gap_with_names(&mut gaps, &describe_missing_census(), Some(&self.without_census));
+        gaps
     }
 
     /// Describes the redacted records, one entry per kind.
@@ -454,4 +450,13 @@ fn describe_missing_census() -> String {
     let labels: Vec<&str> =
         engines.iter().filter(|it| !it.has_session_census).map(|it| it.label).collect();
     format!("direct connections and database accounts were not tested for {}", labels.join(" or "))
+}
+
+/// Adds `gap` with the first few of `names`, if there are any.
+fn add_gap_with_names(gaps: &mut Vec<String>, gap: &str, names: Option<&BTreeSet<String>>) {
+    if let Some(names) = names
+        && !names.is_empty()
+    {
+        gaps.push(format!("{gap} ({})", join_first_few(names)));
+    }
 }

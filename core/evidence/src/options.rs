@@ -100,67 +100,49 @@ impl ExportOptions {
     /// check them too.
     #[must_use]
     pub fn first_invalid_option(&self) -> Option<&'static str> {
-        let PeriodSettings { period_start, period_end, outcome_before, .. } = self.settings;
-        let PeriodSettings {
-            dormant_days,
-            leaver_hours,
-            review_days,
-            refused_burst,
-            bulk_rows,
-            alert_days,
-            ..
-        } = self.settings;
-        let limits =
-            [dormant_days, leaver_hours, review_days, refused_burst, bulk_rows, alert_days];
-
-        let is_version = |version: &str| {
-            let is_its = |letter: char| letter.is_ascii_alphanumeric() || ".+-".contains(letter);
-            (1..=VERSION_BYTES_MAX).contains(&version.len()) && version.chars().all(is_its)
-        };
-        let is_address = |address: &String| {
-            let is_of_the_web = ["http://", "https://"].iter().any(|its| address.starts_with(its));
-            is_of_the_web && !address.contains('"')
-        };
-        let is_back_early = |leaver: &Leaver| leaver.returned.is_some_and(|at| at < leaver.left_at);
-        let is_name = |name: &String| {
-            (1..=NAME_CHARS_MAX).contains(&name.chars().count()) && name.chars().all(|c| c >= ' ')
-        };
-
         let names = [&self.organization, &self.system, &self.preparer];
-        let faults = [
-            (
-                !names.into_iter().flatten().all(is_name),
+        if !names.into_iter().flatten().all(|name| is_valid_stated_name(name)) {
+            return Some(
                 "organization, system and preparer must each be one line of 1 to 120 characters",
-            ),
-            (
-                !self.responses.iter().all(Response::is_valid),
-                "a response is not one line of at most 1000 characters",
-            ),
-            (period_end <= period_start, "the period ends before it starts"),
-            // An earlier cutoff would hide statements without an outcome.
-            (
-                outcome_before != period_end.plus_micros(-OUTCOME_GRACE_US),
-                "`outcome_before` is not one day before the period ends",
-            ),
-            (
-                limits.iter().any(|limit| u32::try_from(*limit).is_err()),
-                "a threshold is out of range",
-            ),
-            (
-                self.leavers.iter().flatten().any(is_back_early),
-                "a return date precedes its termination date",
-            ),
-            (
-                !self.published_at.iter().all(is_address),
-                "the publication URL must start with https:// or http://",
-            ),
-            (
-                !self.writ_version.strip_prefix("writ ").is_some_and(is_version),
-                "`writ_version` is not a valid version of `writ`",
-            ),
-        ];
+            );
+        }
+        if !self.responses.iter().all(Response::is_valid) {
+            return Some("a response is not one line of at most 1000 characters");
+        }
 
-        faults.into_iter().find_map(|(is_so, fault)| is_so.then_some(fault))
+        let settings: &PeriodSettings = &self.settings;
+        if settings.period_end <= settings.period_start {
+            return Some("the period ends before it starts");
+        }
+        // An earlier cutoff would hide statements without an outcome.
+        if settings.outcome_before != settings.period_end.plus_micros(-OUTCOME_GRACE_US) {
+            return Some("`outcome_before` is not one day before the period ends");
+        }
+
+        let thresholds = [
+            settings.dormant_days,
+            settings.leaver_hours,
+            settings.review_days,
+            settings.refused_burst,
+            settings.bulk_rows,
+            settings.alert_days,
+        ];
+        if thresholds.iter().any(|threshold| u32::try_from(*threshold).is_err()) {
+            return Some("a threshold is out of range");
+        }
+
+        let is_back_early = |leaver: &Leaver| leaver.returned.is_some_and(|at| at < leaver.left_at);
+        if self.leavers.iter().flatten().any(is_back_early) {
+            return Some("a return date precedes its termination date");
+        }
+        if !self.published_at.iter().all(|url| is_plain_web_url(url)) {
+            return Some("the publication URL must start with https:// or http://");
+        }
+        if !self.writ_version.strip_prefix("writ ").is_some_and(is_valid_version_number) {
+            return Some("`writ_version` is not a valid version of `writ`");
+        }
+
+        None
     }
 
     /// Returns the earliest time at which a session affects the dormancy test.
@@ -168,4 +150,20 @@ impl ExportOptions {
     pub fn dormancy_window_start(&self) -> Moment {
         self.settings.period_end.plus_micros(-self.settings.dormant_days.saturating_mul(DAY_US))
     }
+}
+
+/// Returns true if `name` is one line that is neither empty nor too long.
+fn is_valid_stated_name(name: &str) -> bool {
+    (1..=NAME_CHARS_MAX).contains(&name.chars().count()) && name.chars().all(|c| c >= ' ')
+}
+
+/// Returns true if `url` is an HTTP or HTTPS URL without a quote.
+fn is_plain_web_url(url: &str) -> bool {
+    (url.starts_with("http://") || url.starts_with("https://")) && !url.contains('"')
+}
+
+/// Returns true if `version` is short and has only the characters of a version number.
+fn is_valid_version_number(version: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || ".+-".contains(c);
+    (1..=VERSION_BYTES_MAX).contains(&version.len()) && version.chars().all(is_allowed)
 }

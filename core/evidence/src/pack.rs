@@ -256,26 +256,25 @@ impl<'p> PackWriter<'p> {
 
     /// Adds the next record.
     pub fn push(&mut self, stored: StoredRecord) -> Result<(), PackError> {
-        let StoredRecord { index, leaf: its, bytes } = stored;
+        let StoredRecord { index, leaf, bytes } = stored;
         let Some(bytes) = bytes else {
-            self.omitted.push(index, its);
+            self.omitted.push(index, leaf);
             return Ok(());
         };
 
         let record = Record::decode(&bytes).map_err(|error| PackError::Record(index, error))?;
-        let bare =
-            detachable::strip_detachable_section(&bytes).filter(|bare| leaf_hash(bare) == its);
-        let line = match redaction::redact_record(&record, self.options.with_text) {
+        let stripped = detachable::strip_detachable_section(&bytes)
+            .filter(|stripped| leaf_hash(stripped) == leaf);
+        let redacted = redaction::redact_record(&record, self.options.with_text);
+        let line = match (redacted, stripped) {
             // The record is verifiable without its text.
-            Some(_) if bare.is_some() => {
-                RecordLine::Whole { index, record: bare.unwrap_or_default().to_vec() }
+            (Some(_), Some(stripped)) => RecordLine::Whole { index, record: stripped.to_vec() },
+            (Some(redacted), None) => {
+                RecordLine::Partial { index, leaf, record: redacted.to_bytes(writ_audit::NO_SALT) }
             }
-            Some(left) => {
-                RecordLine::Partial { index, leaf: its, record: left.to_bytes(writ_audit::NO_SALT) }
-            }
-            None if leaf_hash(&bytes) == its => RecordLine::Whole { index, record: bytes },
+            (None, _) if leaf_hash(&bytes) == leaf => RecordLine::Whole { index, record: bytes },
             // The lake redacted this record.
-            None => RecordLine::Partial { index, leaf: its, record: bytes },
+            (None, _) => RecordLine::Partial { index, leaf, record: bytes },
         };
 
         self.flush_omitted_records()?;

@@ -55,34 +55,47 @@ pub enum ResponsesError {
 /// Parses the sheet `findings`, saved as CSV. Other columns, and rows without a response, are ignored.
 pub fn parse(bytes: &[u8]) -> Result<Vec<Response>, ResponsesError> {
     let first_line = bytes.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    let separator = [b';', b'\t'].into_iter().find(|it| first_line.contains(it)).unwrap_or(b',');
+    let separator =
+        [b';', b'\t'].into_iter().find(|byte| first_line.contains(byte)).unwrap_or(b',');
     let mut reader =
         csv::ReaderBuilder::new().delimiter(separator).flexible(true).from_reader(bytes);
 
     let headers = reader.headers()?;
-    let place = |name: &str| headers.iter().position(|it| it.trim().eq_ignore_ascii_case(name));
-    let [Some(test), Some(item), Some(text)] = HEADERS.map(place) else {
+    let find_column =
+        |name: &str| headers.iter().position(|header| header.trim().eq_ignore_ascii_case(name));
+    let [Some(test_column), Some(item_column), Some(response_column)] = HEADERS.map(find_column)
+    else {
         return Err(ResponsesError::Header);
     };
 
     let mut responses: Vec<Response> = Vec::new();
-    for (number, row) in (2..).zip(reader.records()) {
+    // The header is row 1.
+    for (row_number, row) in (2..).zip(reader.records()) {
         let row = row?;
-        let cell = |at| row.get(at).unwrap_or_default().trim();
-        let response = cell(text).split_whitespace().collect::<Vec<_>>().join(" ");
-        // Spreadsheets insert these, and the PDF's fonts lack them.
-        let response =
-            response.replace(['‘', '’'], "'").replace(['“', '”'], "\"").replace('—', "–");
-        let new = Response { test: cell(test).to_owned(), item: cell(item).to_owned(), response };
-
-        if new.response.is_empty() {
+        let cell = |column| row.get(column).unwrap_or_default().trim();
+        let text = cell(response_column).split_whitespace().collect::<Vec<_>>().join(" ");
+        if text.is_empty() {
             continue;
-        } else if !new.is_valid() {
-            return Err(ResponsesError::Field(number));
-        } else if responses.iter().any(|it| it.test == new.test && it.item == new.item) {
-            return Err(ResponsesError::Repeated(number));
         }
-        responses.push(new);
+
+        // Spreadsheets insert these, and the PDF's fonts lack them.
+        let text = text.replace(['‘', '’'], "'").replace(['“', '”'], "\"").replace('—', "–");
+        let response = Response {
+            test: cell(test_column).to_owned(),
+            item: cell(item_column).to_owned(),
+            response: text,
+        };
+
+        if !response.is_valid() {
+            return Err(ResponsesError::Field(row_number));
+        }
+        if responses
+            .iter()
+            .any(|earlier| earlier.test == response.test && earlier.item == response.item)
+        {
+            return Err(ResponsesError::Repeated(row_number));
+        }
+        responses.push(response);
     }
 
     Ok(responses)

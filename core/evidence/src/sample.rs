@@ -123,8 +123,11 @@ pub fn draw_sample(
     let mut leaves = BTreeMap::new();
     for_each_record(files, |line| {
         let index = line.first_record_index();
-        if rows.contains_key(&index) {
-            leaves.extend(record_leaf_hash(&line).map(|leaf| (index, leaf)));
+        if !rows.contains_key(&index) {
+            return Ok(());
+        }
+        if let Some(leaf) = record_leaf_hash(&line) {
+            leaves.insert(index, leaf);
         }
         Ok(())
     })
@@ -133,9 +136,12 @@ pub fn draw_sample(
     let drawn = draw_sample_indexes(&leaves, seed, size);
     let mut tree = MerkleTree::with_proofs_for(drawn.iter().copied().collect::<BTreeSet<u64>>());
     for_each_record(files, |line| {
-        let (level, hash) = match (&line, record_leaf_hash(&line)) {
-            (RecordLine::Elsewhere { level, hash, .. }, _) => (*level, *hash),
-            (_, leaf) => (0, leaf.ok_or("line has no leaf hash")?),
+        let (level, hash) = match &line {
+            RecordLine::Elsewhere { level, hash, .. } => (*level, *hash),
+            _ => {
+                let leaf = record_leaf_hash(&line).ok_or("line has no leaf hash")?;
+                (0, leaf)
+            }
         };
         tree.push(level, hash).ok_or_else(|| "subtree is misaligned".to_owned())
     })
@@ -143,21 +149,23 @@ pub fn draw_sample(
 
     let root = evidence.checkpoints.last.content.root;
     let records = tree.size();
-    let proofs: BTreeMap<u64, _> = tree.into_proofs().into_iter().map(|p| (p.index, p)).collect();
-    let paper = |index: u64| {
-        let statement = *rows.get(&index)?;
-        let proof = proofs.get(&index)?;
+    let proofs: BTreeMap<u64, _> =
+        tree.into_proofs().into_iter().map(|proof| (proof.index, proof)).collect();
+
+    let mut papers = Vec::new();
+    for index in drawn {
+        let Some(&statement) = rows.get(&index) else { continue };
+        let Some(proof) = proofs.get(&index) else { continue };
         let is_proven = verify_inclusion(proof.leaf, index, records, &proof.path, root).is_ok();
-        Some(WorkingPaper {
+        papers.push(WorkingPaper {
             statement: statement.clone(),
             approved: check_statement_approval(evidence, statement),
             leaf: proof.leaf.to_string(),
             proof: proof.path.iter().map(ToString::to_string).collect(),
             is_proven,
-        })
-    };
+        });
+    }
 
-    let papers = drawn.into_iter().filter_map(paper).collect();
     Ok(Sample { seed: seed.to_owned(), population: rows.len(), papers })
 }
 

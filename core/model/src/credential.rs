@@ -82,31 +82,33 @@ impl fmt::Display for VaultRef {
 impl FromStr for VaultRef {
     type Err = CredentialRefError;
     fn from_str(text: &str) -> Result<Self, CredentialRefError> {
-        let wrong = |problem: &'static str| CredentialRefError::InvalidVaultRef {
+        let invalid = |problem: &'static str| CredentialRefError::InvalidVaultRef {
             text: text.to_owned(),
             problem,
         };
 
-        let rest = text.strip_prefix(VAULT_PREFIX).unwrap_or(text);
-        let of_role =
-            (vault_endpoint(rest) == Some(STATIC_ROLE_ENDPOINT)).then_some((rest, "password"));
-        let (path, field) =
-            rest.split_once('#').or(of_role).ok_or_else(|| wrong("names no field"))?;
+        let reference = text.strip_prefix(VAULT_PREFIX).unwrap_or(text);
+        let is_static_role = vault_endpoint(reference) == Some(STATIC_ROLE_ENDPOINT);
+        let (path, field) = match reference.split_once('#') {
+            Some(path_and_field) => path_and_field,
+            None if is_static_role => (reference, "password"),
+            None => return Err(invalid("names no field")),
+        };
         if text.len() > VAULT_REF_BYTES_MAX {
             return Err(CredentialRefError::TooLong);
         }
 
         // The path goes into the HTTP request line, so it must not need escaping.
-        let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '/');
-        let part = |part: &str| !matches!(part, "" | "." | "..");
-        if !path.chars().all(plain) || !path.split('/').all(part) {
-            return Err(wrong("has an invalid path (only letters, digits and -_./ are allowed)"));
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '/');
+        let has_invalid_segment = path.split('/').any(|segment| matches!(segment, "" | "." | ".."));
+        if !path.chars().all(is_plain) || has_invalid_segment {
+            return Err(invalid("has an invalid path (only letters, digits and -_./ are allowed)"));
         }
         if vault_endpoint(path).is_none() {
-            return Err(wrong("is not the path of a KV version 2 secret or of a static role"));
+            return Err(invalid("is not the path of a KV version 2 secret or of a static role"));
         }
         if field.is_empty() {
-            return Err(wrong("names no field"));
+            return Err(invalid("names no field"));
         }
 
         Ok(Self { path: path.to_owned(), field: field.to_owned() })

@@ -100,11 +100,13 @@ impl HoldTerms {
         let mut first_free = 0;
         for step in other.steps() {
             let is_common = |group: &GroupName| step.approvers.contains(group);
-            let mut free = steps.iter_mut().enumerate().skip(first_free);
-            if let Some((place, known)) = free.find(|(_, it)| it.approvers.iter().any(is_common)) {
-                known.approvers.retain(is_common);
-                known.quorum = known.quorum.max(step.quorum);
-                first_free = place + 1;
+            let mut candidates = steps.iter_mut().enumerate().skip(first_free);
+            let overlapping =
+                candidates.find(|(_, existing)| existing.approvers.iter().any(is_common));
+            if let Some((index, existing)) = overlapping {
+                existing.approvers.retain(is_common);
+                existing.quorum = existing.quorum.max(step.quorum);
+                first_free = index + 1;
             } else {
                 steps.push(step);
                 first_free = steps.len();

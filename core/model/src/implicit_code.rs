@@ -312,27 +312,30 @@ impl crate::Catalog {
     /// names. The edge notices every other call of such a function.
     pub(crate) fn may_trigger_set_search_path(&self) -> bool {
         let mut others: Vec<&FunctionBody> = self.implicit_code().functions.iter().collect();
-        let has = |function: &FunctionBody, test: &dyn Fn(&str) -> bool| {
-            function.body.as_deref().is_some_and(test)
-        };
-        let mut setters: Vec<&FunctionBody> =
-            others.extract_if(.., |it| has(it, &may_set_search_path)).collect();
+        let mut setters: Vec<&FunctionBody> = others
+            .extract_if(.., |function| function.body.as_deref().is_some_and(may_set_search_path))
+            .collect();
 
         while !setters.is_empty() {
-            if setters
-                .iter()
-                .any(|it| it.trigger || self.relation_hooks(0).any(|hook| hook.function == it.oid))
-            {
-                return true;
+            let mut setter_names = Vec::new();
+            for setter in &setters {
+                if setter.trigger || self.relation_hooks(0).any(|hook| hook.function == setter.oid)
+                {
+                    return true;
+                }
+                if let Some(function) = self.function_by_oid(setter.oid) {
+                    setter_names.push(function.name.to_lowercase());
+                }
             }
 
-            let names = setters.iter().filter_map(|it| self.function_by_oid(it.oid));
-            let names: Vec<String> = names.map(|it| it.name.to_lowercase()).collect();
-            let calls = |body: &str| {
+            // A function that names a setter may change the search path too.
+            let names_setter = |body: &str| {
                 let body = body.to_lowercase();
-                names.iter().any(|name| body.contains(name))
+                setter_names.iter().any(|name| body.contains(name.as_str()))
             };
-            setters = others.extract_if(.., |it| has(it, &calls)).collect();
+            setters = others
+                .extract_if(.., |function| function.body.as_deref().is_some_and(names_setter))
+                .collect();
         }
 
         false

@@ -52,24 +52,24 @@ pub enum ServerListError {
 impl ServerAddress {
     /// Parses `host`, `host:port`, `address` or `[address]:port`. `port` is the default port.
     fn parse(text: &str, port: u16) -> Result<Self, ServerListError> {
-        let (host, own_port) = match text.strip_prefix('[') {
-            Some(rest) => {
-                let (host, rest) = rest
-                    .split_once(']')
-                    .ok_or_else(|| ServerListError::UnclosedBracket(text.to_owned()))?;
-                (host, rest.strip_prefix(':').or((!rest.is_empty()).then_some(rest)))
-            }
+        let (host, port_text) = if let Some(bracketed) = text.strip_prefix('[') {
+            let Some((host, suffix)) = bracketed.split_once(']') else {
+                return Err(ServerListError::UnclosedBracket(text.to_owned()));
+            };
+            let port_text = suffix.strip_prefix(':').unwrap_or(suffix);
+            if suffix.is_empty() { (host, None) } else { (host, Some(port_text)) }
+        } else {
             // More than one colon: an IPv6 address without a port.
-            None => match text.split_once(':') {
-                Some((host, port)) if !port.contains(':') => (host, Some(port)),
+            match text.split_once(':') {
+                Some((host, port_text)) if !port_text.contains(':') => (host, Some(port_text)),
                 _ => (text, None),
-            },
+            }
         };
 
-        let port = match own_port {
+        let port = match port_text {
             None => port,
-            Some(own) => own.parse().map_err(|_| ServerListError::InvalidPort {
-                port: own.to_owned(),
+            Some(port_text) => port_text.parse().map_err(|_| ServerListError::InvalidPort {
+                port: port_text.to_owned(),
                 entry: text.to_owned(),
             })?,
         };

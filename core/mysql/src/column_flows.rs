@@ -48,22 +48,30 @@ impl StatementAnalyzer<'_> {
             return None;
         }
 
-        let find = |word| tokens.top_level(0..tokens.len()).find(|at| tokens.keyword(*at) == word);
+        let find_keyword =
+            |word| tokens.top_level(0..tokens.len()).find(|at| tokens.keyword(*at) == word);
         let mut flows = ColumnFlows::default();
         match (tokens.keyword(0), self.scan.change.as_ref()) {
             ("select", None) => {
-                let start =
+                let list_start =
                     (0..tokens.len()).find(|at| !starts_select_list(tokens.keyword(*at)))?;
-                for item in tokens.split_at_commas(start..find("from")?) {
+                let list_end = find_keyword("from")?;
+                for item in tokens.split_at_commas(list_start..list_end) {
                     let is_selected = is_plain_column(tokens, item.clone());
                     let list = if is_selected { &mut flows.selected } else { &mut flows.computed };
-                    item.for_each(|at| list.extend(self.columns_named_at(at)));
+                    for at in item {
+                        list.extend(self.columns_named_at(at));
+                    }
                 }
             }
             ("update", Some(change)) if change.verb == ChangeVerb::Update => {
-                let values = find("set")?..find("where").unwrap_or(tokens.len());
-                let read = values.filter(|at| !change.assigned.contains(at));
-                flows.computed.extend(read.flat_map(|at| self.columns_named_at(at)));
+                let values_start = find_keyword("set")?;
+                let values_end = find_keyword("where").unwrap_or(tokens.len());
+                for at in values_start..values_end {
+                    if !change.assigned.contains(&at) {
+                        flows.computed.extend(self.columns_named_at(at));
+                    }
+                }
             }
             ("delete", Some(change)) if change.verb == ChangeVerb::Delete => {}
             _ => return None,

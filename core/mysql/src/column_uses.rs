@@ -93,23 +93,25 @@ fn positions_in_table_lists(tokens: &Tokens) -> BTreeSet<usize> {
     let mut outer_lists = Vec::new();
 
     for at in 0..tokens.len() {
+        let previous_word = tokens.keyword(before(at));
         match (tokens.kind(at), tokens.keyword(at)) {
             _ if tokens.is_symbol(before(at), b'.') => {}
             (TokenKind::Symbol(b'('), _) => {
                 outer_lists.push(is_in_list);
-                is_in_list &= positions.contains(&at)
+                let is_table_expected = positions.contains(&at)
                     || matches!(
-                        tokens.keyword(before(at)),
+                        previous_word,
                         "from" | "join" | "straight_join" | "update" | "ignore"
                     );
+                is_in_list &= is_table_expected;
             }
             (TokenKind::Symbol(b')'), _) => is_in_list = outer_lists.pop().unwrap_or_default(),
             (_, "from" | "join") => is_in_list = true,
-            (_, "update") => is_in_list = !matches!(tokens.keyword(before(at)), "key" | "for"),
+            (_, "update") => is_in_list = !matches!(previous_word, "key" | "for"),
             (_, "select" | "where" | "having") => is_in_list = false,
             // After FOR, these are part of an index hint.
             (_, "order" | "group") if tokens.keyword(at + 1) == "by" => {
-                is_in_list &= tokens.keyword(before(at)) == "for";
+                is_in_list &= previous_word == "for";
             }
             _ => {}
         }
@@ -196,32 +198,39 @@ impl<'a> StatementAnalyzer<'a> {
         let tokens = self.tokens;
         let mut seen = BTreeSet::new();
         for at in self.scan.start..tokens.len() {
-            let is_all = (is_wildcard(tokens, at)
-                && self.scan.place(at).clause != Clause::TableName)
+            let place = self.scan.place(at);
+            let names_all_columns = (is_wildcard(tokens, at) && place.clause != Clause::TableName)
                 || tokens.keyword(at) == "natural";
-            let Some(name) = self.column_token(at).or(is_all.then_some("*")) else { continue };
+            let name = match self.column_token(at) {
+                Some(name) => name,
+                None if names_all_columns => "*",
+                None => continue,
+            };
 
             // A `*` in an outer query selects only what a derived table has named.
-            let is_bare_wildcard = is_all && qualifier(tokens, at).is_none();
-            let query = is_bare_wildcard.then_some(self.scan.place(at).query);
-            if !seen.insert((name, qualifier(tokens, at), query, is_all)) {
+            let table_alias = qualifier(tokens, at);
+            let is_bare_wildcard = names_all_columns && table_alias.is_none();
+            let only_query = is_bare_wildcard.then_some(place.query);
+            let is_new = seen.insert((name, table_alias, only_query, names_all_columns));
+            if !is_new {
                 continue;
             }
 
             let is_owner = self.owners_of(at);
-            for used in self
-                .tables
-                .iter_mut()
-                .filter(|it| is_owner(it) && query.is_none_or(|query| query == it.reference.query))
-            {
-                match is_all {
-                    true => used.columns = used.table.column_names(),
-                    false => used.columns.extend(columns_named(used.table, name).cloned()),
+            for used in &mut self.tables {
+                let is_in_scope = only_query.is_none_or(|query| query == used.reference.query);
+                if !is_owner(used) || !is_in_scope {
+                    continue;
+                }
+                if names_all_columns {
+                    used.columns = used.table.column_names();
+                } else {
+                    used.columns.extend(columns_named(used.table, name).cloned());
                 }
             }
         }
 
-        for used in self.tables.iter_mut().filter(|it| it.reference.is_table_statement) {
+        for used in self.tables.iter_mut().filter(|used| used.reference.is_table_statement) {
             used.columns = used.table.column_names();
         }
     }
@@ -243,20 +252,25 @@ impl<'a> StatementAnalyzer<'a> {
                 continue;
             }
 
-            let own_schema = qualifier(tokens, at).and_then(|_| tokens.exact_identifier(at - 2));
+            let written_schema = match qualifier(tokens, at) {
+                Some(_) => tokens.exact_identifier(at - 2),
+                None => None,
+            };
             let schema =
-                own_schema.as_deref().or(self.names.database.as_deref()).unwrap_or_default();
+                written_schema.as_deref().or(self.names.database.as_deref()).unwrap_or_default();
             // `count (1)`, with a space, calls a stored function of that name.
-            let is_built_in = own_schema.is_none() && !self.catalog.may_have_function(schema, name);
+            let is_built_in =
+                written_schema.is_none() && !self.catalog.may_have_function(schema, name);
             if is_built_in && is_harmless_function(name) {
                 self.facts.functions.insert(format!("{MYSQL_BUILT_IN_SCHEMA}.{name}"));
-            } else if !(is_built_in && can_precede_parenthesis(tokens.keyword(at)))
-                && name != "load_file"
-            {
-                self.facts.functions.insert(format!("{schema}.{name}"));
-                self.facts
-                    .opaque
-                    .insert(OpaqueReason::UntrustedFunction(format!("{schema}.{name}")));
+                continue;
+            }
+
+            let is_syntax = is_built_in && can_precede_parenthesis(tokens.keyword(at));
+            if !is_syntax && name != "load_file" {
+                let function = format!("{schema}.{name}");
+                self.facts.functions.insert(function.clone());
+                self.facts.opaque.insert(OpaqueReason::UntrustedFunction(function));
             }
         }
     }
@@ -347,13 +361,16 @@ impl<'a> StatementAnalyzer<'a> {
         }
 
         let name = format!("{}.{}", view.schema, view.name);
-        let tokens =
+        let tokenized =
             crate::syntax::lexer::tokenize(definition.as_bytes(), self.catalog.version, false);
-        let Some(tokens) = tokens.ok().filter(|it| it.len() > 0 && seen.len() <= VIEWS_MAX) else {
-            self.facts.opaque.insert(OpaqueReason::UnknownNode(format!(
-                "the view {name}, whose definition the edge cannot read,"
-            )));
-            return;
+        let tokens = match tokenized {
+            Ok(tokens) if tokens.len() > 0 && seen.len() <= VIEWS_MAX => tokens,
+            _ => {
+                let description =
+                    format!("the view {name}, whose definition the edge cannot read,");
+                self.facts.opaque.insert(OpaqueReason::UnknownNode(description));
+                return;
+            }
         };
 
         let names =
@@ -362,19 +379,25 @@ impl<'a> StatementAnalyzer<'a> {
         inner.check_server_files();
         inner.read_query(0, seen);
 
-        let has_statistics = inner.system_tables.iter().any(|(_, it)| {
-            matches!(it.as_str(), "column_statistics" | "partitions") || is_activity_table(it)
+        let has_statistics = inner.system_tables.iter().any(|(_, table)| {
+            matches!(table.as_str(), "column_statistics" | "partitions") || is_activity_table(table)
         });
-        self.server_data =
-            self.server_data.take().or(inner.server_data).or(has_statistics.then(|| name.clone()));
-        self.server_counters = self.server_counters.take().or(inner.server_counters);
+        if self.server_data.is_none() {
+            self.server_data = inner.server_data;
+        }
+        if self.server_data.is_none() && has_statistics {
+            self.server_data = Some(name.clone());
+        }
+        if self.server_counters.is_none() {
+            self.server_counters = inner.server_counters;
+        }
         self.facts.opaque.extend(inner.facts.opaque);
         self.facts.functions.extend(inner.facts.functions);
 
         for read in inner.facts.reads {
-            let table = self.catalog.table(&read.schema, &read.name);
-            self.indirect
-                .extend(table.map(|it| IndirectUse::View(name.clone(), it, read.columns.clone())));
+            if let Some(table) = self.catalog.table(&read.schema, &read.name) {
+                self.indirect.push(IndirectUse::View(name.clone(), table, read.columns.clone()));
+            }
             merge_use(
                 &mut self.facts.reads,
                 writ_model::RelationUse { through_view: true, ..read },
@@ -409,8 +432,8 @@ impl<'a> StatementAnalyzer<'a> {
         }
 
         let database = self.names.database.as_deref().unwrap_or_default();
-        let mut cte_names = self.scan.ctes.iter().map(|it| &it.name);
-        if let Some(name) = cte_names.find(|it| self.shadows_table(database, it)) {
+        let mut cte_names = self.scan.ctes.iter().map(|cte| &cte.name);
+        if let Some(name) = cte_names.find(|name| self.shadows_table(database, name)) {
             self.facts.opaque.insert(OpaqueReason::UnknownNode(format!(
                 "a CTE with the name of a table, {name},"
             )));
@@ -425,12 +448,11 @@ impl<'a> StatementAnalyzer<'a> {
                     is_target: false,
                 }),
                 ResolvedName::System(schema, name) => {
-                    match (schema, name.as_str()) {
+                    if schema == "information_schema" && is_activity_table(&name) {
                         // The masker replaces this reference, or refuses it.
-                        ("information_schema", table) if is_activity_table(table) => {
-                            self.add_system_read(schema, &name)
-                        }
-                        _ => self.read_system_table(schema, &name),
+                        self.add_system_read(schema, &name);
+                    } else {
+                        self.read_system_table(schema, &name);
                     }
                     self.system_tables.push((reference, name));
                 }

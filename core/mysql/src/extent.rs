@@ -73,7 +73,8 @@ impl ConditionReader<'_> {
                 "between" => is_in_between = true,
                 "and" if is_in_between => is_in_between = false,
                 word @ ("and" | "or") => {
-                    terms.push(std::mem::replace(&mut start, at + 1)..at);
+                    terms.push(start..at);
+                    start = at + 1;
                     if word == "or" {
                         alternatives.push(std::mem::take(&mut terms));
                     }
@@ -135,7 +136,9 @@ impl ConditionReader<'_> {
     ) -> Option<()> {
         let tokens = self.tokens;
         let range = self.without_parentheses(range);
-        let [terms] = <[_; 1]>::try_from(self.split(range.clone())?).ok()?;
+        let alternatives = self.split(range.clone())?;
+        // With OR, no column is fixed.
+        let [terms] = <[_; 1]>::try_from(alternatives).ok()?;
 
         if terms.len() > 1 {
             for term in terms {
@@ -153,7 +156,8 @@ impl ConditionReader<'_> {
             _ => return None,
         };
 
-        if values.iter().all(|it| it.len() == 1 && self.is_single_value(column, it.start)) {
+        if values.iter().all(|value| value.len() == 1 && self.is_single_value(column, value.start))
+        {
             counts.insert(&column.name, values.len());
         }
         Some(())

@@ -110,38 +110,34 @@ impl<'a> AccountGrants<'a> {
     #[must_use]
     pub fn excess_privileges(&self, kind: LoginKind) -> Vec<AccountProblem> {
         let allowed = allowed_privileges(kind);
-        let of_line = |line: &GrantLine<'_>| {
+        let mut problems = Vec::new();
+
+        for line in &self.lines {
             let Some(object) = line.object else {
-                return Some(
-                    self.problem("roles", format!("has the role {}", line.privileges.join(", "))),
-                );
+                let roles = line.privileges.join(", ");
+                problems.push(self.problem("roles", format!("has the role {roles}")));
+                continue;
             };
 
-            let name = object.trim_start_matches("FUNCTION ").trim_start_matches("PROCEDURE ");
-            let is_of_server = [
-                "*.",
-                "`%`.",
-                "`mysql`.",
-                "`sys`.",
-                "`performance_schema`.",
-                "`performance\\_schema`.",
-            ]
-            .iter()
-            .any(|it| name.starts_with(it));
+            let is_of_server = is_server_object(object);
+            let mut excess: Vec<&str> = Vec::new();
+            for &privilege in &line.privileges {
+                // An owner may grant this so that DBAs see all sessions. The edge removes the literals from their SQL.
+                let is_optional = privilege == "PROCESS" && kind == LoginKind::Writer;
+                if !is_optional && (is_of_server || !allowed.contains(&privilege)) {
+                    excess.push(privilege);
+                }
+            }
+            if line.can_grant {
+                excess.push("GRANT OPTION");
+            }
 
-            // An owner may grant this so that DBAs see all sessions. The edge removes the literals from their SQL.
-            let is_optional = |it: &str| it == "PROCESS" && kind == LoginKind::Writer;
-            let excess = line
-                .privileges
-                .iter()
-                .copied()
-                .filter(|it| !is_optional(it) && (is_of_server || !allowed.contains(it)));
-            let excess: Vec<&str> =
-                excess.chain(line.can_grant.then_some("GRANT OPTION")).collect();
-            (!excess.is_empty()).then(|| self.problem(object, format!("has {}", excess.join(", "))))
-        };
+            if !excess.is_empty() {
+                problems.push(self.problem(object, format!("has {}", excess.join(", "))));
+            }
+        }
 
-        self.lines.iter().filter_map(of_line).collect()
+        problems
     }
 
     /// Returns the privileges that a limited account lacks on these results of [`grant_object`].
@@ -204,4 +200,12 @@ pub fn setup_statements(kind: LoginKind, name: &str, objects: &[String]) -> Vec<
 #[must_use]
 pub fn needs_main_login(facts: &StatementFacts) -> bool {
     has_owner_only_kind(facts) && !facts.rows.upserts && !facts.kinds.contains(&StatementKind::Lock)
+}
+
+/// Returns true if the object of a grant is the whole server, or is in one of the server's own databases.
+fn is_server_object(object: &str) -> bool {
+    let prefixes =
+        ["*.", "`%`.", "`mysql`.", "`sys`.", "`performance_schema`.", "`performance\\_schema`."];
+    let name = object.trim_start_matches("FUNCTION ").trim_start_matches("PROCEDURE ");
+    prefixes.iter().any(|prefix| name.starts_with(prefix))
 }

@@ -209,24 +209,20 @@ pub fn analyze(
         Ok(tokens) => tokens,
         Err(reason) => return unreadable_statement(text, reason, masks),
     };
-    if let Some(capped) = names.lock_wait_max.and_then(|max| cap_lock_waits(&tokens, max)) {
-        return analyze(
-            &capped,
-            catalog,
-            &NameScope { lock_wait_max: None, ..names.clone() },
-            masks,
-        );
+    if let Some(max) = names.lock_wait_max
+        && let Some(capped) = cap_lock_waits(&tokens, max)
+    {
+        let names = NameScope { lock_wait_max: None, ..names.clone() };
+        return analyze(&capped, catalog, &names, masks);
     }
 
     let mut analyzer = StatementAnalyzer::new(&tokens, catalog, names);
     statements::analyze_statement(&mut analyzer);
     let column_flows = analyzer.trace_columns();
     let shows_session_sql = masking::shows_session_sql(&analyzer, masks);
-    let mut analysis = StatementAnalysis {
-        column_flows,
-        shows_session_sql,
-        ..masking::apply_masks(analyzer, masks)
-    };
+    let masked = masking::apply_masks(analyzer, masks);
+    let mut analysis = StatementAnalysis { column_flows, shows_session_sql, ..masked };
+
     let is_literal = |at: &usize| matches!(tokens.kind(*at), TokenKind::String | TokenKind::Number);
     let literals = (0..tokens.len()).filter(is_literal).map(|at| tokens.span(at..at + 1));
     analysis.literals = Some(literals.collect());

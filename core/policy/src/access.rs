@@ -72,34 +72,40 @@ impl Policies {
         amr: &[String],
     ) -> Result<(RuleId, HoldTerms), Denial> {
         let RequestedAccess { group, duration, emergency } = access;
-        let refused = |reason, next: &str| Denial { reason, next_step: next.to_owned() };
         if user.id.kind() != PrincipalKind::User {
-            let next = "ask an administrator to change its groups";
-            return Err(refused(format!("{} is not a user", user.id), next));
+            return Err(Denial {
+                reason: format!("{} is not a user", user.id),
+                next_step: "ask an administrator to change its groups".to_owned(),
+            });
         }
 
-        let ask = || {
-            let entities = Entities::from_entities([principal_entity(user)?], None);
-            let asker = PolicyEvaluator {
+        let authorize = || {
+            let user_entity = principal_entity(user)?;
+            let entities =
+                Entities::from_entities([user_entity], None).map_err(BuildError::from_error)?;
+            let context = build_temporary_access_context(now, amr)?;
+            let evaluator = PolicyEvaluator {
                 policies: self,
                 set: &self.access,
-                entities: entities.map_err(BuildError::from_error)?,
-                context: build_temporary_access_context(now, amr)?,
+                entities,
+                context,
                 authorizer: Authorizer::new(),
             };
+
+            let principal = principal_uid(user)?;
             let action = if *emergency { BREAK_GLASS_ACTION } else { REQUEST_ACCESS_ACTION };
-            Ok(asker.authorize(
-                &principal_uid(user)?,
-                action,
-                &entity_uid("Group", group.as_str())?,
-            ))
+            let resource = entity_uid("Group", group.as_str())?;
+            Ok(evaluator.authorize(&principal, action, &resource))
         };
 
-        let what = format!("{} to {group}", if *emergency { "emergency access" } else { "access" });
-        let rules = permitting_rules(ask(), user, &what, "group", *duration)?;
-        let rule = rules.into_iter().min_by_key(|rule| rule.duration_max);
-        rule.and_then(|rule| Some((rule.id.clone(), rule.hold.as_ref()?.terms.clone())))
-            .ok_or_else(no_approvers_denial)
+        let access_kind = if *emergency { "emergency access" } else { "access" };
+        let description = format!("{access_kind} to {group}");
+        let rules = permitting_rules(authorize(), user, &description, "group", *duration)?;
+
+        let shortest_rule = rules.into_iter().min_by_key(|rule| rule.duration_max);
+        let rule = shortest_rule.ok_or_else(no_approvers_denial)?;
+        let hold = rule.hold.as_ref().ok_or_else(no_approvers_denial)?;
+        Ok((rule.id.clone(), hold.terms.clone()))
     }
 
     /// Returns the longest access of each kind that `user` may request, with its terms. `known` are the groups that exist.
@@ -110,28 +116,36 @@ impl Policies {
         now: Timestamp,
         amr: &[String],
     ) -> Vec<(RequestedAccess, HoldTerms)> {
-        let rules = || self.access.policies().filter_map(|it| self.rules.get(it.id()));
-        let durations: BTreeSet<DurationMs> = rules().map(|it| it.duration_max).collect();
+        let rules = || self.access.policies().filter_map(|policy| self.rules.get(policy.id()));
+        let durations: BTreeSet<DurationMs> = rules().map(|rule| rule.duration_max).collect();
 
-        let named = rules().flat_map(|it| tokenize(&it.source)).filter_map(|(_, it)| match it {
-            CedarToken::Text(name) => name.parse().ok(),
-            CedarToken::Word(_) | CedarToken::Sign(_) => None,
-        });
         let mut groups: BTreeSet<GroupName> = known.cloned().collect();
         // A group without permanent members exists only in the rules.
-        groups.extend(named.filter(|it: &GroupName| {
-            rules().any(|rule| rule.source.contains(&format!("Group::\"{it}\"")))
-        }));
+        for (_, token) in rules().flat_map(|rule| tokenize(&rule.source)) {
+            let CedarToken::Text(text) = token else { continue };
+            let Ok(group) = text.parse::<GroupName>() else { continue };
+            let entity = format!("Group::\"{group}\"");
+            if rules().any(|rule| rule.source.contains(&entity)) {
+                groups.insert(group);
+            }
+        }
 
-        let longest = |(group, emergency): (&GroupName, bool)| {
-            let decide = |duration| {
-                let access = RequestedAccess { group: group.clone(), duration, emergency };
-                let (_, terms) = self.decide_access_request(user, &access, now, amr).ok()?;
-                Some((access, terms))
-            };
-            durations.iter().copied().map_while(decide).last()
-        };
-        groups.iter().flat_map(|it| [(it, false), (it, true)]).filter_map(longest).collect()
+        let mut offers = Vec::new();
+        for group in &groups {
+            for emergency in [false, true] {
+                // The durations ascend, so the last one before a refusal is the longest.
+                let mut longest = None;
+                for &duration in &durations {
+                    let access = RequestedAccess { group: group.clone(), duration, emergency };
+                    let Ok((_, terms)) = self.decide_access_request(user, &access, now, amr) else {
+                        break;
+                    };
+                    longest = Some((access, terms));
+                }
+                offers.extend(longest);
+            }
+        }
+        offers
     }
 
     /// Decides whether a principal may request a deployment. Returns the rules that permit it, and terms that
@@ -144,33 +158,35 @@ impl Policies {
         amr: &[String],
     ) -> Result<(Vec<RuleId>, HoldTerms), Denial> {
         let requester = &subject.actor.principal;
-        let ask = || {
-            let asker = PolicyEvaluator {
+        let authorize = || {
+            let entities = build_entities(subject, &[].into(), &[], &ExtraEntities::default())?;
+            let context = build_temporary_access_context(now, amr)?;
+            let evaluator = PolicyEvaluator {
                 policies: self,
                 set: &self.access,
-                entities: build_entities(subject, &[].into(), &[], &ExtraEntities::default())?,
-                context: build_temporary_access_context(now, amr)?,
+                entities,
+                context,
                 authorizer: Authorizer::new(),
             };
-            Ok(asker.authorize(
-                &principal_uid(requester)?,
-                DEPLOYMENT_ACTION,
-                &database_uid(subject)?,
-            ))
+
+            let principal = principal_uid(requester)?;
+            let database = database_uid(subject)?;
+            Ok(evaluator.authorize(&principal, DEPLOYMENT_ACTION, &database))
         };
 
-        let what = format!("a deployment to {}", subject.database.name);
+        let description = format!("a deployment to {}", subject.database.name);
         // A long run must not escape the approvers of a rule that permits only short ones.
-        permitting_rules(ask(), requester, &what, "database", duration)?;
-        let rules = permitting_rules(ask(), requester, &what, "database", DurationMs(0))?;
+        permitting_rules(authorize(), requester, &description, "database", duration)?;
+        let rules =
+            permitting_rules(authorize(), requester, &description, "database", DurationMs(0))?;
 
         let holds = rules.iter().filter_map(|rule| rule.hold.clone()).collect();
         let terms =
             holds::combine_holds(holds, &subject.database.owner, &StatementFacts::default())?;
-        Ok((
-            rules.iter().map(|rule| rule.id.clone()).collect(),
-            terms.ok_or_else(no_approvers_denial)?,
-        ))
+        let terms = terms.ok_or_else(no_approvers_denial)?;
+
+        let rule_ids = rules.iter().map(|rule| rule.id.clone()).collect();
+        Ok((rule_ids, terms))
     }
 }
 
@@ -190,7 +206,8 @@ fn permitting_rules<'p>(
     resource: &str,
     duration: DurationMs,
 ) -> Result<Vec<&'p CompiledRule>, Denial> {
-    let mut rules = match answer.map_err(|error| denial_from_build_error(&error).denial)? {
+    let answer = answer.map_err(|error| denial_from_build_error(&error).denial)?;
+    let mut rules = match answer {
         AuthorizationResult::Yes(rules) => rules,
         AuthorizationResult::No(rules) if rules.is_empty() => {
             return Err(Denial {
@@ -208,8 +225,11 @@ fn permitting_rules<'p>(
 
     let longest = rules.iter().map(|rule| rule.duration_max).max().unwrap_or_default();
     rules.retain(|rule| duration <= rule.duration_max);
-    Some(rules).filter(|rules| !rules.is_empty()).ok_or_else(|| Denial {
-        reason: format!("{what} can last at most {}", longest.describe()),
-        next_step: "request a shorter time with --for".to_owned(),
-    })
+    if rules.is_empty() {
+        return Err(Denial {
+            reason: format!("{what} can last at most {}", longest.describe()),
+            next_step: "request a shorter time with --for".to_owned(),
+        });
+    }
+    Ok(rules)
 }

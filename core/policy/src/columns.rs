@@ -66,13 +66,16 @@ impl Policies {
                 };
                 let masked = masks
                     .masks_of_relation(&table.schema, &table.name)
-                    .is_some_and(|it| it.contains_key(name));
-                let own = tags
-                    .get(&column)
-                    .map_or(vec![""], |own| own.iter().map(|tag| tag.as_str()).collect());
+                    .is_some_and(|table_masks| table_masks.contains_key(name));
+                let column_tags: Vec<&str> = match tags.get(&column) {
+                    Some(column_tags) => column_tags.iter().map(|tag| tag.as_str()).collect(),
+                    None => vec![""],
+                };
 
-                rounds.resize_with(rounds.len().max(own.len()), ColumnRequests::new);
-                for (round, tag) in rounds.iter_mut().zip(own) {
+                if rounds.len() < column_tags.len() {
+                    rounds.resize_with(column_tags.len(), ColumnRequests::new);
+                }
+                for (round, tag) in rounds.iter_mut().zip(column_tags) {
                     let resource = ColumnResource {
                         column: column.clone(),
                         tag: tag.to_owned(),

@@ -341,9 +341,10 @@ impl Policies {
     ) {
         let parsed = match PolicySet::from_str(&file.text) {
             Ok(parsed) => parsed,
-            Err(found) => {
-                problems
-                    .extend(found.iter().map(|e| problem_from_diagnostic(file, e, e.to_string())));
+            Err(errors) => {
+                for error in errors.iter() {
+                    problems.push(problem_from_diagnostic(file, error, error.to_string()));
+                }
                 return;
             }
         };
@@ -356,13 +357,15 @@ impl Policies {
             ));
         }
 
-        for (validator, of_access) in validators.iter().zip([false, true]) {
-            let mut own = PolicySet::new();
-            let policies =
-                parsed.policies().filter(|it| access::is_temporary_access_rule(it) == of_access);
-            // The ids in one file are distinct, so adding cannot fail.
-            policies.for_each(|policy| _ = own.add(policy.clone()));
-            validate_against_schema(file, &own, validator, problems);
+        for (validator, is_for_access) in validators.iter().zip([false, true]) {
+            let mut subset = PolicySet::new();
+            for policy in parsed.policies() {
+                if access::is_temporary_access_rule(policy) == is_for_access {
+                    // The ids in one file are distinct, so adding cannot fail.
+                    _ = subset.add(policy.clone());
+                }
+            }
+            validate_against_schema(file, &subset, validator, problems);
         }
 
         for policy in parsed.policies() {
@@ -371,9 +374,8 @@ impl Policies {
             if let Some(warning) = missing_byte_budget_warning(policy) {
                 self.warnings.push(problem_at_offset(file, offset, &warning));
             }
-            match self.add_policy(file, policy) {
-                Ok(()) => {}
-                Err(message) => problems.push(problem_at_offset(file, offset, &message)),
+            if let Err(message) = self.add_policy(file, policy) {
+                problems.push(problem_at_offset(file, offset, &message));
             }
         }
     }
@@ -383,18 +385,22 @@ impl Policies {
             Some(id) => id.to_owned(),
             None => format!("{}/{}", file.name, policy.id()),
         };
-        let id: RuleId = name.parse().map_err(|e| format!("@id(\"{name}\"): {e}"))?;
-        let rule = compile_rule(id, policy)?;
+        let rule_id: RuleId = name.parse().map_err(|error| format!("@id(\"{name}\"): {error}"))?;
+        let rule = compile_rule(rule_id, policy)?;
 
         let id = PolicyId::new(&name);
-        let set =
-            if access::is_temporary_access_rule(policy) { &mut self.access } else { &mut self.set };
-        if self.rules.contains_key(&id) || set.add(policy.new_id(id.clone())).is_err() {
-            return Err(format!("a rule with @id(\"{name}\") already exists; rename this one"));
+        let duplicate_error =
+            || format!("a rule with @id(\"{name}\") already exists; rename this one");
+        if self.rules.contains_key(&id) {
+            return Err(duplicate_error());
         }
 
+        let is_access_rule = access::is_temporary_access_rule(policy);
+        let set = if is_access_rule { &mut self.access } else { &mut self.set };
+        set.add(policy.new_id(id.clone())).map_err(|_| duplicate_error())?;
+
         // The id is new in `set`, and so in its subsets.
-        if !access::is_temporary_access_rule(policy) && columns::is_column_rule(policy)? {
+        if !is_access_rule && columns::is_column_rule(policy)? {
             _ = self.columns.add(policy.new_id(id.clone()));
             self.reads_masked_flag |= tokens::mentions_any(&rule.source, &["masked"]);
         }

@@ -65,26 +65,27 @@ impl Policies {
         facts: &StatementFacts,
         sensitive: &[ColumnSensitivity],
     ) -> Decision {
-        self.evaluate_and_build_decision(s, c, facts, sensitive, |asker, principals, tally| {
+        self.evaluate_and_build_decision(s, c, facts, sensitive, |evaluator, principals, tally| {
             // Functions that policy permits by name no longer make the statement opaque.
-            let facts = &calls::authorize_calls(asker, principals, s, facts, tally)?;
-            let questions =
+            let facts = &calls::authorize_calls(evaluator, principals, s, facts, tally)?;
+            let required =
                 required_permissions(s, facts).map_err(|e| denial_from_build_error(&e))?;
-            let held =
+            let to_skip_approval =
                 permissions_to_skip_approval(s, facts).map_err(|e| denial_from_build_error(&e))?;
 
             for (id, principal) in principals {
                 tally.current_principal = Some(id.clone());
-                for question in &questions {
-                    require_permission(asker, principal, question, facts, tally)?;
+                for permission in &required {
+                    require_permission(evaluator, principal, permission, facts, tally)?;
                 }
             }
 
-            self.evaluate_column_rules(asker, s, c, facts, sensitive, tally)?;
+            self.evaluate_column_rules(evaluator, s, c, facts, sensitive, tally)?;
+
             for (id, principal) in principals {
                 tally.current_principal = Some(id.clone());
-                for question in &held {
-                    check_approval_needed(asker, principal, question, facts, tally)?;
+                for permission in &to_skip_approval {
+                    check_approval_needed(evaluator, principal, permission, facts, tally)?;
                 }
             }
 
@@ -107,49 +108,48 @@ impl Policies {
         }
 
         // Masks are evaluated independently of any statement.
-        let of_session = RequestContext { rows_expected: None, rows_undone: None, ..c.clone() };
-        let masks = self.evaluate_masks(
-            s,
-            &of_session,
-            if self.reads_masked_flag { sensitive } else { &[] },
-        )?;
+        let session_context =
+            RequestContext { rows_expected: None, rows_undone: None, ..c.clone() };
+        let maskable: &[ColumnSensitivity] = if self.reads_masked_flag { sensitive } else { &[] };
+        let masks = self.evaluate_masks(s, &session_context, maskable)?;
 
         let principals = principal_chain_uids(s).map_err(|e| denial_from_build_error(&e))?;
         for round in self.column_requests(facts, sensitive, &masks) {
             let columns: Vec<_> = round.values().map(|(resource, _)| resource.clone()).collect();
-            let parents =
-                round.keys().map(|it| (it.schema.as_str(), it.relation.as_str())).collect();
-            let asker = PolicyEvaluator {
+            let parents = round
+                .keys()
+                .map(|column| (column.schema.as_str(), column.relation.as_str()))
+                .collect();
+            let entities = build_entities(s, &parents, &columns, &ExtraEntities::default())
+                .map_err(|e| denial_from_build_error(&e))?;
+            let evaluator = PolicyEvaluator {
                 policies: self,
                 set: &self.columns,
-                entities: build_entities(s, &parents, &columns, &ExtraEntities::default())
-                    .map_err(|e| denial_from_build_error(&e))?,
+                entities,
                 context: tables.context.clone(),
                 authorizer: Authorizer::new(),
             };
 
             for (column, (_, actions)) in &round {
                 let resource = column_uid(s, column).map_err(|e| denial_from_build_error(&e))?;
-                for (action, (id, principal)) in
-                    actions.iter().flat_map(|it| principals.iter().map(move |who| (*it, who)))
-                {
-                    tally.current_principal = Some(id.clone());
-                    let question = RequiredPermission {
+                for &action in actions {
+                    let permission = RequiredPermission {
                         action,
                         resource: resource.clone(),
                         unless_forbidden: true,
                     };
-                    let check = if action == "WithoutApproval" {
-                        check_approval_needed
-                    } else {
-                        require_permission
-                    };
-                    check(&asker, principal, &question, facts, tally).map_err(
-                        |PolicyDenial { rules, mut denial }| {
+                    for (id, principal) in &principals {
+                        tally.current_principal = Some(id.clone());
+                        let result = if action == "WithoutApproval" {
+                            check_approval_needed(&evaluator, principal, &permission, facts, tally)
+                        } else {
+                            require_permission(&evaluator, principal, &permission, facts, tally)
+                        };
+                        if let Err(PolicyDenial { rules, mut denial }) = result {
                             denial.reason = format!("{} (column {column})", denial.reason);
-                            PolicyDenial { rules, denial }
-                        },
-                    )?;
+                            return Err(PolicyDenial { rules, denial });
+                        }
+                    }
                 }
             }
         }
@@ -175,23 +175,27 @@ impl Policies {
             ..DecisionBuilder::default()
         };
 
-        let outcome = self
-            .build_evaluator(s, c, facts, sensitive)
-            .map_err(|e| denial_from_build_error(&e))
-            .and_then(|asker| {
-                let principals =
-                    principal_chain_uids(s).map_err(|e| denial_from_build_error(&e))?;
-                ask(&asker, &principals, &mut tally)
-            });
+        let evaluate = || -> CheckResult {
+            let evaluator = self
+                .build_evaluator(s, c, facts, sensitive)
+                .map_err(|e| denial_from_build_error(&e))?;
+            let principals = principal_chain_uids(s).map_err(|e| denial_from_build_error(&e))?;
+            ask(&evaluator, &principals, &mut tally)
+        };
+        let outcome = evaluate();
 
-        let DecisionBuilder { rules, holds, strict, limits, .. } = tally;
-        let (verdict, rules) =
-            match (outcome, holds::combine_holds(holds, &s.database.owner, facts)) {
-                (Err(PolicyDenial { rules, denial }), _) => (Verdict::Deny(denial), rules),
-                (Ok(()), Err(denial)) => (Verdict::Deny(denial), rules),
-                (Ok(()), Ok(Some(terms))) => (Verdict::Hold(terms), rules),
-                (Ok(()), Ok(None)) => (Verdict::Allow, rules),
-            };
+        let DecisionBuilder { mut rules, holds, strict, limits, .. } = tally;
+        let verdict = match outcome {
+            Ok(()) => match holds::combine_holds(holds, &s.database.owner, facts) {
+                Ok(None) => Verdict::Allow,
+                Ok(Some(terms)) => Verdict::Hold(terms),
+                Err(denial) => Verdict::Deny(denial),
+            },
+            Err(refusal) => {
+                rules = refusal.rules;
+                Verdict::Deny(refusal.denial)
+            }
+        };
 
         let strict = strict || matches!(verdict, Verdict::Hold(_));
         Decision { verdict, rules: rules.into_iter().collect(), epoch: s.epoch, strict, limits }
@@ -204,29 +208,27 @@ impl Policies {
         facts: &StatementFacts,
         sensitive: &[ColumnSensitivity],
     ) -> Result<PolicyEvaluator<'_>, BuildError> {
-        let tables = facts
-            .reads
-            .iter()
-            .chain(&facts.writes)
-            .map(|r| (r.schema.as_str(), r.name.as_str()))
-            .collect();
+        let relations = facts.reads.iter().chain(&facts.writes);
+        let tables = relations.map(|table| (table.schema.as_str(), table.name.as_str())).collect();
 
         let schemas: Vec<&str> = facts.ddl.schemas.iter().filter_map(Option::as_deref).collect();
         let functions = calls::functions_to_authorize(facts, self.forbids_calls);
-        let below = facts.reads.iter().filter(|read| read.through_view);
+        let view_reads = facts.reads.iter().filter(|read| read.through_view);
         let through_views: Vec<_> =
-            below.map(|read| (read.schema.as_str(), read.name.as_str())).collect();
-        let others = ExtraEntities {
+            view_reads.map(|read| (read.schema.as_str(), read.name.as_str())).collect();
+        let extra_entities = ExtraEntities {
             schemas: &schemas,
             functions: &functions,
             through_views: &through_views,
         };
 
+        let entities = build_entities(s, &tables, &[], &extra_entities)?;
+        let context = build_context(s, c, facts, sensitive)?;
         Ok(PolicyEvaluator {
             policies: self,
             set: &self.set,
-            entities: build_entities(s, &tables, &[], &others)?,
-            context: build_context(s, c, facts, sensitive)?,
+            entities,
+            context,
             authorizer: Authorizer::new(),
         })
     }
@@ -285,39 +287,42 @@ fn required_permissions(
     }
 
     if has(&[K::Create, K::Alter, K::Drop, K::AlterNew, K::Maintenance]) {
-        let place = |schema: &Option<String>| match schema {
-            Some(schema) => schema_uid(s, schema),
-            None => Ok(database.clone()),
-        };
         for schema in &facts.ddl.schemas {
-            permissions.push(RequiredPermission::new("Define", place(schema)?));
+            let resource = match schema {
+                Some(schema) => schema_uid(s, schema)?,
+                None => database.clone(),
+            };
+            permissions.push(RequiredPermission::new("Define", resource));
         }
         if facts.ddl.schemas.is_empty() {
             permissions.push(RequiredPermission::new("Define", database.clone()));
         }
     }
 
-    let writes_kind = has(&[K::Insert, K::Update, K::Delete, K::Merge, K::Truncate, K::CopyIn])
+    let is_write = has(&[K::Insert, K::Update, K::Delete, K::Merge, K::Truncate, K::CopyIn])
         || !facts.are_writes_bounded();
-    if writes_kind && facts.writes.is_empty() {
+    if is_write && facts.writes.is_empty() {
         permissions.push(RequiredPermission::new("Write", database.clone()));
     }
     for table in &facts.writes {
-        permissions
-            .push(RequiredPermission::new("Write", table_uid(s, &table.schema, &table.name)?));
+        let resource = table_uid(s, &table.schema, &table.name)?;
+        permissions.push(RequiredPermission::new("Write", resource));
     }
 
-    let read = |action, table: &RelationUse| {
-        let resource = table_uid(s, &table.schema, &table.name)?;
-        Ok(RequiredPermission { action, resource, unless_forbidden: table.through_view })
+    let read_permission = |action, table: &RelationUse, resource| RequiredPermission {
+        action,
+        resource,
+        unless_forbidden: table.through_view,
     };
     for table in &facts.reads {
-        permissions.push(read("Read", table)?);
+        let resource = table_uid(s, &table.schema, &table.name)?;
+        permissions.push(read_permission("Read", table, resource));
     }
 
     if has(&[K::CopyOut]) {
         for table in &facts.reads {
-            permissions.push(read("Export", table)?);
+            let resource = table_uid(s, &table.schema, &table.name)?;
+            permissions.push(read_permission("Export", table, resource));
         }
         if facts.reads.is_empty() {
             permissions.push(RequiredPermission::new("Export", database.clone()));
@@ -386,50 +391,51 @@ fn check_approval_needed(
     tally: &mut DecisionBuilder,
 ) -> CheckResult {
     let RequiredPermission { action, resource, unless_forbidden } = question;
-    match asker.authorize(principal, action, resource) {
+    let mut holding_rules = match asker.authorize(principal, action, resource) {
         AuthorizationResult::Yes(rules) => {
             record_matched_rules(&rules, tally);
-            Ok(())
+            return Ok(());
         }
-        AuthorizationResult::No(rules) if rules.is_empty() && *unless_forbidden => Ok(()),
+        AuthorizationResult::No(rules) if rules.is_empty() && *unless_forbidden => return Ok(()),
         AuthorizationResult::No(rules) if rules.is_empty() => {
-            Err(no_permit_denial(action, resource.id().unescaped(), facts))
+            return Err(no_permit_denial(action, resource.id().unescaped(), facts));
         }
-        AuthorizationResult::No(rules) if rules.iter().any(|r| r.hold.is_none()) => {
-            Err(denial_from_forbid_rules(&rules))
+        AuthorizationResult::No(rules) if rules.iter().any(|rule| rule.hold.is_none()) => {
+            return Err(denial_from_forbid_rules(&rules));
         }
-        AuthorizationResult::No(mut rules) => {
-            let exemptions = match asker.authorize_with_policy_set(
-                &asker.policies.exemptions,
-                principal,
-                action,
-                resource,
-            ) {
-                AuthorizationResult::Yes(exemptions) => exemptions,
-                AuthorizationResult::No(_) => Vec::new(),
-                AuthorizationResult::Broken(rule, error) => {
-                    return Err(evaluation_error_denial(rule, &error));
-                }
-            };
+        AuthorizationResult::No(rules) => rules,
+        AuthorizationResult::Broken(rule, error) => {
+            return Err(evaluation_error_denial(rule, &error));
+        }
+    };
 
-            rules.retain(|rule| !exemptions.iter().any(|it| it.exempts.contains(&rule.id)));
-            if rules.is_empty() {
-                record_matched_rules(&exemptions, tally);
-            }
-            if rules.is_empty() || tally.is_observed {
-                add_overridden_permit_limits(asker, principal, question, tally)?;
-            }
-
-            record_matched_rules(&rules, tally);
-            for hold in rules.iter().filter_map(|r| r.hold.as_ref()) {
-                if !tally.holds.contains(hold) {
-                    tally.holds.push(hold.clone());
-                }
-            }
-            Ok(())
+    let answer =
+        asker.authorize_with_policy_set(&asker.policies.exemptions, principal, action, resource);
+    let exemptions = match answer {
+        AuthorizationResult::Yes(exemptions) => exemptions,
+        AuthorizationResult::No(_) => Vec::new(),
+        AuthorizationResult::Broken(rule, error) => {
+            return Err(evaluation_error_denial(rule, &error));
         }
-        AuthorizationResult::Broken(rule, error) => Err(evaluation_error_denial(rule, &error)),
+    };
+
+    holding_rules
+        .retain(|rule| !exemptions.iter().any(|exemption| exemption.exempts.contains(&rule.id)));
+    let is_exempt = holding_rules.is_empty();
+    if is_exempt {
+        record_matched_rules(&exemptions, tally);
     }
+    if is_exempt || tally.is_observed {
+        add_overridden_permit_limits(asker, principal, question, tally)?;
+    }
+
+    record_matched_rules(&holding_rules, tally);
+    for hold in holding_rules.iter().filter_map(|rule| rule.hold.as_ref()) {
+        if !tally.holds.contains(hold) {
+            tally.holds.push(hold.clone());
+        }
+    }
+    Ok(())
 }
 
 /// Adds the limits of the `permit` rules that a hold overrides. Nobody approves a statement whose

@@ -220,41 +220,24 @@ pub(crate) fn build_entities(
     columns: &[ColumnResource],
     others: &ExtraEntities<'_>,
 ) -> Result<Entities, BuildError> {
-    let database = s.database;
-    let mut all = vec![principal_entity(&s.actor.principal)?];
+    let mut entities = vec![principal_entity(&s.actor.principal)?];
     let mut seen = HashSet::from([s.actor.principal.id.clone()]);
     for principal in &s.actor.chain {
         if seen.insert(principal.id.clone()) {
-            all.push(principal_entity(principal)?);
+            entities.push(principal_entity(principal)?);
         }
     }
 
-    let environment = entity_uid("Environment", database.environment.as_str())?;
-    let attributes: HashMap<String, RestrictedExpression> = [
-        ("name".to_owned(), cedar_string(database.name.as_str())),
-        ("environment".to_owned(), cedar_string(database.environment.as_str())),
-        ("owner".to_owned(), cedar_string(&database.owner)),
-        ("engine".to_owned(), cedar_string(database.engine.as_str())),
-        ("tag".to_owned(), cedar_string("")),
-        ("masked".to_owned(), RestrictedExpression::new_bool(false)),
-    ]
-    .into();
-    let tags: Vec<(String, RestrictedExpression)> =
-        database.tags.iter().map(|(k, v)| (k.clone(), cedar_string(v))).collect();
-    all.push(
-        Entity::new_with_tags(database_uid(s)?, attributes, [environment], tags)
-            .map_err(BuildError::from_error)?,
-    );
+    entities.push(build_database_entity(s)?);
 
-    let of_functions = others.functions.iter().map(|f| f.schema.as_str());
-    let schemas = tables.iter().map(|(schema, _)| *schema).chain(of_functions);
-    for schema in schemas.chain(others.schemas.iter().copied()).collect::<BTreeSet<_>>() {
+    let mut schemas: BTreeSet<&str> = tables.iter().map(|(schema, _)| *schema).collect();
+    schemas.extend(others.functions.iter().map(|function| function.schema.as_str()));
+    schemas.extend(others.schemas.iter().copied());
+    for schema in schemas {
         let id = schema_uid(s, schema)?;
-        all.push(build_entity(
-            id,
-            vec![("name", cedar_string(schema))],
-            [database_uid(s)?].into(),
-        )?);
+        let parent = database_uid(s)?;
+        let attributes = vec![("name", cedar_string(schema))];
+        entities.push(build_entity(id, attributes, [parent].into())?);
     }
 
     for (schema, name) in tables {
@@ -267,7 +250,8 @@ pub(crate) fn build_entities(
             ("tag", cedar_string("")),
             ("masked", RestrictedExpression::new_bool(false)),
         ];
-        all.push(build_entity(table_uid(s, schema, name)?, attributes, [parent].into())?);
+        let id = table_uid(s, schema, name)?;
+        entities.push(build_entity(id, attributes, [parent].into())?);
     }
 
     for function in others.functions {
@@ -277,14 +261,15 @@ pub(crate) fn build_entities(
             ("trusted", RestrictedExpression::new_bool(function.trusted)),
         ];
         let parent = schema_uid(s, &function.schema)?;
-        all.push(build_entity(function_uid(s, function)?, attributes, [parent].into())?);
+        let id = function_uid(s, function)?;
+        entities.push(build_entity(id, attributes, [parent].into())?);
     }
 
     for resource in columns {
-        all.push(column_entity(s, resource)?);
+        entities.push(column_entity(s, resource)?);
     }
 
-    Entities::from_entities(all, None).map_err(BuildError::from_error)
+    Entities::from_entities(entities, None).map_err(BuildError::from_error)
 }
 
 fn column_entity(s: &PolicySubject<'_>, resource: &ColumnResource) -> Result<Entity, BuildError> {
@@ -428,4 +413,23 @@ fn utc_hour(now: Timestamp) -> i64 {
 fn utc_weekday(now: Timestamp) -> i64 {
     // 1970-01-01 was a Thursday.
     (now.seconds().div_euclid(DAY_SECONDS) + 3).rem_euclid(7) + 1
+}
+
+/// Builds the entity of the subject's database, whose parent is its environment.
+fn build_database_entity(s: &PolicySubject<'_>) -> Result<Entity, BuildError> {
+    let database = s.database;
+    let environment = entity_uid("Environment", database.environment.as_str())?;
+    let attributes: HashMap<String, RestrictedExpression> = HashMap::from([
+        ("name".to_owned(), cedar_string(database.name.as_str())),
+        ("environment".to_owned(), cedar_string(database.environment.as_str())),
+        ("owner".to_owned(), cedar_string(&database.owner)),
+        ("engine".to_owned(), cedar_string(database.engine.as_str())),
+        ("tag".to_owned(), cedar_string("")),
+        ("masked".to_owned(), RestrictedExpression::new_bool(false)),
+    ]);
+    let tags: Vec<(String, RestrictedExpression)> =
+        database.tags.iter().map(|(key, value)| (key.clone(), cedar_string(value))).collect();
+
+    let id = database_uid(s)?;
+    Entity::new_with_tags(id, attributes, [environment], tags).map_err(BuildError::from_error)
 }

@@ -65,32 +65,47 @@ impl MembershipEffect {
     /// Returns the effect on an expression in Cedar's JSON format.
     fn for_expression(expression: &Value, group: &str) -> Self {
         let principal = json!({ "Var": "principal" });
-        let is_groups = |it: &Value| it["."]["attr"] == "groups" && it["."]["left"] == principal;
-        let of = |it: &Value| Self::for_expression(it, group);
+        let is_groups =
+            |operand: &Value| operand["."]["attr"] == "groups" && operand["."]["left"] == principal;
+        let effect_of = |operand: &Value| Self::for_expression(operand, group);
         // C9: any other operator can turn a change into its opposite.
-        let opaque = |effect: Self| effect.union(effect.negated());
-
-        let of_operator = |(operator, it): (&String, &Value)| match operator.as_str() {
-            "!" => of(&it["arg"]).negated(),
-            "&&" | "||" => of(&it["left"]).union(of(&it["right"])),
-            "in" => Self::for_membership_test(&it["right"], group).union(opaque(of(&it["left"]))),
-            "is" if !it["in"].is_null() => {
-                Self::for_membership_test(&it["in"], group).union(opaque(of(&it["left"])))
-            }
-            "contains" | "containsAny" | "containsAll" if is_groups(&it["left"]) => {
-                Self::for_membership_test(&it["right"], group)
-            }
-            "." if it["attr"] == "groups" => Self::UNKNOWN,
-            _ => opaque(of(it)),
+        let opaque_effect_of = |operand: &Value| {
+            let effect = effect_of(operand);
+            effect.union(effect.negated())
         };
 
-        match expression {
-            Value::Object(fields) => {
-                fields.iter().map(of_operator).fold(Self::default(), Self::union)
+        let fields = match expression {
+            Value::Object(fields) => fields,
+            Value::Array(items) => {
+                return items.iter().map(effect_of).fold(Self::default(), Self::union);
             }
-            Value::Array(items) => items.iter().map(of).fold(Self::default(), Self::union),
-            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Self::default(),
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
+                return Self::default();
+            }
+        };
+
+        let mut total = Self::default();
+        for (operator, operands) in fields {
+            let effect = match operator.as_str() {
+                "!" => effect_of(&operands["arg"]).negated(),
+                "&&" | "||" => effect_of(&operands["left"]).union(effect_of(&operands["right"])),
+                "in" => {
+                    let membership = Self::for_membership_test(&operands["right"], group);
+                    membership.union(opaque_effect_of(&operands["left"]))
+                }
+                "is" if !operands["in"].is_null() => {
+                    let membership = Self::for_membership_test(&operands["in"], group);
+                    membership.union(opaque_effect_of(&operands["left"]))
+                }
+                "contains" | "containsAny" | "containsAll" if is_groups(&operands["left"]) => {
+                    Self::for_membership_test(&operands["right"], group)
+                }
+                "." if operands["attr"] == "groups" => Self::UNKNOWN,
+                _ => opaque_effect_of(operands),
+            };
+            total = total.union(effect);
         }
+        total
     }
 
     /// Returns the effect on whether a rule matches.
@@ -122,24 +137,20 @@ impl Policies {
                 MembershipEffect::for_rule(rule, group.as_str());
             // The groups that `pack.analysts` excludes get more from `pack.people`.
             let is_replaced_by_more = is_shipped_as(rule, "pack.analysts")
-                && self.set.policies().any(|it| is_shipped_as(it, "pack.people"));
+                && self.set.policies().any(|other| is_shipped_as(other, "pack.people"));
             let may_become_false = may_become_false && !is_replaced_by_more;
 
             // A mask or an approval step can replace a stricter one. The default pack's do not.
-            let is_own = !is_shipped(rule);
-            let has = |names: &[&str]| names.iter().any(|it| rule.annotation(it).is_some());
-            let has_terms =
-                is_own && rule.annotations().any(|(name, _)| !PLAIN_ANNOTATIONS.contains(&name));
+            let is_custom = !is_shipped(rule);
+            let has_custom_mask = is_custom && rule.annotation("mask").is_some();
+            let has_custom_terms =
+                is_custom && rule.annotations().any(|(name, _)| !PLAIN_ANNOTATIONS.contains(&name));
 
             match rule.effect() {
-                Effect::Forbid => may_become_true || (may_become_false && is_own && has(&["mask"])),
+                Effect::Forbid => may_become_true || (may_become_false && has_custom_mask),
                 Effect::Permit => {
-                    may_become_false
-                        || (may_become_true
-                            && (has_terms
-                                || has(&LIMIT_ANNOTATIONS)
-                                || has(&crate::session_terms::ANNOTATIONS)
-                                || has(&["mask", "audit", "record"])))
+                    let has_conditions = has_custom_terms || has_restricting_annotation(rule);
+                    may_become_false || (may_become_true && has_conditions)
                 }
             }
         };
@@ -148,4 +159,12 @@ impl Policies {
             self.set.policies().chain(self.access.policies()).any(restricts)
         })
     }
+}
+
+/// Returns true if a rule sets a limit, a term of the session, a mask, or how statements are recorded.
+fn has_restricting_annotation(rule: &Policy) -> bool {
+    let has_any = |names: &[&str]| names.iter().any(|name| rule.annotation(name).is_some());
+    has_any(&LIMIT_ANNOTATIONS)
+        || has_any(&crate::session_terms::ANNOTATIONS)
+        || has_any(&["mask", "audit", "record"])
 }

@@ -40,23 +40,23 @@ impl RuleHold {
     /// Parses a rule's terms. They are validated here so that a hold without approvers never reaches
     /// an edge.
     pub(crate) fn from_policy(id: &RuleId, policy: &Policy) -> Result<Option<Self>, String> {
-        let has = |key: &&str| policy.annotation(key).is_some();
+        let has_annotation = |key: &&str| policy.annotation(key).is_some();
         let is_permit = policy.effect() == Effect::Permit;
-        let of_access = is_permit && access::is_temporary_access_rule(policy);
-        if !of_access
-            && (is_permit || access::approval_action_of_rule(policy) != Some("WithoutApproval"))
-        {
-            return HOLD_ANNOTATIONS.into_iter().find(has).map_or(Ok(None), |key| {
-                Err(format!(
+        let is_access_rule = is_permit && access::is_temporary_access_rule(policy);
+        let holds_statements =
+            !is_permit && access::approval_action_of_rule(policy) == Some("WithoutApproval");
+        if !is_access_rule && !holds_statements {
+            if let Some(key) = HOLD_ANNOTATIONS.into_iter().find(has_annotation) {
+                return Err(format!(
                     "@{key} is only valid on `forbid (…, action == Action::\"WithoutApproval\", …)`; \
                      use that form, or remove the annotation"
-                ))
-            });
+                ));
+            }
+            return Ok(None);
         }
 
-        if of_access
-            && let Some(key) =
-                ["confirm", "dry_run", "row_margin", "approve_in_slack"].into_iter().find(has)
+        let statement_annotations = ["confirm", "dry_run", "row_margin", "approve_in_slack"];
+        if is_access_rule && let Some(key) = statement_annotations.into_iter().find(has_annotation)
         {
             return Err(format!("@{key} has no effect on a request for access; remove it"));
         }
@@ -68,8 +68,9 @@ impl RuleHold {
             Some(_) => return Err("write @dry_run, or @dry_run(\"off\")".to_owned()),
         };
 
-        let hold = Self { terms: parse_hold_terms(id, policy)?, dry_run };
-        if of_access
+        let terms = parse_hold_terms(id, policy)?;
+        let hold = Self { terms, dry_run };
+        if is_access_rule
             && hold.has_owner_approver()
             && access::approval_action_of_rule(policy) != Some(access::DEPLOYMENT_ACTION)
         {
@@ -123,33 +124,41 @@ fn parse_hold_terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {
 
     let quorum = match policy.annotation("quorum") {
         None => u32::from(wants_votes),
-        Some(n) => n.parse().ok().filter(|n| *n > 0).ok_or_else(|| {
-            format!("@quorum(\"{n}\") is not a number of people; write 1 or more")
-        })?,
+        Some(text) => match text.parse::<u32>() {
+            Ok(count) if count > 0 => count,
+            _ => {
+                return Err(format!(
+                    "@quorum(\"{text}\") is not a number of people; write 1 or more"
+                ));
+            }
+        },
     };
-    let reason =
-        policy.annotation("reason").map_or_else(|| format!("rule {id} holds it"), str::to_owned);
-    let (earlier_steps, approvers, quorum) = match later.is_empty() {
-        true => (Vec::new(), approvers, quorum),
-        false => (vec![ApprovalStep { approvers, quorum }], later, 1),
+    let (earlier_steps, approvers, quorum) = if later.is_empty() {
+        (Vec::new(), approvers, quorum)
+    } else {
+        (vec![ApprovalStep { approvers, quorum }], later, 1)
     };
 
+    let reason = match policy.annotation("reason") {
+        Some(reason) => reason.to_owned(),
+        None => format!("rule {id} holds it"),
+    };
+    let expires = parse_duration_annotation(policy, "expires")?.unwrap_or(EXPIRES_DEFAULT);
+    let row_margin = policy.annotation("row_margin").map(parse_row_margin).transpose()?;
+    let ticket_pattern = policy.annotation("ticket").map(parse_ticket_pattern).transpose()?;
+
     Ok(HoldTerms {
-        expires: parse_duration_annotation(policy, "expires")?.unwrap_or(EXPIRES_DEFAULT),
+        expires,
         confirm_each_run: !wants_votes,
         dry_run: false,
-        row_margin: policy.annotation("row_margin").map(parse_row_margin).transpose()?,
+        row_margin,
         approvers,
         quorum,
         reason,
         step_up,
         confirm,
         earlier_steps,
-        ticket_patterns: policy
-            .annotation("ticket")
-            .map(parse_ticket_pattern)
-            .into_iter()
-            .collect::<Result<_, _>>()?,
+        ticket_patterns: ticket_pattern.into_iter().collect(),
         approve_in_slack,
     })
 }
@@ -209,11 +218,11 @@ pub(crate) fn combine_holds(
     facts: &StatementFacts,
 ) -> Result<Option<HoldTerms>, Denial> {
     holds.sort_by_key(|hold| !hold.is_owner_first_approver());
-    let mut all: Option<HoldTerms> = None;
+    let mut combined: Option<HoldTerms> = None;
     for RuleHold { terms, dry_run: _ } in &mut holds {
-        let earlier = terms.earlier_steps.iter_mut().flat_map(|step| &mut step.approvers);
-        for group in earlier.chain(&mut terms.approvers).filter(|group| is_owner_placeholder(group))
-        {
+        let earlier_approvers = terms.earlier_steps.iter_mut().flat_map(|step| &mut step.approvers);
+        let approvers = earlier_approvers.chain(&mut terms.approvers);
+        for group in approvers.filter(|group| is_owner_placeholder(group)) {
             *group = owner.parse().map_err(|_| Denial {
                 reason: "the statement needs its owner's approval, and the database has no owner"
                     .to_owned(),
@@ -221,16 +230,17 @@ pub(crate) fn combine_holds(
             })?;
         }
 
-        match &mut all {
-            Some(all) => all.merge(terms),
-            None => all = Some(terms.clone()),
+        match &mut combined {
+            Some(combined) => combined.merge(terms),
+            None => combined = Some(terms.clone()),
         }
     }
 
-    let says = |value| holds.iter().any(|hold| hold.dry_run == Some(value));
-    let by_default =
-        [StatementKind::Update, StatementKind::Delete].iter().any(|it| facts.kinds.contains(it));
-    let dry_run = !says(false) && (by_default || says(true) && facts.may_write());
+    let is_turned_off = holds.iter().any(|hold| hold.dry_run == Some(false));
+    let is_requested = holds.iter().any(|hold| hold.dry_run == Some(true));
+    let is_default = facts.kinds.contains(&StatementKind::Update)
+        || facts.kinds.contains(&StatementKind::Delete);
+    let dry_run = !is_turned_off && (is_default || (is_requested && facts.may_write()));
 
     let smaller = |a: RowMargin, b: RowMargin| RowMargin {
         percent: a.percent.min(b.percent),
@@ -238,7 +248,7 @@ pub(crate) fn combine_holds(
     };
     let row_margin = holds.iter().filter_map(|hold| hold.terms.row_margin).reduce(smaller);
 
-    Ok(all.map(|terms| HoldTerms { dry_run, row_margin, ..terms }))
+    Ok(combined.map(|terms| HoldTerms { dry_run, row_margin, ..terms }))
 }
 
 /// Parses `@exempt_from`: the ids of the rules whose holds do not apply where this rule matches.

@@ -78,33 +78,29 @@ impl RuleLimits {
             }
         };
         let lifts_row_limit = policy.annotation("max_rows_affected") == Some("unlimited");
+        let limits = Limits {
+            rows_max: count("max_rows")?,
+            bytes_max: size("max_bytes")?,
+            rows_affected_max: if lifts_row_limit { None } else { count("max_rows_affected")? },
+            read_only,
+            ..Limits::default()
+        };
 
-        Ok(Self {
-            lifts_row_limit,
-            limits: Limits {
-                rows_max: count("max_rows")?,
-                bytes_max: size("max_bytes")?,
-                rows_affected_max: if lifts_row_limit { None } else { count("max_rows_affected")? },
-                read_only,
-                ..Limits::default()
-            },
-            budgets: [
-                RuleBudget {
-                    window: BudgetWindow::Hour,
-                    rows_max: count("rows_per_hour")?,
-                    bytes_max: size("bytes_per_hour")?,
-                },
-                RuleBudget {
-                    window: BudgetWindow::Day,
-                    rows_max: count("rows_per_day")?,
-                    bytes_max: size("bytes_per_day")?,
-                },
-            ]
-            .into_iter()
-            .filter(|budget| budget.rows_max.is_some() || budget.bytes_max.is_some())
-            .collect(),
-            bits_per_hour: count("bits_per_hour")?,
-        })
+        let hourly = RuleBudget {
+            window: BudgetWindow::Hour,
+            rows_max: count("rows_per_hour")?,
+            bytes_max: size("bytes_per_hour")?,
+        };
+        let daily = RuleBudget {
+            window: BudgetWindow::Day,
+            rows_max: count("rows_per_day")?,
+            bytes_max: size("bytes_per_day")?,
+        };
+        let is_set = |budget: &RuleBudget| budget.rows_max.is_some() || budget.bytes_max.is_some();
+        let budgets = [hourly, daily].into_iter().filter(is_set).collect();
+
+        let bits_per_hour = count("bits_per_hour")?;
+        Ok(Self { lifts_row_limit, limits, budgets, bits_per_hour })
     }
 
     /// Returns true if the rule sets a budget, so that usage must be counted.

@@ -40,36 +40,38 @@ impl Policies {
 
         let principals = principal_chain_uids(s).map_err(|e| denial_from_build_error(&e))?;
         let mut by_tag: BTreeMap<&Tag, Option<MaskDecision>> = BTreeMap::new();
-        for found in split_into_unique_column_batches(sensitive) {
-            let candidates = self.columns_to_evaluate(&found);
+        for batch in split_into_unique_column_batches(sensitive) {
+            let candidates = self.columns_to_evaluate(&batch);
             let tables = candidates
                 .iter()
-                .map(|f| (f.column.schema.as_str(), f.column.relation.as_str()))
+                .map(|resource| {
+                    (resource.column.schema.as_str(), resource.column.relation.as_str())
+                })
                 .collect();
             let entities = build_entities(s, &tables, &candidates, &ExtraEntities::default())
                 .map_err(|e| denial_from_build_error(&e))?;
-            let asker = PolicyEvaluator {
+            let context = build_context(s, c, &empty_facts(), &[])
+                .map_err(|e| denial_from_build_error(&e))?;
+            let evaluator = PolicyEvaluator {
                 policies: self,
                 set: &self.set,
                 entities,
-                context: build_context(s, c, &empty_facts(), &[])
-                    .map_err(|e| denial_from_build_error(&e))?,
+                context,
                 authorizer: Authorizer::new(),
             };
 
-            for ColumnSensitivity { column, tag } in found {
-                let hidden = match by_tag.get(tag) {
-                    Some(hidden) if self.masks_by_tag => hidden.clone(),
-                    _ => {
-                        let column =
-                            column_uid(s, column).map_err(|e| denial_from_build_error(&e))?;
-                        let hidden = decide_column_mask(&asker, &principals, &column)?;
-                        by_tag.insert(tag, hidden.clone());
-                        hidden
-                    }
-                };
-                if let Some(hidden) = hidden {
-                    add_mask(&mut masks, column, tag, hidden);
+            for ColumnSensitivity { column, tag } in batch {
+                // If the rules depend only on tags, one decision serves all columns of a tag.
+                let is_decided = self.masks_by_tag && by_tag.contains_key(tag);
+                if !is_decided {
+                    let resource =
+                        column_uid(s, column).map_err(|e| denial_from_build_error(&e))?;
+                    let decision = decide_column_mask(&evaluator, &principals, &resource)?;
+                    by_tag.insert(tag, decision);
+                }
+
+                if let Some(Some(mask)) = by_tag.get(tag) {
+                    add_mask(&mut masks, column, tag, mask.clone());
                 }
             }
         }
@@ -111,24 +113,14 @@ fn split_into_unique_column_batches(
 /// Adds a mask. For a column with several tags, the masks are combined, and matching is allowed
 /// only if every tag allows it.
 fn add_mask(masks: &mut ColumnMasks, column: &ColumnRef, tag: &Tag, hidden: MaskDecision) {
-    let before = masks
-        .masks_of_relation(&column.schema, &column.relation)
-        .and_then(|columns| columns.get(&column.column))
-        .map(|mask| {
-            (
-                mask.kind.clone(),
-                masks.may_match_real_values(column),
-                masks.may_compute_on_mask(column),
-            )
-        });
+    let MaskDecision { mut kind, mut may_match, mut may_compute } = hidden;
 
-    let MaskDecision { kind, may_match, may_compute } = hidden;
-    let (kind, may_match, may_compute) = match before {
-        Some((other, matched, computed)) => {
-            (other.combine(kind), matched && may_match, computed && may_compute)
-        }
-        None => (kind, may_match, may_compute),
-    };
+    let table_masks = masks.masks_of_relation(&column.schema, &column.relation);
+    if let Some(earlier) = table_masks.and_then(|columns| columns.get(&column.column)) {
+        kind = earlier.kind.clone().combine(kind);
+        may_match &= masks.may_match_real_values(column);
+        may_compute &= masks.may_compute_on_mask(column);
+    }
 
     masks.set_may_compute_on_mask(column, may_compute);
     let mask = ColumnMask { kind, tag: tag.clone() };

@@ -44,18 +44,17 @@ pub struct PolicyReference {
 /// Returns the names in a file, in order. Names that a rule computes or tests indirectly are not found.
 #[must_use]
 pub fn find_references(file: &PolicyFile) -> Vec<PolicyReference> {
-    let (offsets, all): (Vec<usize>, Vec<CedarToken<'_>>) =
+    let (offsets, tokens): (Vec<usize>, Vec<CedarToken<'_>>) =
         tokenize(&file.text).into_iter().unzip();
-    let mut found = Vec::new();
+    let mut references = Vec::new();
+
     for (index, offset) in offsets.into_iter().enumerate() {
-        let (before, [Text(content), after @ ..]) = all.split_at(index) else { continue };
+        let (before, rest) = tokens.split_at(index);
+        let [Text(content), after @ ..] = rest else { continue };
         let mut add = |kind, name: String| {
             let (line, column) = line_and_column(&file.text, offset);
-            found.push(PolicyReference {
-                kind,
-                name,
-                location: format!("{}:{line}:{column}", file.name),
-            });
+            let location = format!("{}:{line}:{column}", file.name);
+            references.push(PolicyReference { kind, name, location });
         };
 
         let name = unescape(content);
@@ -64,11 +63,11 @@ pub fn find_references(file: &PolicyFile) -> Vec<PolicyReference> {
                 add(ReferenceKind::Principal, format!("{}:{name}", kind.to_lowercase()));
             }
             [.., Sign("@"), Word("approvers" | "then_approvers"), Sign("(")] => {
-                let groups = name
-                    .split(',')
-                    .map(str::trim)
-                    .filter(|it| !["", crate::holds::OWNER_PLACEHOLDER].contains(it));
-                groups.for_each(|group| add(ReferenceKind::Group, group.to_owned()));
+                for group in name.split(',').map(str::trim) {
+                    if !group.is_empty() && group != crate::holds::OWNER_PLACEHOLDER {
+                        add(ReferenceKind::Group, group.to_owned());
+                    }
+                }
             }
             _ => {
                 if !name.is_empty()
@@ -80,7 +79,7 @@ pub fn find_references(file: &PolicyFile) -> Vec<PolicyReference> {
         }
     }
 
-    found
+    references
 }
 
 /// Returns the kind of name that a string between these tokens is.
@@ -118,28 +117,7 @@ fn infer_reference_kind(
         | (_, [Sign("==" | "!="), Word(_), Sign("."), Word(attribute), ..]) => {
             of_attribute(attribute)
         }
-        _ => {
-            // The string is the argument of a set method, or an element of a set on either side of one.
-            let is_inside =
-                |token: &&CedarToken<'_>| matches!(token, Text(_) | Sign("," | "[" | "]"));
-            let before =
-                &before[..before.len() - before.iter().rev().take_while(is_inside).count()];
-            let after = &after[after.iter().take_while(is_inside).count()..];
-            match (before, after) {
-                (_, [Sign("."), Word(_), Sign("("), Word(_), Sign("."), Word(attribute), ..])
-                | (
-                    [
-                        ..,
-                        Word(attribute),
-                        Sign("."),
-                        Word("contains" | "containsAny" | "containsAll"),
-                        Sign("("),
-                    ],
-                    _,
-                ) => of_attribute(attribute),
-                _ => None,
-            }
-        }
+        _ => attribute_of_set_method(before, after).and_then(of_attribute),
     }
 }
 
@@ -152,28 +130,55 @@ pub fn strings_in_rules_with_attributes(
 ) -> Option<Vec<String>> {
     let mut found: Option<Vec<String>> = None;
     for file in files {
-        let all: Vec<CedarToken<'_>> =
+        let tokens: Vec<CedarToken<'_>> =
             tokenize(&file.text).into_iter().map(|(_, token)| token).collect();
-        for rule in all.split(|token| *token == Sign(";")) {
+        for annotated_rule in tokens.split(|token| *token == Sign(";")) {
+            // The annotations come before the effect.
             let is_effect =
                 |pair: &[CedarToken<'_>]| matches!(pair, [Word("permit" | "forbid"), Sign("(")]);
-            let rule = &rule[rule.windows(2).position(is_effect).unwrap_or(0)..];
+            let rule_start = annotated_rule.windows(2).position(is_effect).unwrap_or(0);
+            let rule = &annotated_rule[rule_start..];
 
-            if rule
+            let reads_attribute = rule
                 .iter()
-                .any(|it| matches!(it, Word(name) | Text(name) if attributes.contains(name)))
-            {
-                found.get_or_insert_default().extend(rule.windows(2).filter_map(
-                    |pair| match pair {
-                        [previous, Text(content)] if *previous != Sign("::") => {
-                            Some(unescape(content))
-                        }
-                        _ => None,
-                    },
-                ));
+                .any(|token| matches!(token, Word(name) | Text(name) if attributes.contains(name)));
+            if !reads_attribute {
+                continue;
+            }
+
+            let strings = found.get_or_insert_default();
+            for pair in rule.windows(2) {
+                if let [previous, Text(content)] = pair
+                    && *previous != Sign("::")
+                {
+                    strings.push(unescape(content));
+                }
             }
         }
     }
 
     found
+}
+
+/// Returns the attribute that a set method compares with the string between these tokens.
+fn attribute_of_set_method<'t>(
+    before: &[CedarToken<'t>],
+    after: &[CedarToken<'t>],
+) -> Option<&'t str> {
+    // The string is the argument of a set method, or an element of a set on either side of one.
+    let is_in_set = |token: &&CedarToken<'_>| matches!(token, Text(_) | Sign("," | "[" | "]"));
+    let set_start = before.len() - before.iter().rev().take_while(is_in_set).count();
+    let set_end = after.iter().take_while(is_in_set).count();
+
+    if let [Sign("."), Word(_), Sign("("), Word(_), Sign("."), Word(attribute), ..] =
+        after.get(set_end..)?
+    {
+        return Some(*attribute);
+    }
+    if let [.., Word(attribute), Sign("."), Word(method), Sign("(")] = before.get(..set_start)?
+        && matches!(*method, "contains" | "containsAny" | "containsAll")
+    {
+        return Some(*attribute);
+    }
+    None
 }

@@ -32,7 +32,7 @@ const NOTICE_BYTES_MAX: usize = 4_000;
 
 /// Reads a rule's annotations.
 pub(crate) fn parse_session_terms(policy: &Policy) -> Result<SessionTerms, String> {
-    if let Some(key) = ANNOTATIONS.iter().find(|it| policy.annotation(it).is_some())
+    if let Some(key) = ANNOTATIONS.iter().find(|key| policy.annotation(key).is_some())
         && (policy.effect() == Effect::Forbid || !applies_to_action(policy, "Connect"))
     {
         return Err(format!(
@@ -40,33 +40,22 @@ pub(crate) fn parse_session_terms(policy: &Policy) -> Result<SessionTerms, Strin
         ));
     }
 
-    let duration = |key: &str| {
-        match policy.annotation(key) {
-        None => Ok(None),
-        Some("never") => Ok(Some(NO_TIME_LIMIT)),
-        Some(text) => text.parse().ok().filter(|it: &DurationMs| it.0 >= 1_000).map(Some).ok_or_else(|| {
-            format!("@{key}({text:?}) is not a duration of a second or more; write a value such as \"15m\", \"8h\" or \"never\"")
-        }),
-    }
-    };
-
     let notice = policy.annotation("notice");
-    if notice.is_some_and(|it| {
-        it.trim().is_empty()
-            || it.len() > NOTICE_BYTES_MAX
-            || it.contains(|it: char| it.is_control() && it != '\n')
-    }) {
-        return Err(format!(
-            "@notice must have 1 to {NOTICE_BYTES_MAX} bytes of text, without control characters"
-        ));
+    if let Some(text) = notice {
+        let has_control_character = text.contains(|c: char| c.is_control() && c != '\n');
+        if text.trim().is_empty() || text.len() > NOTICE_BYTES_MAX || has_control_character {
+            return Err(format!(
+                "@notice must have 1 to {NOTICE_BYTES_MAX} bytes of text, without control characters"
+            ));
+        }
     }
 
     Ok(SessionTerms {
-        idle_timeout: duration("idle_timeout")?,
-        max_session: duration("max_session")?,
-        lock_timeout: duration("lock_timeout")?,
-        statement_timeout: duration("statement_timeout")?,
-        idle_transaction_timeout: duration("idle_transaction_timeout")?,
+        idle_timeout: parse_time_limit(policy, "idle_timeout")?,
+        max_session: parse_time_limit(policy, "max_session")?,
+        lock_timeout: parse_time_limit(policy, "lock_timeout")?,
+        statement_timeout: parse_time_limit(policy, "statement_timeout")?,
+        idle_transaction_timeout: parse_time_limit(policy, "idle_transaction_timeout")?,
         notices: notice.map(str::to_owned).into_iter().collect(),
     })
 }
@@ -81,44 +70,68 @@ impl Policies {
         context: &RequestContext,
     ) -> SessionTerms {
         let mut rules: Vec<_> =
-            self.rules.values().filter(|it| it.session != SessionTerms::default()).collect();
+            self.rules.values().filter(|rule| rule.session != SessionTerms::default()).collect();
         if !rules.is_empty() {
             let matching = self.decide_connect(subject, context).rules;
-            rules.retain(|it| matching.contains(&it.id));
-            rules.sort_by_key(|it| &it.id);
+            rules.retain(|rule| matching.contains(&rule.id));
+            rules.sort_by_key(|rule| &rule.id);
         }
 
         let kind = subject.actor.principal.id.kind();
         let is_user = kind == PrincipalKind::User;
         let is_guarded = subject.is_protected && kind != PrincipalKind::Service;
-        let limit = |of: fn(&SessionTerms) -> Option<DurationMs>, default: Option<DurationMs>| {
-            let smallest = rules.iter().filter_map(|it| of(&it.session)).min();
-            smallest.or(default).filter(|it| *it != NO_TIME_LIMIT && context.deployment().is_none())
+        let is_deployment = context.deployment().is_some();
+        let limit = |field: fn(&SessionTerms) -> Option<DurationMs>,
+                     default: Option<DurationMs>| {
+            if is_deployment {
+                return None;
+            }
+            let smallest = rules.iter().filter_map(|rule| field(&rule.session)).min();
+            smallest.or(default).filter(|duration| *duration != NO_TIME_LIMIT)
         };
 
-        let lock_timeout = if context.deployment().is_some() && subject.is_protected {
-            let of_rules = rules.iter().filter_map(|it| it.session.lock_timeout).min();
-            Some(of_rules.unwrap_or_default().max(DEPLOYMENT_LOCK_TIMEOUT))
-                .filter(|it| *it != NO_TIME_LIMIT)
+        let idle_timeout = limit(|terms| terms.idle_timeout, is_user.then_some(USER_IDLE_TIMEOUT));
+        let max_session = limit(|terms| terms.max_session, is_user.then_some(USER_MAX_SESSION));
+        let statement_timeout =
+            limit(|terms| terms.statement_timeout, is_guarded.then_some(STATEMENT_TIMEOUT));
+        let idle_transaction_timeout = limit(
+            |terms| terms.idle_transaction_timeout,
+            is_guarded.then_some(IDLE_TRANSACTION_TIMEOUT),
+        );
+
+        let lock_timeout = if is_deployment && subject.is_protected {
+            let smallest = rules.iter().filter_map(|rule| rule.session.lock_timeout).min();
+            let timeout = smallest.unwrap_or_default().max(DEPLOYMENT_LOCK_TIMEOUT);
+            if timeout == NO_TIME_LIMIT { None } else { Some(timeout) }
         } else {
-            limit(|it| it.lock_timeout, is_guarded.then_some(LOCK_TIMEOUT))
+            limit(|terms| terms.lock_timeout, is_guarded.then_some(LOCK_TIMEOUT))
         };
 
-        let mut notices: Vec<_> = rules.iter().flat_map(|it| it.session.notices.clone()).collect();
+        let mut notices: Vec<_> =
+            rules.iter().flat_map(|rule| rule.session.notices.clone()).collect();
         notices.dedup();
         SessionTerms {
-            idle_timeout: limit(|it| it.idle_timeout, is_user.then_some(USER_IDLE_TIMEOUT)),
-            max_session: limit(|it| it.max_session, is_user.then_some(USER_MAX_SESSION)),
+            idle_timeout,
+            max_session,
             lock_timeout,
-            statement_timeout: limit(
-                |it| it.statement_timeout,
-                is_guarded.then_some(STATEMENT_TIMEOUT),
-            ),
-            idle_transaction_timeout: limit(
-                |it| it.idle_transaction_timeout,
-                is_guarded.then_some(IDLE_TRANSACTION_TIMEOUT),
-            ),
+            statement_timeout,
+            idle_transaction_timeout,
             notices,
         }
+    }
+}
+
+/// Reads an annotation whose value is a duration of a second or more, or `never`.
+fn parse_time_limit(policy: &Policy, key: &str) -> Result<Option<DurationMs>, String> {
+    let Some(text) = policy.annotation(key) else { return Ok(None) };
+    if text == "never" {
+        return Ok(Some(NO_TIME_LIMIT));
+    }
+
+    match text.parse::<DurationMs>() {
+        Ok(duration) if duration.0 >= 1_000 => Ok(Some(duration)),
+        _ => Err(format!(
+            "@{key}({text:?}) is not a duration of a second or more; write a value such as \"15m\", \"8h\" or \"never\""
+        )),
     }
 }

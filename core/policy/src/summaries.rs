@@ -29,33 +29,43 @@ impl Policies {
     /// Lists the rules, ordered by id. `files` are those that the set was compiled from.
     #[must_use]
     pub fn rule_summaries(&self, files: &[PolicyFile]) -> Vec<RuleSummary> {
-        let summary = |policy: &Policy| {
+        let is_statement_action =
+            |action: &str| !MASK_ACTIONS.contains(&action) && action != "Connect";
+        let summarize = |policy: &Policy| {
             let rule = self.rules.get(policy.id())?;
-            let of_sessions = |action: &str| MASK_ACTIONS.contains(&action) || action == "Connect";
+            let is_hold = rule.hold.is_some();
             let effect = match policy.effect() {
-                _ if rule.hold.is_some() => "hold",
+                _ if is_hold => "hold",
                 Effect::Permit => "permit",
                 Effect::Forbid => "forbid",
             };
-            let place =
-                files.iter().find_map(|it| Some((it, it.text.split_once(rule.source.trim())?.0)));
-            let comment = || place.map(|(_, before)| last_comment(before));
+            let is_recorded = applies_to_any_action(policy, is_statement_action)
+                && (is_hold || !access::is_temporary_access_rule(policy));
+
+            let source = rule.source.trim();
+            let file = files.iter().find(|file| file.text.contains(source));
+            let mut description = rule.reason.clone();
+            if description.is_none()
+                && let Some(file) = file
+                && let Some((text_before, _)) = file.text.split_once(source)
+            {
+                description = Some(last_comment(text_before));
+            }
 
             Some(RuleSummary {
-                description: rule.reason.clone().or_else(comment).unwrap_or_default(),
-                text: rule.source.trim().to_owned(),
-                file: place.map(|(file, _)| file.name.clone()).unwrap_or_default(),
+                description: description.unwrap_or_default(),
+                text: source.to_owned(),
+                file: file.map(|file| file.name.clone()).unwrap_or_default(),
                 id: rule.id.clone(),
                 effect,
-                is_recorded: applies_to_any_action(policy, |action| !of_sessions(action))
-                    && (effect == "hold" || !access::is_temporary_access_rule(policy)),
+                is_recorded,
             })
         };
 
-        let all = self.set.policies().chain(self.access.policies());
-        let mut rules: Vec<RuleSummary> = all.filter_map(summary).collect();
-        rules.sort_by(|a, b| a.id.cmp(&b.id));
-        rules
+        let policies = self.set.policies().chain(self.access.policies());
+        let mut summaries: Vec<RuleSummary> = policies.filter_map(summarize).collect();
+        summaries.sort_by(|a, b| a.id.cmp(&b.id));
+        summaries
     }
 }
 

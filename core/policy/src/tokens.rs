@@ -14,7 +14,8 @@ pub(crate) enum CedarToken<'t> {
 /// Returns the tokens of `text`, each with its byte offset.
 pub(crate) fn tokenize(text: &str) -> Vec<(usize, CedarToken<'_>)> {
     let is_word = |c: char| c.is_alphanumeric() || c == '_';
-    let mut found = Vec::new();
+    let long_signs = ["::", "==", "!=", "<=", ">=", "&&", "||"];
+    let mut tokens = Vec::new();
     let mut rest = text.trim_start();
 
     while let Some(first) = rest.chars().next() {
@@ -23,28 +24,27 @@ pub(crate) fn tokenize(text: &str) -> Vec<(usize, CedarToken<'_>)> {
             '/' if rest.starts_with("//") => rest.find(['\n', '\r']).unwrap_or(rest.len()),
             '"' => string_literal_length(rest),
             _ if is_word(first) => rest.find(|c| !is_word(c)).unwrap_or(rest.len()),
-            _ if ["::", "==", "!=", "<=", ">=", "&&", "||"]
-                .iter()
-                .any(|sign| rest.starts_with(sign)) =>
-            {
-                2
-            }
+            _ if long_signs.iter().any(|sign| rest.starts_with(sign)) => 2,
             _ => first.len_utf8(),
         };
 
-        let (token, after) = rest.split_at(length);
+        let (source, after) = rest.split_at(length);
         rest = after.trim_start();
-        match token.strip_prefix('"') {
-            Some(inner) => {
-                found.push((offset, CedarToken::Text(inner.strip_suffix('"').unwrap_or(inner))))
-            }
-            None if is_word(first) => found.push((offset, CedarToken::Word(token))),
-            None if token.starts_with("//") => {}
-            None => found.push((offset, CedarToken::Sign(token))),
+        if source.starts_with("//") {
+            continue;
         }
+
+        let token = if let Some(content) = source.strip_prefix('"') {
+            CedarToken::Text(content.strip_suffix('"').unwrap_or(content))
+        } else if is_word(first) {
+            CedarToken::Word(source)
+        } else {
+            CedarToken::Sign(source)
+        };
+        tokens.push((offset, token));
     }
 
-    found
+    tokens
 }
 
 /// Returns the length of the string literal at the start of `text`, with its quotes.

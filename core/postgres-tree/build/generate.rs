@@ -55,7 +55,8 @@ fn write_enum_converter(out: &mut String, name: &str, values: &[(String, String)
 
 fn write_node_converter(out: &mut String, node: &NodeSpec) {
     let message = node.message.to_upper_camel_case();
-    let odd = node.fields.iter().any(|f| matches!(f.kind, FieldKind::Unsupported));
+    let has_unsupported_field =
+        node.fields.iter().any(|field| matches!(field.kind, FieldKind::Unsupported));
     let _ = writeln!(
         out,
         "unsafe fn {}(node: &c::{}) -> Result<pb::{message}, Odd> {{",
@@ -63,7 +64,7 @@ fn write_node_converter(out: &mut String, node: &NodeSpec) {
         node.c_type
     );
 
-    if odd {
+    if has_unsupported_field {
         let _ = writeln!(out, "    let _ = node;\n    Err(Odd(\"{}\"))\n}}\n", node.message);
         return;
     }
@@ -74,12 +75,9 @@ fn write_node_converter(out: &mut String, node: &NodeSpec) {
     );
     let _ = writeln!(out, "    Ok(unsafe {{ pb::{message} {{");
     for field in &node.fields {
-        let _ = writeln!(
-            out,
-            "        {}: {},",
-            escape_keyword(&field.name, "r#"),
-            field_conversion_code(field)
-        );
+        let name = escape_keyword(&field.name, "r#");
+        let conversion = field_conversion_code(field);
+        let _ = writeln!(out, "        {name}: {conversion},");
     }
     let _ = writeln!(out, "    }} }})\n}}\n");
 }
@@ -90,10 +88,8 @@ fn escape_keyword(name: &str, mark: &str) -> String {
 
 fn field_conversion_code(field: &FieldSpec) -> String {
     // The binding generator puts an underscore after a keyword.
-    let name = match RUST_KEYWORDS.contains(&field.c_name.as_str()) {
-        true => format!("node.{}_", field.c_name),
-        false => format!("node.{}", field.c_name),
-    };
+    let suffix = if RUST_KEYWORDS.contains(&field.c_name.as_str()) { "_" } else { "" };
+    let name = format!("node.{}{suffix}", field.c_name);
 
     match &field.kind {
         FieldKind::Plain("bool") => name,

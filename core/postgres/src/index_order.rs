@@ -20,26 +20,24 @@ pub fn indexes_ordered_by_masks<'c>(
     masks: &ColumnMasks,
     table: &'c Relation,
 ) -> Vec<(&'c str, &'c Column)> {
-    let all = catalog.implicit_code().ordering_indexes.iter();
-    let mut indexes = all.filter(|index| index.relation == table.oid).peekable();
+    let all_indexes = catalog.implicit_code().ordering_indexes.iter();
+    let mut indexes = all_indexes.filter(|index| index.relation == table.oid).peekable();
     if indexes.peek().is_none() {
         return Vec::new();
     }
 
-    let masked = mask::effective_column_masks(catalog, masks, table, false);
-    let is_masked = |column: &&Column| {
-        masked.get(&column.name).is_some_and(|it| it.tag.as_str() != UNCLASSIFIED)
-    };
-    let is_or_has_masked_source = |column: &&Column| {
-        is_masked(column) || generation_sources(catalog, table, column).any(|it| is_masked(&it))
+    let column_masks = mask::effective_column_masks(catalog, masks, table, false);
+    let is_masked = |column: &Column| {
+        column_masks.get(&column.name).is_some_and(|mask| mask.tag.as_str() != UNCLASSIFIED)
     };
 
     let mut found = Vec::new();
     for index in indexes {
-        let columns = table.columns.iter().filter(|it| index.columns.contains(&it.number));
-        found.extend(
-            columns.filter(is_or_has_masked_source).map(|column| (index.name.as_str(), column)),
-        );
+        for column in table.columns.iter().filter(|column| index.columns.contains(&column.number)) {
+            if is_masked(column) || generation_sources(catalog, table, column).any(is_masked) {
+                found.push((index.name.as_str(), column));
+            }
+        }
     }
     found
 }
@@ -55,7 +53,7 @@ pub fn probes_index_order(
 ) -> bool {
     use StatementKind as K;
     let stores_values =
-        [K::Insert, K::Update, K::Merge, K::CopyIn].iter().any(|it| facts.kinds.contains(it));
+        [K::Insert, K::Update, K::Merge, K::CopyIn].iter().any(|kind| facts.kinds.contains(kind));
     if !stores_values || masks.is_empty() {
         return false;
     }
@@ -66,26 +64,35 @@ pub fn probes_index_order(
     }
 
     let mut writes: Vec<_> = facts.writes.iter().cloned().collect();
-    let assigns_masked_column = writes.iter().any(|it| names_masked_column(catalog, masks, it));
+    let assigns_masked_column =
+        writes.iter().any(|write| names_masked_column(catalog, masks, write));
     // A trigger can copy the assigned value into another table, now or at a later change of the row.
     if assigns_masked_column {
-        let copies = facts.writes.iter().map(|it| writes_of_all_triggers(it.oid, catalog, names));
-        writes.extend(copies.flatten());
+        for write in &facts.writes {
+            writes.extend(writes_of_all_triggers(write.oid, catalog, names));
+        }
     }
-    if facts.kinds.iter().any(|it| matches!(it, K::Update | K::Merge)) || facts.rows.upserts {
+    if facts.kinds.iter().any(|kind| matches!(kind, K::Update | K::Merge)) || facts.rows.upserts {
         add_cascaded_updates(catalog, &mut writes);
     }
 
-    writes.iter().any(|write| {
-        let Some(target) = catalog.relation_by_oid(write.oid) else { return false };
-        relatives_sharing_rows(catalog, target, false).into_iter().any(|table| {
-            reaches_materialized_view(catalog, names, masks, table, write)
-                || indexes_ordered_by_masks(catalog, masks, table).iter().any(|(_, column)| {
-                    is_determined_by_write(catalog, table, column, write)
-                        || (assigns_masked_column && is_named_by_trigger(catalog, table, column))
-                })
-        })
-    })
+    for write in &writes {
+        let Some(target) = catalog.relation_by_oid(write.oid) else { continue };
+        for table in relatives_sharing_rows(catalog, target, false) {
+            if reaches_materialized_view(catalog, names, masks, table, write) {
+                return true;
+            }
+
+            for (_, column) in indexes_ordered_by_masks(catalog, masks, table) {
+                let is_stored = is_determined_by_write(catalog, table, column, write)
+                    || (assigns_masked_column && is_named_by_trigger(catalog, table, column));
+                if is_stored {
+                    return true;
+                }
+            }
+        }
+    }
+    false
 }
 
 fn materialized_views(catalog: &Catalog) -> impl Iterator<Item = &Relation> {
@@ -144,27 +151,25 @@ fn add_cascaded_updates(catalog: &Catalog, writes: &mut Vec<RelationUse>) {
         next += 1;
         let Some(parent) = catalog.relation_by_oid(write.oid) else { continue };
 
-        let keys = catalog
-            .constraints(parent.oid)
-            .filter(|it| it.has_action && it.referenced == parent.oid);
-        for key in keys {
-            let Some(child) = catalog.relation_by_oid(key.relation) else { continue };
-            let is_assigned = |number: &i16| {
-                parent
-                    .columns
-                    .iter()
-                    .any(|it| it.number == *number && write.columns.contains(&it.name))
-            };
-            if !key.referenced_columns.iter().any(is_assigned) {
+        let is_assigned = |number: &i16| {
+            let mut columns = parent.columns.iter();
+            columns.any(|column| column.number == *number && write.columns.contains(&column.name))
+        };
+
+        for key in catalog.constraints(parent.oid) {
+            let acts_on_change = key.has_action && key.referenced == parent.oid;
+            if !acts_on_change || !key.referenced_columns.iter().any(is_assigned) {
                 continue;
             }
+            let Some(child) = catalog.relation_by_oid(key.relation) else { continue };
 
-            let columns = child.columns.iter().filter(|it| key.columns.contains(&it.number));
+            let key_columns =
+                child.columns.iter().filter(|column| key.columns.contains(&column.number));
             let cascaded = RelationUse {
                 oid: child.oid,
                 schema: child.schema.clone(),
                 name: child.name.clone(),
-                columns: columns.map(|it| it.name.clone()).collect(),
+                columns: key_columns.map(|column| column.name.clone()).collect(),
                 through_view: true,
             };
             if !writes.contains(&cascaded) {

@@ -202,25 +202,33 @@ fn collect_facts(
             .to_owned();
         return Err(OpaqueReason::Session(why));
     }
+
     let mut tree = syntax_tree::parse::parse(text)?;
     let mut walk = Analyzer::new(catalog, names, None);
-    let counted =
+    let counted_writes =
         statements::guardrails::record_facts(&tree, catalog, names, &mut walk.collector.facts);
     let destroys_existing = analyze_statements(&mut walk, &mut tree);
     if !destroys_existing {
         ddl::new_relations::mark_ddl_as_temporary(&mut walk.collector);
     }
     ddl::temporary_relations::reconcile_temp_schema_facts(&walk.script, &mut walk.collector);
-    let rebound = routines::named_relations::find_code_referencing_relations(
-        catalog,
-        &walk.script.changed_names,
-    );
-    walk.collector.facts.ddl.code.extend(rebound);
-    let qualifiers = std::mem::take(&mut walk.resolver.qualifiers).into_offsets(text, &tree);
-    let qualifiers =
-        qualifiers.map_err(|reason| walk.collector.mark_opaque(reason)).unwrap_or_default();
+
+    let changed_names = &walk.script.changed_names;
+    let rebound_code =
+        routines::named_relations::find_code_referencing_relations(catalog, changed_names);
+    walk.collector.facts.ddl.code.extend(rebound_code);
+
+    let pending_qualifiers = std::mem::take(&mut walk.resolver.qualifiers);
+    let qualifiers = match pending_qualifiers.into_offsets(text, &tree) {
+        Ok(qualifiers) => qualifiers,
+        Err(reason) => {
+            walk.collector.mark_opaque(reason);
+            Default::default()
+        }
+    };
+
     routines::skipped_calls::mark_opaque_if_call_skipped(&walk.code, tree, &mut walk.collector);
-    walk.collector.facts.uncounted_changes |= walk.collector.extents.write_count() > counted;
+    walk.collector.facts.uncounted_changes |= walk.collector.extents.write_count() > counted_writes;
     if walk.resolver.too_deep {
         return Ok(None);
     }
@@ -552,28 +560,31 @@ impl Analysis {
         masks: &ColumnMasks,
         keeps_estimates: bool,
     ) -> Result<RewriteOutcome, OpaqueReason> {
-        let expects =
+        let reads_masks =
             self.reads_masked_columns(catalog, masks) || self.explains_prepared_statement(masks);
-        let tells = side_channels::options_may_leak(catalog, masks, &self.facts);
-        let filled = !masks.is_empty() && self.uses_matview_and_user_functions(catalog);
+        let options_may_leak = side_channels::options_may_leak(catalog, masks, &self.facts);
+        let must_rewrite = reads_masks || options_may_leak;
+        let uses_matview = !masks.is_empty() && self.uses_matview_and_user_functions(catalog);
         // E7: the relations decide whether to rewrite, because the analysis may have missed a column.
         let names_masked = self.names_masked_relation(catalog, masks);
-        if !names_masked && !expects && !tells && !filled && !self.reads_bound_setting {
+        if !names_masked && !must_rewrite && !uses_matview && !self.reads_bound_setting {
             return Ok(RewriteOutcome::default());
         }
 
         // Policy decides on untrusted functions. Any other opaque part could hide a masked read.
-        let unseen = |r: &&OpaqueReason| !matches!(r, OpaqueReason::UntrustedFunction(_));
-        if let Some(reason) = self.facts.opaque.iter().find(unseen) {
+        let may_hide_read =
+            |reason: &&OpaqueReason| !matches!(reason, OpaqueReason::UntrustedFunction(_));
+        if let Some(reason) = self.facts.opaque.iter().find(may_hide_read) {
             return Err(reason.clone());
         }
 
         let text = resolve::qualify::insert_qualifiers(&self.text, &self.qualifiers);
         parse::with_enough_stack(&self.text, REWRITE_EXTRA_DEPTH, || {
             let mut tree = parse::parse(&text)?;
-            let mask_computations = match expects {
-                true => lineage::find_computations_on_masks(&tree, catalog, names, masks),
-                false => Vec::new(),
+            let mask_computations = if reads_masks {
+                lineage::find_computations_on_masks(&tree, catalog, names, masks)
+            } else {
+                Vec::new()
             };
 
             let mut walk = Analyzer::new(catalog, names, Some(masks));
@@ -595,22 +606,27 @@ impl Analysis {
                 return Ok(Some(outcome));
             }
 
-            if !expects && !tells && !walk.rewriter.is_changed {
+            if !must_rewrite && !walk.rewriter.is_changed {
                 return Ok(Some(RewriteOutcome::default()));
             }
             if self.is_shortened {
                 return Err(OpaqueReason::Limit(TOO_LONG_TO_REWRITE.to_owned()));
             }
 
-            let hides_costs = expects && !keeps_estimates;
-            let costs_disabled =
-                side_channels::strip_leaking_options(&mut tree, masks, tells, hides_costs);
+            let hides_costs = reads_masks && !keeps_estimates;
+            let costs_disabled = side_channels::strip_leaking_options(
+                &mut tree,
+                masks,
+                options_may_leak,
+                hides_costs,
+            );
             let write_backs = std::mem::take(&mut walk.rewriter.write_backs);
-            let is_precaution = !expects && !tells && !writes_masked_columns(masks, &self.facts);
+            let is_precaution = !must_rewrite && !writes_masked_columns(masks, &self.facts);
 
-            let spliced =
-                mask_sql::splice::apply(&text, std::mem::take(&mut walk.rewriter.splices), &tree);
-            let rewrite = Rewrite::Text(spliced.map_or_else(|| parse::print(tree), Ok)?);
+            let splices = std::mem::take(&mut walk.rewriter.splices);
+            let spliced = mask_sql::splice::apply(&text, splices, &tree);
+            let sql = if let Some(sql) = spliced { sql } else { parse::print(tree)? };
+            let rewrite = Rewrite::Text(sql);
             let outcome = RewriteOutcome { rewrite, write_backs, ..RewriteOutcome::default() };
             Ok(Some(RewriteOutcome { is_precaution, mask_computations, costs_disabled, ..outcome }))
         })

@@ -119,24 +119,25 @@ impl<'a> RewriteCheck<'a> {
         for read in &references.reads {
             let Some(relation) = self.catalog.relation_by_oid(read.oid) else { continue };
             let is_view_target = read.is_target && relation.kind == RelationKind::View;
-            let masks = masks_by_source
-                .entry((read.oid, read.only, is_view_target))
-                .or_insert_with(|| match is_view_target {
-                    true => walk.write_target_masks(relation),
-                    false => effective_column_masks(self.catalog, self.masks, relation, read.only),
-                });
+            let source = (read.oid, read.only, is_view_target);
+            let masks = masks_by_source.entry(source).or_insert_with(|| {
+                if is_view_target {
+                    walk.write_target_masks(relation)
+                } else {
+                    effective_column_masks(self.catalog, self.masks, relation, read.only)
+                }
+            });
 
-            for (column, mask) in read.columns.iter().filter_map(|it| masks.get_key_value(it)) {
+            for column in &read.columns {
+                let Some((column, mask)) = masks.get_key_value(column) else { continue };
                 let masked = MaskedColumn { relation, name: column, mask };
                 let is_allowed = read.reference.as_ref().is_some_and(|reference| {
                     self.is_guard_or_match(references, read, masked)
                         || finder.is_inside_mask(reference, masked)
                 });
                 if !is_allowed {
-                    return Err(mismatch(
-                        relation,
-                        &format!("is read without the mask of {column}"),
-                    ));
+                    let problem = format!("is read without the mask of {column}");
+                    return Err(mismatch(relation, &problem));
                 }
                 checked.reads_real_values = true;
             }
@@ -209,16 +210,14 @@ impl MaskFinder<'_> {
         masked: MaskedColumn<'_>,
     ) -> Option<Range<i32>> {
         let column = masked.relation.column(masked.name)?;
-        let expression =
-            computed_mask_sql(column, masked.mask, &quote_reference(&reference.parts))?;
-        let printed =
-            writ_postgres_tree::print(&parse::parse(&format!("SELECT {expression}")).ok()?).ok()?;
-        let expected: Vec<Option<&str>> = pg_query::scan_tokens(&printed)
-            .ok()?
-            .iter()
-            .skip(1)
-            .map(|it| token_text(&printed, it))
-            .collect();
+        let column_sql = quote_reference(&reference.parts);
+        let expression = computed_mask_sql(column, masked.mask, &column_sql)?;
+        let tree = parse::parse(&format!("SELECT {expression}")).ok()?;
+        let printed = writ_postgres_tree::print(&tree).ok()?;
+        let printed_tokens = pg_query::scan_tokens(&printed).ok()?;
+        // The first token is the SELECT that was added above.
+        let expected: Vec<Option<&str>> =
+            printed_tokens.iter().skip(1).map(|token| token_text(&printed, token)).collect();
 
         let sql = self.sql;
         let tokens =
@@ -226,11 +225,15 @@ impl MaskFinder<'_> {
         let position =
             tokens.binary_search_by_key(&reference.location, |token| token.start).ok()?;
 
-        let starts = (position + 1).saturating_sub(expected.len())..=position;
-        let candidates = starts.filter_map(|start| tokens.get(start..start + expected.len()));
-        for candidate in candidates {
-            if candidate.iter().map(|it| token_text(sql, it)).eq(expected.iter().copied()) {
-                return Some(candidate.first()?.start..candidate.last()?.end);
+        // The reference may be any token of the mask.
+        let earliest_start = (position + 1).saturating_sub(expected.len());
+        for start in earliest_start..=position {
+            let Some(candidate) = tokens.get(start..start + expected.len()) else { continue };
+            let words = candidate.iter().map(|token| token_text(sql, token));
+            if words.eq(expected.iter().copied()) {
+                let first = candidate.first()?;
+                let last = candidate.last()?;
+                return Some(first.start..last.end);
             }
         }
         None

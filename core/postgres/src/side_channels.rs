@@ -144,25 +144,27 @@ pub(crate) fn masks_for_estimates(
         && facts.executes.is_empty()
         && facts.writes.is_empty()
         && !facts.may_write();
+    if !masks.shows_activity_stats() || !explains_one_read || masks.may_match_any_column() {
+        return None;
+    }
 
-    let is_constant = |read: &writ_model::RelationUse| {
-        let masked = masks.masks_of_relation(&read.schema, &read.name).into_iter().flatten();
+    for read in &facts.reads {
+        let Some(relation_masks) = masks.masks_of_relation(&read.schema, &read.name) else {
+            continue;
+        };
         // A system relation's mask always refers to its column.
         let is_system = builtin_functions::is_system_schema(&read.schema);
-        masked
-            .filter(|(column, _)| read.columns.contains(*column))
-            .all(|(_, mask)| !is_system && matches!(mask.kind, MaskKind::Redact | MaskKind::Null))
-    };
+        for (column, mask) in relation_masks {
+            let is_constant = !is_system && matches!(mask.kind, MaskKind::Redact | MaskKind::Null);
+            if read.columns.contains(column) && !is_constant {
+                return None;
+            }
+        }
+    }
 
-    let is_possible = masks.shows_activity_stats()
-        && explains_one_read
-        && !masks.may_match_any_column()
-        && facts.reads.iter().all(is_constant);
-    is_possible.then(|| {
-        let mut constants = masks.clone();
-        constants.restrict_to_limited_role();
-        constants
-    })
+    let mut constants = masks.clone();
+    constants.restrict_to_limited_role();
+    Some(constants)
 }
 
 /// Returns a reason for each function in `facts` that reports server activity.
@@ -214,27 +216,17 @@ pub(crate) fn strip_leaking_options(
     work: bool,
     costs: bool,
 ) -> bool {
-    let is_alone = tree.stmts.len() == 1;
+    let is_only_statement = tree.stmts.len() == 1;
     let mut lost_costs = false;
 
     for statement in &mut tree.stmts {
         match statement.stmt.as_deref_mut().and_then(|node| node.node.as_mut()) {
             Some(NodeEnum::ExplainStmt(explain)) => {
                 if work {
-                    let shows_buffers = masks.shows_activity_stats();
-                    explain.options.retain(|option| match option_name(option) {
-                        "buffers" => shows_buffers,
-                        name => SAFE_EXPLAIN_OPTIONS.contains(&name),
-                    });
-                    // Since PostgreSQL 18, ANALYZE implies BUFFERS.
-                    explain
-                        .options
-                        .extend((!shows_buffers).then(|| build_disabled_option("buffers")));
+                    remove_activity_options(&mut explain.options, masks);
                 }
-
                 if costs {
-                    let is_costs_off = |option: &Node| matches!(&option.node, Some(NodeEnum::DefElem(it)) if it.defname == "costs" && is_option_off(it));
-                    lost_costs = is_alone && !explain.options.iter().any(is_costs_off);
+                    lost_costs = is_only_statement && !explain.options.iter().any(turns_costs_off);
                     // How many rows and bytes the planner expects comes from statistics of the values behind the masks.
                     explain.options.retain(|option| option_name(option) != "costs");
                     explain.options.push(build_disabled_option("costs"));
@@ -270,4 +262,23 @@ fn build_disabled_option(option: &str) -> Node {
         ..pb::DefElem::default()
     };
     Node { node: Some(NodeEnum::DefElem(Box::new(option))) }
+}
+
+/// Removes the options of EXPLAIN that report activity, except BUFFERS if `masks` show statistics.
+fn remove_activity_options(options: &mut Vec<Node>, masks: &ColumnMasks) {
+    let shows_buffers = masks.shows_activity_stats();
+    options.retain(|option| match option_name(option) {
+        "buffers" => shows_buffers,
+        name => SAFE_EXPLAIN_OPTIONS.contains(&name),
+    });
+    // Since PostgreSQL 18, ANALYZE implies BUFFERS.
+    if !shows_buffers {
+        options.push(build_disabled_option("buffers"));
+    }
+}
+
+/// Returns true if an option of EXPLAIN is `COSTS OFF`.
+fn turns_costs_off(option: &Node) -> bool {
+    let Some(NodeEnum::DefElem(option)) = &option.node else { return false };
+    option.defname == "costs" && is_option_off(option)
 }

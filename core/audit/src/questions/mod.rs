@@ -166,36 +166,38 @@ pub fn find(which: &str) -> Result<&'static AuditQuestion, QuestionError> {
 impl AuditQuestion {
     /// Returns the question's SQL for these `(parameter name, value)` pairs.
     pub fn render_sql(&self, values: &[(&str, &str)]) -> Result<String, QuestionError> {
-        let known = |name: &str| self.parameters.iter().any(|parameter| parameter.name == name);
-        if let Some((name, _)) = values.iter().find(|(name, _)| !known(name)) {
-            let names: Vec<&str> = self.parameters.iter().map(|one| one.name).collect();
-            let question = self.name;
-            let known = names.join(", ");
-            return Err(QuestionError::Parameter {
-                question,
-                name: (*name).to_owned(),
-                valid_names: known,
-            });
-        }
-
-        let values = &self.split_qualified_table(values)[..];
-        let mut filled = BTreeMap::new();
-        for parameter in self.parameters {
-            match parameter.value_or_default(values) {
-                "" if parameter.is_required => {
-                    let question = self.name;
-                    let name = parameter.name;
-                    return Err(QuestionError::Needed { question, name });
-                }
-                "" => {}
-                value => {
-                    filled.insert(parameter.name, parameter.value_to_sql(value)?);
-                }
+        let question = self.name;
+        let parameter_names: Vec<&str> =
+            self.parameters.iter().map(|parameter| parameter.name).collect();
+        for &(name, _) in values {
+            if !parameter_names.contains(&name) {
+                let valid_names = parameter_names.join(", ");
+                return Err(QuestionError::Parameter {
+                    question,
+                    name: name.to_owned(),
+                    valid_names,
+                });
             }
         }
 
-        let lines: Vec<String> =
-            self.sql.trim().lines().filter_map(|line| fill_placeholders(line, &filled)).collect();
+        let values = &self.split_qualified_table(values)[..];
+        let mut expressions = BTreeMap::new();
+        for parameter in self.parameters {
+            let value = parameter.value_or_default(values);
+            if !value.is_empty() {
+                let expression = parameter.value_to_sql(value)?;
+                expressions.insert(parameter.name, expression);
+            } else if parameter.is_required {
+                return Err(QuestionError::Needed { question, name: parameter.name });
+            }
+        }
+
+        let lines: Vec<String> = self
+            .sql
+            .trim()
+            .lines()
+            .filter_map(|line| fill_placeholders(line, &expressions))
+            .collect();
         Ok(lines.join("\n"))
     }
 

@@ -132,59 +132,58 @@ impl<'p> WitnessTestimony<'p> {
     ) -> (Option<CosignedTree>, Vec<WitnessFinding>) {
         let witnesses = self.policy.witnesses();
         let is_cosigned = |note: &&CheckpointNote| {
-            note.size >= removed && witnesses.iter().any(|it| note.cosigned_at(&it.key).is_some())
+            note.size >= removed
+                && witnesses.iter().any(|witness| note.cosigned_at(&witness.key).is_some())
         };
-        let (matching, other): (Vec<_>, Vec<_>) = self
-            .notes
-            .iter()
-            .filter(is_cosigned)
-            .partition(|it| roots.get(&it.size) == Some(&it.root));
+        let cosigned_notes = self.notes.iter().filter(is_cosigned);
+        let (matching, conflicting): (Vec<_>, Vec<_>) =
+            cosigned_notes.partition(|note| roots.get(&note.size) == Some(&note.root));
 
-        let mut findings: Vec<_> = other
-            .iter()
-            .map(|it| it.size)
-            .min()
-            .map(WitnessFinding::OtherRecords)
-            .into_iter()
-            .collect();
-        findings.extend(self.replies.iter().filter_map(|(name, reply)| match reply.as_ref()? {
-            WitnessReply::OtherSize(size @ 1..) => {
-                Some(WitnessFinding::UnknownTree { witness: (*name).to_owned(), size: *size })
+        let mut findings = Vec::new();
+        if let Some(size) = conflicting.iter().map(|note| note.size).min() {
+            findings.push(WitnessFinding::OtherRecords(size));
+        }
+        for (name, reply) in &self.replies {
+            let Some(reply) = reply else { continue };
+            let witness = (*name).to_owned();
+            match reply {
+                WitnessReply::OtherSize(size @ 1..) => {
+                    findings.push(WitnessFinding::UnknownTree { witness, size: *size });
+                }
+                WitnessReply::Inconsistent => findings.push(WitnessFinding::OtherHistory(witness)),
+                WitnessReply::OtherSize(0)
+                | WitnessReply::Cosigned(_)
+                | WitnessReply::UnknownLake
+                | WitnessReply::Failed(_) => {}
             }
-            WitnessReply::Inconsistent => Some(WitnessFinding::OtherHistory((*name).to_owned())),
-            WitnessReply::OtherSize(0)
-            | WitnessReply::Cosigned(_)
-            | WitnessReply::UnknownLake
-            | WitnessReply::Failed(_) => None,
-        }));
-
-        // A cosignature of a larger tree also covers the smaller ones.
-        let cosigned_at = |witness: &Witness, size| {
-            matching
-                .iter()
-                .filter(|it| it.size >= size)
-                .filter_map(|it| it.cosigned_at(&witness.key))
-                .min()
-        };
-        let sizes = matching.iter().map(|it| it.size);
-        let size =
-            sizes.filter(|size| self.policy.is_quorum(|it| cosigned_at(it, *size).is_some())).max();
-
-        let is_confirmed = self.replies.is_empty()
-            || self.policy.is_quorum(|it| self.replies.get(it.name.as_str()) == Some(&None));
-        if findings.is_empty() {
-            findings.extend(size.map_or(Some(WitnessFinding::NoQuorum), |_| {
-                (!is_confirmed).then_some(WitnessFinding::NotConfirmed)
-            }));
         }
 
-        let tree = |size| CosignedTree {
-            size,
-            witnesses: witnesses
-                .iter()
-                .filter_map(|it| Some((it.name.clone(), cosigned_at(it, size)?)))
-                .collect(),
+        // A cosignature of a larger tree also covers the smaller ones.
+        let cosigned_at = |witness: &Witness, size: u64| {
+            let covering_notes = matching.iter().filter(|note| note.size >= size);
+            covering_notes.filter_map(|note| note.cosigned_at(&witness.key)).min()
         };
-        (size.map(tree), findings)
+        let has_quorum =
+            |size: &u64| self.policy.is_quorum(|witness| cosigned_at(witness, *size).is_some());
+        let Some(size) = matching.iter().map(|note| note.size).filter(has_quorum).max() else {
+            if findings.is_empty() {
+                findings.push(WitnessFinding::NoQuorum);
+            }
+            return (None, findings);
+        };
+
+        let is_confirmed = self.replies.is_empty()
+            || self
+                .policy
+                .is_quorum(|witness| self.replies.get(witness.name.as_str()) == Some(&None));
+        if findings.is_empty() && !is_confirmed {
+            findings.push(WitnessFinding::NotConfirmed);
+        }
+
+        let cosigners = witnesses.iter().filter_map(|witness| {
+            let signed_at = cosigned_at(witness, size)?;
+            Some((witness.name.clone(), signed_at))
+        });
+        (Some(CosignedTree { size, witnesses: cosigners.collect() }), findings)
     }
 }

@@ -90,42 +90,44 @@ pub(crate) fn is_known_name(word: &str) -> bool {
 /// family name. A single known name counts only if it is the whole text.
 #[must_use]
 pub fn find_person_names(text: &str) -> Vec<Range<usize>> {
-    let is_part = |c: char| c.is_alphabetic() || matches!(c, '\'' | '-' | '’');
+    let is_name_char = |c: char| c.is_alphabetic() || matches!(c, '\'' | '-' | '’');
     let mut runs: Vec<Vec<Range<usize>>> = Vec::new();
     let mut at = 0;
-    while let Some(found) = text.get(at..).and_then(|rest| rest.find(is_part)) {
-        let start = at + found;
-        let word = text.get(start..).unwrap_or_default();
-        let end = start + word.find(|c| !is_part(c)).unwrap_or(word.len());
+    while let Some(offset) = text.get(at..).and_then(|rest| rest.find(is_name_char)) {
+        let start = at + offset;
+        let rest = text.get(start..).unwrap_or_default();
+        let end = start + rest.find(|c| !is_name_char(c)).unwrap_or(rest.len());
         at = end;
-
-        if !word.starts_with(char::is_uppercase) {
+        if !rest.starts_with(char::is_uppercase) {
             continue;
         }
-        match runs.last_mut() {
-            Some(run) if run.last().is_some_and(|last| text.get(last.end..start) == Some(" ")) => {
-                run.push(start..end);
-            }
-            _ => runs.push(std::iter::once(start..end).collect()),
+
+        let word = start..end;
+        if let Some(run) = runs.last_mut()
+            && let Some(previous) = run.last()
+            && text.get(previous.end..start) == Some(" ")
+        {
+            run.push(word);
+        } else {
+            runs.push(vec![word]);
         }
     }
 
-    let word = |range: &Range<usize>| text.get(range.clone()).unwrap_or_default();
-    let named = |run: Vec<Range<usize>>| {
-        let first = run.first()?;
-        let last = run.last()?;
-        let whole = first.start..last.end;
-        let is_name = match run.len() {
-            1 => word(first) == text.trim() && is_known_name(word(first)),
-            _ => {
-                is_in_word_list(GIVEN_NAMES, word(first))
-                    || is_in_word_list(FAMILY_NAMES, word(last))
-            }
+    let mut names = Vec::new();
+    for run in runs {
+        let (Some(first), Some(last)) = (run.first(), run.last()) else { continue };
+        let first_word = text.get(first.clone()).unwrap_or_default();
+        let last_word = text.get(last.clone()).unwrap_or_default();
+        let is_name = if run.len() == 1 {
+            first_word == text.trim() && is_known_name(first_word)
+        } else {
+            is_in_word_list(GIVEN_NAMES, first_word) || is_in_word_list(FAMILY_NAMES, last_word)
         };
-        is_name.then_some(whole)
-    };
-
-    runs.into_iter().filter_map(named).collect()
+        if is_name {
+            names.push(first.start..last.end);
+        }
+    }
+    names
 }
 
 /// Returns true if `value` has the form of a full name: two to five capitalized words, titles or

@@ -28,32 +28,42 @@ const PREFIX_DIGITS: usize = 5;
 /// Returns the percentage of `values` that are phone numbers, or `None` if the evidence is
 /// insufficient. Values that `clear` does not accept must be valid in one and the same country.
 pub(crate) fn national_phone_percent(values: &[&str], clear: fn(&str) -> bool) -> Option<usize> {
-    let tried: Vec<&str> = values.iter().copied().take(VALUES_MAX).collect();
-    let (dialled, clear): (Vec<&str>, Vec<&str>) = tried.iter().partition(|v| !clear(v));
-    let different: BTreeSet<&str> = dialled.iter().copied().collect();
-    let beginnings: BTreeSet<String> =
-        dialled.iter().map(|v| extract_digits(v).take(PREFIX_DIGITS).collect()).collect();
-    let few = different.len() < VALUES_MIN || beginnings.len() < DISTINCT_PREFIXES_MIN;
-    if few || !dialled.iter().all(|v| could_be_phone(v)) {
+    let sample: Vec<&str> = values.iter().copied().take(VALUES_MAX).collect();
+    let (candidates, clear_phones): (Vec<&str>, Vec<&str>) =
+        sample.iter().partition(|value| !clear(value));
+
+    let distinct: BTreeSet<&str> = candidates.iter().copied().collect();
+    let prefixes: BTreeSet<String> = candidates
+        .iter()
+        .map(|value| extract_digits(value).take(PREFIX_DIGITS).collect())
+        .collect();
+    let has_variety = distinct.len() >= VALUES_MIN && prefixes.len() >= DISTINCT_PREFIXES_MIN;
+    if !has_variety || !candidates.iter().all(|value| could_be_phone(value)) {
         return None;
     }
 
-    let others: Vec<String> = dialled.iter().map(|v| scramble_digits(v)).collect();
-    let others: Vec<&str> = others.iter().map(String::as_str).collect();
-    let of = |plan| {
-        let first = dialled
-            .get(..PREFILTER_VALUES)
-            .map(|first| percent_valid_in_numbering_plan(plan, first));
-        let found = first
-            .filter(|p| *p >= PREFILTER_PERCENT_MIN)
-            .map(|_| percent_valid_in_numbering_plan(plan, &dialled))?;
-        (found >= VALID_PERCENT_MIN
-            && percent_valid_in_numbering_plan(plan, &others) + MARGIN_OVER_CHANCE_MIN <= found)
-            .then_some(found)
-    };
+    // Scrambled numbers show how many would be valid by chance.
+    let scrambled: Vec<String> = candidates.iter().map(|value| scramble_digits(value)).collect();
+    let scrambled: Vec<&str> = scrambled.iter().map(String::as_str).collect();
 
-    let found = DATABASE.iter().filter_map(of).max()?;
-    Some((found * dialled.len() + 100 * clear.len()) / tried.len())
+    let first_candidates = candidates.get(..PREFILTER_VALUES)?;
+    let mut best_percent: Option<usize> = None;
+    for plan in DATABASE.iter() {
+        if percent_valid_in_numbering_plan(plan, first_candidates) < PREFILTER_PERCENT_MIN {
+            continue;
+        }
+        let valid_percent = percent_valid_in_numbering_plan(plan, &candidates);
+        if valid_percent < VALID_PERCENT_MIN {
+            continue;
+        }
+        let chance_percent = percent_valid_in_numbering_plan(plan, &scrambled);
+        if chance_percent + MARGIN_OVER_CHANCE_MIN <= valid_percent {
+            best_percent = best_percent.max(Some(valid_percent));
+        }
+    }
+
+    let best_percent = best_percent?;
+    Some((best_percent * candidates.len() + 100 * clear_phones.len()) / sample.len())
 }
 
 /// Returns true if `text` could be a national phone number. This is a cheap filter before the

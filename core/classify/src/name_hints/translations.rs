@@ -227,31 +227,35 @@ fn is_in_spaced_script(phrase: &str) -> bool {
 /// Returns the phrase that matches a column name, and its category. `joined` has the form
 /// `_first_second_`, without accents.
 pub(crate) fn match_column_name(joined: &str) -> Option<(&'static str, DataCategory)> {
-    static KNOWN: LazyLock<PhraseMatcher> = LazyLock::new(|| {
-        let of_kind = |(kind, phrases): &(DataCategory, &'static str)| {
-            phrases.split_whitespace().map(|phrase| (phrase, *kind)).collect::<Vec<_>>()
-        };
+    static MATCHER: LazyLock<PhraseMatcher> = LazyLock::new(|| {
+        let mut phrases = Vec::new();
+        for (kind, phrase_list) in PHRASES_BY_CATEGORY.iter() {
+            phrases.extend(phrase_list.split_whitespace().map(|phrase| (phrase, *kind)));
+        }
         // Of two phrases of the same length, the later one counts.
-        PhraseMatcher::new(
-            PHRASES_BY_CATEGORY.iter().flat_map(of_kind).rev().collect(),
-            is_in_spaced_script,
-        )
+        phrases.reverse();
+        PhraseMatcher::new(phrases, is_in_spaced_script)
     });
 
-    let says = |phrase: &str| match is_in_spaced_script(phrase) {
-        true => joined.contains(&format!("_{phrase}_")),
-        false => joined.contains(phrase),
+    let phrase_match = MATCHER.longest_match(joined).into_iter();
+    let whole_name_matches = WHOLE_NAME_WORDS.iter().copied().filter(|(word, _)| *word == joined);
+    let trimmed = joined.trim_end_matches('_');
+    let ending_matches =
+        COMPOUND_WORD_ENDINGS.iter().copied().filter(|(ending, _)| trimmed.ends_with(*ending));
+    let candidates = phrase_match.chain(whole_name_matches).chain(ending_matches);
+    let (phrase, kind) = candidates.max_by_key(|(phrase, _)| phrase.len())?;
+
+    let name_contains = |word: &str| {
+        if is_in_spaced_script(word) {
+            joined.contains(&format!("_{word}_"))
+        } else {
+            joined.contains(word)
+        }
     };
-
-    let found = KNOWN.longest_match(joined).into_iter();
-    let alone = WHOLE_NAME_WORDS.iter().copied().filter(|(whole, _)| *whole == joined);
-    let ends = |ending: &&(&str, DataCategory)| joined.trim_end_matches('_').ends_with(ending.0);
-    let found = found.chain(alone).chain(COMPOUND_WORD_ENDINGS.iter().filter(ends).copied());
-
-    let is_thing = || NON_PERSON_WORDS.split_whitespace().any(says);
-    found
-        .max_by_key(|(phrase, _)| phrase.len())
-        .filter(|(_, kind)| *kind != DataCategory::Name || !is_thing())
+    if kind == DataCategory::Name && NON_PERSON_WORDS.split_whitespace().any(name_contains) {
+        return None;
+    }
+    Some((phrase, kind))
 }
 
 #[cfg(test)]

@@ -15,33 +15,40 @@ const MAC_BYTES: usize = 17;
 
 /// Matches a MAC or IPv6 address around the `:` at `at`.
 pub(super) fn match_mac_or_ipv6(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
-    let hex = |b: Option<&u8>| b.is_some_and(|b| b.is_ascii_hexdigit() || *b == b':');
-    if !hex(text.get(at + 1)) || at == 0 || !hex(text.get(at - 1)) {
+    let is_hex_or_colon = |b: Option<&u8>| b.is_some_and(|b| b.is_ascii_hexdigit() || *b == b':');
+    if !is_hex_or_colon(text.get(at + 1)) || at == 0 || !is_hex_or_colon(text.get(at - 1)) {
         return None;
     }
 
-    let first = floor.max(at.saturating_sub(IPV6_BYTES_MAX));
-    let part = |b: &u8| b.is_ascii_hexdigit() || matches!(b, b':' | b'.');
-    let ahead = text.get(first..at)?;
-    let start = at - ahead.iter().rev().position(|b| !part(b)).unwrap_or(ahead.len());
+    let is_address_byte = |b: &u8| b.is_ascii_hexdigit() || matches!(b, b':' | b'.');
+    let earliest_start = floor.max(at.saturating_sub(IPV6_BYTES_MAX));
+    let before = text.get(earliest_start..at)?;
+    let length_before =
+        before.iter().rev().position(|b| !is_address_byte(b)).unwrap_or(before.len());
+    let start = at - length_before;
 
     let rest = text.get(start..)?;
     let rest = rest.get(..IPV6_BYTES_MAX).unwrap_or(rest);
-    let length = rest.iter().position(|b| !part(b)).unwrap_or(rest.len());
-    let length = length - rest.get(..length)?.iter().rev().take_while(|b| **b == b'.').count();
-    if is_word_byte(byte_before(text, start)) || is_word_byte(text.get(start + length).copied()) {
+    let run_length = rest.iter().position(|b| !is_address_byte(b)).unwrap_or(rest.len());
+    let trailing_dots = rest.get(..run_length)?.iter().rev().take_while(|b| **b == b'.').count();
+    let end = start + run_length - trailing_dots;
+    if is_word_byte(byte_before(text, start)) || is_word_byte(text.get(end).copied()) {
         return None;
     }
 
-    if let Some(hit) = match_mac(text, start, b':') {
-        return Some(hit);
+    if let Some(mac) = match_mac(text, start, b':') {
+        return Some(mac);
     }
 
-    let whole = text.get(start..start + length)?;
-    let signs = whole.iter().filter(|b| **b == b':').count();
-    let address = std::str::from_utf8(whole).ok()?.parse::<Ipv6Addr>().is_ok();
-    let clear = length >= IPV6_BYTES_MIN && whole.iter().any(u8::is_ascii_digit);
-    (signs >= 2 && clear && address).then(|| (DataCategory::Ip, start..start + length))
+    let candidate = text.get(start..end)?;
+    let colon_count = candidate.iter().filter(|b| **b == b':').count();
+    let is_ipv6 = std::str::from_utf8(candidate).ok()?.parse::<Ipv6Addr>().is_ok();
+    let is_distinctive =
+        candidate.len() >= IPV6_BYTES_MIN && candidate.iter().any(u8::is_ascii_digit);
+    if colon_count < 2 || !is_distinctive || !is_ipv6 {
+        return None;
+    }
+    Some((DataCategory::Ip, start..end))
 }
 
 /// Matches a MAC address whose first `-` is at `at`.

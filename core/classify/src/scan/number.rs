@@ -126,38 +126,42 @@ fn match_ssn(text: &[u8], at: usize) -> DetectorMatch {
 }
 
 fn match_american_phone(text: &[u8], at: usize) -> DetectorMatch {
-    let first = text.get(at).copied()?;
-    let bracket = byte_before(text, at) == Some(b'(');
-    let lengths: &[usize] = &[3, 3, 4];
+    let first_digit = text.get(at).copied()?;
+    let has_bracket = byte_before(text, at) == Some(b'(');
 
-    let end = if bracket {
+    let end = if has_bracket {
         // `(415) 555-2671`
         if text.get(at + 3) != Some(&b')') {
             return None;
         }
         let gap = byte_run_length(text, at + 3, b") ").min(2);
-        match_digit_groups(text, at + 3 + gap, &[3, 4], |_, sign| {
-            matches!(sign, b'-' | b'.' | b' ')
+        match_digit_groups(text, at + 3 + gap, &[3, 4], |_, separator| {
+            matches!(separator, b'-' | b'.' | b' ')
         })?
     } else {
-        let sign = text.get(at + 3).copied()?;
-        let end = match_digit_groups(text, at, lengths, |place, s| {
-            s == sign || (place == 1 && s == b'-')
+        let first_separator = text.get(at + 3).copied()?;
+        let end = match_digit_groups(text, at, &[3, 3, 4], |index, separator| {
+            separator == first_separator || (index == 1 && separator == b'-')
         })?;
         // Three groups with spaces are as likely something else.
-        let is_punctuated = matches!(sign, b'-' | b'.') || text.get(at + 7) == Some(&b'-');
+        let is_punctuated =
+            matches!(first_separator, b'-' | b'.') || text.get(at + 7) == Some(&b'-');
         if !is_punctuated {
             return None;
         }
         end
     };
 
-    let start = if bracket { at - 1 } else { at };
-    let possible = matches!(first, b'2'..=b'9');
-    let ends = !is_word_byte(text.get(end).copied()) && text.get(end) != Some(&b'-');
-    let starts =
-        bracket || is_standalone_token(text, at, end) || byte_before(text, at) == Some(b'-');
-    (possible && starts && ends).then_some((DataCategory::Phone, start..end))
+    let is_area_code_valid = matches!(first_digit, b'2'..=b'9');
+    let has_clean_start =
+        has_bracket || is_standalone_token(text, at, end) || byte_before(text, at) == Some(b'-');
+    let has_clean_end = !is_word_byte(text.get(end).copied()) && text.get(end) != Some(&b'-');
+    if !is_area_code_valid || !has_clean_start || !has_clean_end {
+        return None;
+    }
+
+    let start = if has_bracket { at - 1 } else { at };
+    Some((DataCategory::Phone, start..end))
 }
 
 /// Returns the number of consecutive bytes at `at` that are in `of`.

@@ -93,37 +93,46 @@ impl PolicyHistory {
         use DecisionInputEvent as E;
         match change {
             E::PoliciesApplied { files } => {
-                let used =
-                    self.last_used.take().filter(|(by, _)| *by == (at_micros, actor.clone()));
-                let approved_by = used.map(|(_, voters)| voters).unwrap_or_default();
+                let approved_by = match self.last_used.take() {
+                    Some(((used_at, used_by), voters))
+                        if used_at == at_micros && used_by == actor =>
+                    {
+                        voters
+                    }
+                    _ => Vec::new(),
+                };
                 self.versions.push(PolicyVersion {
                     epoch,
                     applied_at: at_micros,
                     applied_by: actor,
                     approved_by,
                     files,
-                })
+                });
             }
             E::ApprovalVoted { id, vote } => self.voters.entry(id).or_default().push(vote.approver),
             E::ApprovalUsed { id } => {
-                self.last_used = self.voters.remove(&id).map(|it| ((at_micros, actor), it))
+                let voters = self.voters.remove(&id);
+                self.last_used = voters.map(|voters| ((at_micros, actor), voters));
             }
             E::PrincipalAdded { principal } => {
-                _ = self.principals.insert(principal.id.clone(), [(epoch, principal)].into())
+                self.principals.insert(principal.id.clone(), [(epoch, principal)].into());
             }
             E::PrincipalGroupsSet { id, groups } => {
-                self.update_principal(&id, epoch, |it| it.groups = groups)
+                self.update_principal(&id, epoch, |principal| principal.groups = groups);
             }
             E::PrincipalDisabled { id } => {
-                self.update_principal(&id, epoch, |it| it.temporary.clear())
+                self.update_principal(&id, epoch, |principal| principal.temporary.clear());
             }
-            E::AccessRevoked { id, request } => self
-                .update_principal(&id, epoch, |it| it.temporary.retain(|it| it.request != request)),
+            E::AccessRevoked { id, request } => {
+                self.update_principal(&id, epoch, |principal| {
+                    principal.temporary.retain(|membership| membership.request != request);
+                });
+            }
             E::AccessGranted { id, request, group, until } => {
-                self.update_principal(&id, epoch, |it| {
-                    it.temporary.retain(|it| it.until.0 > at_micros);
-                    it.temporary.push(TemporaryMembership { request, group, until });
-                })
+                self.update_principal(&id, epoch, |principal| {
+                    principal.temporary.retain(|membership| membership.until.0 > at_micros);
+                    principal.temporary.push(TemporaryMembership { request, group, until });
+                });
             }
         }
     }

@@ -200,72 +200,57 @@ impl UnrecordedInputs {
         who: PrincipalKind,
         facts: &StatementFacts,
     ) -> Vec<RequestContext> {
-        fn add_context_variants<T>(
-            all: &mut Vec<RequestContext>,
-            values: &[T],
-            set: impl Fn(&mut RequestContext, &T),
-        ) {
-            for (mut context, value) in all
-                .clone()
-                .into_iter()
-                .flat_map(|it| values.iter().map(move |value| (it.clone(), value)))
-            {
-                set(&mut context, value);
-                all.push(context);
-            }
-        }
-
-        fn update_delegation(
-            context: &mut RequestContext,
-            change: impl FnOnce(&mut DelegatedContext),
-        ) {
-            context.delegated.as_mut().map(Arc::make_mut).map(change);
-        }
-
-        let names_console = known.application_name == writ_model::channel::CONSOLE_APPLICATION_NAME;
+        let has_console_name =
+            known.application_name == writ_model::channel::CONSOLE_APPLICATION_NAME;
         let is_delegated = known.delegated.is_some();
-        let mut all = vec![known];
+        let mut contexts = vec![known];
 
         // Any client can use that name.
-        if names_console {
+        if has_console_name {
             let is_export = facts.kinds.contains(&writ_model::StatementKind::CopyOut);
             let channel =
                 if is_export { SessionChannel::ConsoleExport } else { SessionChannel::Console };
-            add_context_variants(&mut all, &[channel], |context, it| context.channel = *it);
+            add_context_variants(&mut contexts, &[channel], |context, channel| {
+                context.channel = *channel
+            });
         }
 
         if is_delegated {
             let channels = [SessionChannel::Query, SessionChannel::ProposeChange];
-            add_context_variants(&mut all, &channels, |context, it| context.channel = *it);
-            add_context_variants(&mut all, &self.tags_read, |context, tags| {
-                update_delegation(context, |it| it.has_read.clone_from(tags))
+            add_context_variants(&mut contexts, &channels, |context, channel| {
+                context.channel = *channel
+            });
+            add_context_variants(&mut contexts, &self.tags_read, |context, tags| {
+                if let Some(delegated) = &mut context.delegated {
+                    let delegated: &mut DelegatedContext = Arc::make_mut(delegated);
+                    delegated.has_read.clone_from(tags);
+                }
             });
         }
 
         if who != PrincipalKind::Service {
-            add_context_variants(&mut all, &self.logins, |context, login| {
-                context.authentication = Some(Arc::new(AuthenticationFacts {
-                    auth_time: context.now.seconds(),
-                    ..login.clone()
-                }));
+            add_context_variants(&mut contexts, &self.logins, |context, login| {
+                let login =
+                    AuthenticationFacts { auth_time: context.now.seconds(), ..login.clone() };
+                context.authentication = Some(Arc::new(login));
             });
         }
 
         if self.reads_usage {
-            add_context_variants(
-                &mut all,
-                &[Usage { rows: COUNT_ABOVE_THRESHOLDS, bytes: COUNT_ABOVE_THRESHOLDS, bits: 0 }],
-                |context, usage| context.usage = *usage,
-            );
-        }
-
-        if !facts.writes.is_empty() {
-            add_context_variants(&mut all, &[COUNT_ABOVE_THRESHOLDS], |context, rows| {
-                context.rows_undone = Some(*rows)
+            let high_usage =
+                Usage { rows: COUNT_ABOVE_THRESHOLDS, bytes: COUNT_ABOVE_THRESHOLDS, bits: 0 };
+            add_context_variants(&mut contexts, &[high_usage], |context, usage| {
+                context.usage = *usage
             });
         }
 
-        all
+        if !facts.writes.is_empty() {
+            add_context_variants(&mut contexts, &[COUNT_ABOVE_THRESHOLDS], |context, rows| {
+                context.rows_undone = Some(*rows);
+            });
+        }
+
+        contexts
     }
 }
 
@@ -300,17 +285,17 @@ impl RecordedDecision<'_> {
         policies: ReplayPolicies<'_>,
         inputs: &[ReplayInputs],
     ) -> Result<DecisionChanges, ReplayObstacle> {
-        let mut agreed = None;
+        let mut agreed_changes: Option<DecisionChanges> = None;
         for ReplayInputs { past_actor, current_actor, proposed_actor, context } in inputs {
-            let then = self.decide(policies.recorded, past_actor, context);
-            if !self.agrees_with_policy_decision(&then.decision) {
+            let past = self.decide(policies.recorded, past_actor, context);
+            if !self.agrees_with_policy_decision(&past.decision) {
                 continue;
             }
 
-            let is_same =
+            let is_unchanged_since =
                 std::ptr::eq(policies.recorded, policies.current) && past_actor == current_actor;
-            let before = if is_same {
-                then.clone()
+            let before = if is_unchanged_since {
+                past
             } else {
                 self.decide(policies.current, current_actor, context)
             };
@@ -322,18 +307,20 @@ impl RecordedDecision<'_> {
             let may_fail = self
                 .sensitive
                 .iter()
-                .any(|it| loses_use_of_mask(&before.masks, &after.masks, &it.column));
+                .any(|sensitive| loses_use_of_mask(&before.masks, &after.masks, &sensitive.column));
             let changes = self.diff_decisions(policies, before, after);
             if may_fail && changes.is_empty() {
                 return Err(ReplayObstacle::DependsOnMasks);
             }
 
-            if *agreed.get_or_insert_with(|| changes.clone()) != changes {
+            // All inputs that explain the recorded decision must give the same changes.
+            if agreed_changes.is_some_and(|agreed| agreed != changes) {
                 return Err(ReplayObstacle::UnrecordedInput);
             }
+            agreed_changes = Some(changes);
         }
 
-        agreed.ok_or(ReplayObstacle::NotReproduced)
+        agreed_changes.ok_or(ReplayObstacle::NotReproduced)
     }
 
     fn decide(
@@ -489,26 +476,17 @@ impl RecordedDecision<'_> {
                     relation: table.name.clone(),
                     column: name.clone(),
                 };
-                let kind = |masks: &ColumnMasks| {
-                    Some(
-                        masks
-                            .masks_of_relation(&table.schema, &table.name)?
-                            .get(name)?
-                            .kind
-                            .clone(),
-                    )
-                };
+                let old_mask = mask_kind_of_column(before, &column);
+                let new_mask = mask_kind_of_column(after, &column);
 
-                let kinds = [DecisionChange::Unmasked, DecisionChange::Masked];
-                let mut found =
-                    compare_strictness(&kind(before), &kind(after), hides_all_of, kinds);
-                found.extend(
-                    (after.may_match_real_values(&column)
-                        && !before.may_match_real_values(&column)
-                        && kind(before).is_some())
-                    .then_some(kinds[0]),
-                );
-                changes.extend(found.into_iter().map(|kind| (kind, column.to_string())));
+                let directions = [DecisionChange::Unmasked, DecisionChange::Masked];
+                let mut kinds = compare_strictness(&old_mask, &new_mask, hides_all_of, directions);
+                let gains_matching =
+                    after.may_match_real_values(&column) && !before.may_match_real_values(&column);
+                if gains_matching && old_mask.is_some() {
+                    kinds.push(DecisionChange::Unmasked);
+                }
+                changes.extend(kinds.into_iter().map(|kind| (kind, column.to_string())));
             }
         }
 
@@ -599,4 +577,27 @@ fn differing_limit_rules(policies: ReplayPolicies<'_>, old: &Decision, new: &Dec
     };
     let rules: BTreeSet<&RuleId> = old.rules.iter().chain(&new.rules).filter(differs).collect();
     rules.into_iter().map(RuleId::as_str).collect::<Vec<_>>().join(", ")
+}
+
+/// Appends a copy of each of `contexts` for each of `values`, with that value `set`.
+fn add_context_variants<T>(
+    contexts: &mut Vec<RequestContext>,
+    values: &[T],
+    set: impl Fn(&mut RequestContext, &T),
+) {
+    let originals = contexts.clone();
+    for original in &originals {
+        for value in values {
+            let mut variant = original.clone();
+            set(&mut variant, value);
+            contexts.push(variant);
+        }
+    }
+}
+
+/// Returns how `masks` hide `column`, or `None` if they do not.
+fn mask_kind_of_column(masks: &ColumnMasks, column: &ColumnRef) -> Option<MaskKind> {
+    let table_masks = masks.masks_of_relation(&column.schema, &column.relation)?;
+    let mask = table_masks.get(&column.column)?;
+    Some(mask.kind.clone())
 }

@@ -282,33 +282,38 @@ impl TrafficReplayer {
         removal: Option<GroupRemoval<'_>>,
     ) -> ReplayResult {
         let (facts, sensitive) = traffic.facts_for_group(group).ok_or(ReplayObstacle::NoFacts)?;
-        let number = self.history.version_at_epoch(group.epoch);
-        let recorded = self.versions.get(&number).ok_or(ReplayObstacle::NoHistory)?;
+        let version = self.history.version_at_epoch(group.epoch);
+        let recorded = self.versions.get(&version).ok_or(ReplayObstacle::NoHistory)?;
 
         // Temporary access can end, and `context.now` can pass a limit, between a group's statements.
-        let moment = |at| {
-            self.actors(group, at, removal).map(|it| (at, it)).ok_or(ReplayObstacle::NoHistory)
-        };
-        let mut moments = vec![moment(group.first_at)?, moment(group.last_at)?];
-        moments.dedup_by(|one, other| one.1 == other.1 && group.inputs.hour.is_empty());
+        let first_actors =
+            self.actors(group, group.first_at, removal).ok_or(ReplayObstacle::NoHistory)?;
+        let last_actors =
+            self.actors(group, group.last_at, removal).ok_or(ReplayObstacle::NoHistory)?;
+        let may_differ = first_actors != last_actors || !group.inputs.hour.is_empty();
+        let mut moments = vec![(group.first_at, first_actors)];
+        if may_differ {
+            moments.push((group.last_at, last_actors));
+        }
 
         let actors: Vec<_> = moments.iter().map(|(_, actors)| actors).collect();
-        let key = format!("{:?}", (number, actors, &group.inputs));
-        if let Some(known) = self.results.get(&key) {
-            return known.clone();
+        let cache_key = format!("{:?}", (version, actors, &group.inputs));
+        if let Some(cached) = self.results.get(&cache_key) {
+            return cached.clone();
         }
 
         let mut inputs = Vec::new();
         for (at, [past, current, proposed]) in moments {
-            let known = group.request_context(&past, at);
-            let contexts =
-                self.unrecorded.possible_contexts(known, past.principal.id.kind(), facts);
-            inputs.extend(contexts.into_iter().map(|context| ReplayInputs {
-                past_actor: past.clone(),
-                current_actor: current.clone(),
-                proposed_actor: proposed.clone(),
-                context,
-            }));
+            let recorded_context = group.request_context(&past, at);
+            let kind = past.principal.id.kind();
+            for context in self.unrecorded.possible_contexts(recorded_context, kind, facts) {
+                inputs.push(ReplayInputs {
+                    past_actor: past.clone(),
+                    current_actor: current.clone(),
+                    proposed_actor: proposed.clone(),
+                    context,
+                });
+            }
         }
 
         let databases = self.possible_databases(&group.inputs).ok_or(ReplayObstacle::NoHistory)?;
@@ -328,7 +333,7 @@ impl TrafficReplayer {
             }
         }
 
-        self.results.insert(key, result.clone());
+        self.results.insert(cache_key, result.clone());
         result
     }
 }

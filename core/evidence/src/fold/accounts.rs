@@ -36,17 +36,18 @@ impl AccountHistory {
 pub(super) struct AccountHistories(BTreeMap<String, AccountHistory>);
 
 pub(super) fn account_histories(events: &[TimedEvent]) -> AccountHistories {
-    let mut lives: BTreeMap<String, AccountHistory> = BTreeMap::new();
+    let mut histories: BTreeMap<String, AccountHistory> = BTreeMap::new();
     for event in events {
         let kind = event.body.kind.as_str();
         // `review-completed` tests that a listed membership is decided.
         if kind == "access_reviewed" || kind == "review_items_added" {
             let payload = event.payload();
-            let list = if kind == "access_reviewed" { "/accounts" } else { "/memberships" };
-            let accounts = payload.pointer(list).and_then(serde_json::Value::as_array);
+            let list_path = if kind == "access_reviewed" { "/accounts" } else { "/memberships" };
+            let accounts = payload.pointer(list_path).and_then(serde_json::Value::as_array);
             for account in accounts.into_iter().flatten() {
-                let life = lives.get_mut(json_str_at(account, "/id"));
-                life.into_iter().for_each(|life| life.reviewed.push(event.at));
+                if let Some(history) = histories.get_mut(json_str_at(account, "/id")) {
+                    history.reviewed.push(event.at);
+                }
             }
             continue;
         }
@@ -58,31 +59,32 @@ pub(super) fn account_histories(events: &[TimedEvent]) -> AccountHistories {
         let payload = event.payload();
         if kind == "principal_added" {
             let is_disabled = payload.pointer("/principal/disabled") == Some(&true.into());
-            let life = AccountHistory {
+            let history = AccountHistory {
                 added_at: event.at,
                 added_by: event.body.actor.clone(),
                 groups: join_commas(json_strings_at(&payload, "/principal/groups")),
                 on_behalf_of: json_str_at(&payload, "/principal/on_behalf_of").to_owned(),
                 reviewed: Vec::new(),
-                disabled: is_disabled.then_some((event.at, None)).into_iter().collect(),
+                disabled: if is_disabled { vec![(event.at, None)] } else { Vec::new() },
             };
-            lives.insert(json_str_at(&payload, "/principal/id").to_owned(), life);
+            histories.insert(json_str_at(&payload, "/principal/id").to_owned(), history);
             continue;
         }
 
-        let Some(life) = lives.get_mut(json_str_at(&payload, "/id")) else { continue };
-        let shut = life.disabled.last_mut().filter(|(_, enabled)| enabled.is_none());
-        match (kind, shut) {
-            ("principal_disabled", None) => life.disabled.push((event.at, None)),
-            ("principal_enabled", Some(shut)) => shut.1 = Some(event.at),
+        let Some(history) = histories.get_mut(json_str_at(&payload, "/id")) else { continue };
+        let ongoing_disablement =
+            history.disabled.last_mut().filter(|(_, enabled_at)| enabled_at.is_none());
+        match (kind, ongoing_disablement) {
+            ("principal_disabled", None) => history.disabled.push((event.at, None)),
+            ("principal_enabled", Some((_, enabled_at))) => *enabled_at = Some(event.at),
             ("principal_groups_set", _) => {
-                life.groups = join_commas(json_strings_at(&payload, "/groups"))
+                history.groups = join_commas(json_strings_at(&payload, "/groups"));
             }
             _ => {}
         }
     }
 
-    AccountHistories(lives)
+    AccountHistories(histories)
 }
 
 /// Returns one row per account created before the period ended.
@@ -93,47 +95,52 @@ pub(super) fn account_rows(
     names: &mut StringInterner,
 ) -> Vec<AccountRow> {
     let end = settings.period_end;
-    let mut row = |(principal, life): (&String, &AccountHistory)| {
+    let days_since = |at: Moment| end.micros_since(at).max(0) / DAY_US;
+
+    let mut rows = Vec::new();
+    for (principal, history) in lives.0.iter().filter(|(_, history)| history.added_at < end) {
         let leaver = sessions.leavers().find(principal).filter(|leaver| leaver.left_at < end);
         // A rehired user had to stay disabled only until the return date.
-        let until = leaver.and_then(|leaver| leaver.returned).map_or(end, |back| back.min(end));
-        let shut_at = life.disabled_since(until);
+        let absent_until = leaver.and_then(|leaver| leaver.returned).unwrap_or(end).min(end);
+        let disabled_at = history.disabled_since(absent_until);
 
-        let enabled = life.disabled.iter().filter_map(|(_, enabled)| *enabled);
-        let enabled = enabled.filter(|enabled| *enabled < end).max();
-        let used = [Some(life.added_at), enabled, sessions.last_use_before(principal, end)];
-        let used = used.into_iter().flatten().max().unwrap_or(end);
+        let mut hours_to_disable = None;
+        let mut sessions_after_leaving = 0;
+        if let Some(leaver) = leaver {
+            let count = sessions.count_leaver_sessions(principal, leaver.left_at, absent_until);
+            sessions_after_leaving = i64::try_from(count).unwrap_or(i64::MAX);
+            if let Some(disabled_at) = disabled_at {
+                let delay_micros = disabled_at.micros_since(leaver.left_at).max(0);
+                hours_to_disable =
+                    Some(delay_micros / HOUR_US + i64::from(delay_micros % HOUR_US > 0));
+            }
+        }
 
-        let hours = |left: Moment, shut: Moment| {
-            let taken = shut.micros_since(left).max(0);
-            taken / HOUR_US + i64::from(taken % HOUR_US > 0)
-        };
-        let reviewed = life.reviewed.iter().rfind(|at| **at < end).copied();
-        let after = |left| sessions.count_leaver_sessions(principal, left, until);
+        let enable_times = history.disabled.iter().filter_map(|(_, enabled_at)| *enabled_at);
+        let last_enabled_at = enable_times.filter(|at| *at < end).max();
+        let last_used_at = sessions.last_use_before(principal, end);
+        let activity_times = [Some(history.added_at), last_enabled_at, last_used_at];
+        let last_active_at = activity_times.into_iter().flatten().max().unwrap_or(end);
 
-        AccountRow {
+        let last_reviewed_at = history.reviewed.iter().rfind(|at| **at < end).copied();
+        let state_at_end =
+            if history.disabled_since(end).is_some() { "disabled" } else { "enabled" };
+
+        rows.push(AccountRow {
             principal: names.intern(principal),
             kind: names.intern(principal.split(':').next().unwrap_or_default()),
-            groups: names.intern(&life.groups),
-            on_behalf_of: names.intern(&life.on_behalf_of),
-            state_at_end: names.intern(if life.disabled_since(end).is_some() {
-                "disabled"
-            } else {
-                "enabled"
-            }),
-            added_at: life.added_at,
-            added_by: names.intern(&life.added_by),
-            disabled_at: shut_at,
-            idle_days: Some(end.micros_since(used).max(0) / DAY_US),
+            groups: names.intern(&history.groups),
+            on_behalf_of: names.intern(&history.on_behalf_of),
+            state_at_end: names.intern(state_at_end),
+            added_at: history.added_at,
+            added_by: names.intern(&history.added_by),
+            disabled_at,
+            idle_days: Some(days_since(last_active_at)),
             left_at: leaver.map(|leaver| leaver.left_at),
-            hours_to_disable: leaver.and_then(|leaver| Some(hours(leaver.left_at, shut_at?))),
-            sessions_after_leaving: leaver
-                .map_or(0, |leaver| i64::try_from(after(leaver.left_at)).unwrap_or(i64::MAX)),
-            review_age_days: Some(
-                end.micros_since(reviewed.unwrap_or(life.added_at)).max(0) / DAY_US,
-            ),
-        }
-    };
-
-    lives.0.iter().filter(|(_, life)| life.added_at < end).map(&mut row).collect()
+            hours_to_disable,
+            sessions_after_leaving,
+            review_age_days: Some(days_since(last_reviewed_at.unwrap_or(history.added_at))),
+        });
+    }
+    rows
 }

@@ -13,28 +13,35 @@ pub(super) fn deployment_rows(
     settings: &PeriodSettings,
     names: &mut StringInterner,
 ) -> Vec<DeploymentRow> {
-    let mut granted: HashMap<String, Moment> = HashMap::new();
+    let mut grant_times: HashMap<String, Moment> = HashMap::new();
     let mut rows: Vec<DeploymentRow> = Vec::new();
     for event in events {
-        let id = || json_str_at(&event.payload(), "/id").to_owned();
         match event.body.kind.as_str() {
-            "approval_granted" => _ = granted.entry(id()).or_insert(event.at),
-            "deployment_started" => rows.push(DeploymentRow {
-                approval_id: id().into(),
-                time: event.at,
-                actor_user: names.intern(&event.body.actor),
-                summary: json_str_at(&event.payload(), "/summary").into(),
-                granted_at: granted.get(&id()).copied(),
-                ends_at: Moment::from_micros(json_int_at(&event.payload(), "/until")),
-                outcome: None,
-            }),
+            "approval_granted" => {
+                let id = json_str_at(&event.payload(), "/id").to_owned();
+                grant_times.entry(id).or_insert(event.at);
+            }
+            "deployment_started" => {
+                let payload = event.payload();
+                let id = json_str_at(&payload, "/id");
+                rows.push(DeploymentRow {
+                    approval_id: id.into(),
+                    time: event.at,
+                    actor_user: names.intern(&event.body.actor),
+                    summary: json_str_at(&payload, "/summary").into(),
+                    granted_at: grant_times.get(id).copied(),
+                    ends_at: Moment::from_micros(json_int_at(&payload, "/until")),
+                    outcome: None,
+                });
+            }
             "deployment_ended" => {
-                let id = id();
-                for row in
-                    rows.iter_mut().filter(|it| it.outcome.is_none() && *it.approval_id == id)
-                {
-                    row.ends_at = row.ends_at.min(event.at);
-                    row.outcome = Some(json_str_at(&event.payload(), "/reason").into());
+                let payload = event.payload();
+                let id = json_str_at(&payload, "/id");
+                for row in &mut rows {
+                    if row.outcome.is_none() && &*row.approval_id == id {
+                        row.ends_at = row.ends_at.min(event.at);
+                        row.outcome = Some(json_str_at(&payload, "/reason").into());
+                    }
                 }
             }
             _ => {}

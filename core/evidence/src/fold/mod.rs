@@ -171,49 +171,51 @@ impl<'s> RecordFold<'s> {
     pub(crate) fn push(&mut self, line: impl Into<HashedLine>) -> Result<(), FoldError> {
         let (line, hash) = line.into().into_parts();
         let expected = self.tree.size();
-        let found = line.first_record_index();
-        if expected != found {
-            let after =
-                self.last_record_at.map_or_else(String::new, |at| format!(" after {}", at.short()));
-            return Err(FoldError::Order { expected, found, after });
+        let index = line.first_record_index();
+        if index != expected {
+            let after = match self.last_record_at {
+                Some(at) => format!(" after {}", at.short()),
+                None => String::new(),
+            };
+            return Err(FoldError::Order { expected, found: index, after });
         }
 
-        let read = |bytes: &[u8]| {
-            let reason = |error: writ_audit::DecodeError| error.to_string();
-            let unreadable = |reason| FoldError::Record { index: found, reason };
-            Record::decode(bytes).map_err(reason).map_err(unreadable)
+        let decode = |bytes: &[u8]| {
+            Record::decode(bytes)
+                .map_err(|error| FoldError::Record { index, reason: error.to_string() })
         };
-
         let (level, record) = match line {
-            RecordLine::Whole { record, .. } => {
-                match detachable::is_detachable_stripped(&record) {
-                    true => self.counts.stripped += 1,
-                    false => self.counts.complete += 1,
+            RecordLine::Whole { record: bytes, .. } => {
+                if detachable::is_detachable_stripped(&bytes) {
+                    self.counts.stripped += 1;
+                } else {
+                    self.counts.complete += 1;
                 }
-                (0, Some(read(&record)?))
+                let record = decode(&bytes)?;
+                (0, Some(record))
             }
-            RecordLine::Partial { record, .. } => {
-                let record = read(&record)?;
-                let kind = redaction::classify_redacted_record(&record, self.options.with_text);
-                *self
-                    .redacted_counts
-                    .entry(kind.ok_or(FoldError::Replaced(found))?)
-                    .or_default() += 1;
+            RecordLine::Partial { record: bytes, .. } => {
+                let record = decode(&bytes)?;
+                let kind = redaction::classify_redacted_record(&record, self.options.with_text)
+                    .ok_or(FoldError::Replaced(index))?;
+                *self.redacted_counts.entry(kind).or_default() += 1;
                 self.counts.redacted += 1;
                 (0, Some(record))
             }
-            RecordLine::Elsewhere { .. } if found >= self.start_index => {
-                return Err(FoldError::Hidden(found));
+            RecordLine::Elsewhere { .. } if index >= self.start_index => {
+                return Err(FoldError::Hidden(index));
             }
             RecordLine::Elsewhere { level, .. } => (level, None),
         };
 
-        self.tree.push(level, hash).ok_or(FoldError::Subtree(found))?;
+        self.tree.push(level, hash).ok_or(FoldError::Subtree(index))?;
         if self.root_sizes.contains(&self.tree.size()) {
             self.roots.insert(self.tree.size(), self.tree.root());
         }
 
-        record.into_iter().for_each(|record| self.apply_record(found, record));
+        if let Some(record) = record {
+            self.apply_record(index, record);
+        }
         Ok(())
     }
 

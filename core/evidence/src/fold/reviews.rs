@@ -60,14 +60,20 @@ pub(super) fn review_item_rows(
     names: &mut StringInterner,
 ) -> Vec<ReviewItemRow> {
     let mut items: Vec<TrackedItem> = Vec::new();
-    let mut by_member: HashMap<String, Vec<usize>> = HashMap::new();
+    let mut indices_by_member: HashMap<String, Vec<usize>> = HashMap::new();
     for event in events {
         match event.body.kind.as_str() {
-            "review_started" => items.iter_mut().for_each(TrackedItem::make_changes_final),
+            "review_started" => {
+                for item in &mut items {
+                    item.make_changes_final();
+                }
+            }
             "review_items_added" => {
                 let payload = event.payload();
-                let listed = payload.get("memberships").and_then(Value::as_array);
-                for membership in listed.into_iter().flatten().filter(|it| it.is_object()) {
+                let Some(memberships) = payload.get("memberships").and_then(Value::as_array) else {
+                    continue;
+                };
+                for membership in memberships.iter().filter(|membership| membership.is_object()) {
                     let id = json_str_at(membership, "/id");
                     let row = ReviewItemRow {
                         review: json_int_at(&payload, "/review"),
@@ -81,22 +87,27 @@ pub(super) fn review_item_rows(
                         need: None,
                         closed_at: None,
                     };
-                    by_member.entry(id.to_owned()).or_default().push(items.len());
+                    indices_by_member.entry(id.to_owned()).or_default().push(items.len());
                     items.push(TrackedItem { row, left_group_at: None, disabled_at: None });
                 }
             }
             kind if kind == "membership_reviewed" || kind.starts_with("principal_") => {
                 let payload = event.payload();
-                for at in by_member.get(json_str_at(&payload, "/id")).into_iter().flatten() {
-                    let item = items.get_mut(*at).into_iter();
-                    item.for_each(|item| item.apply_event(event, &payload, names));
+                let member = json_str_at(&payload, "/id");
+                let Some(indices) = indices_by_member.get(member) else { continue };
+                for &index in indices {
+                    if let Some(item) = items.get_mut(index) {
+                        item.apply_event(event, &payload, names);
+                    }
                 }
             }
             _ => {}
         }
     }
 
-    items.iter_mut().for_each(TrackedItem::make_changes_final);
+    for item in &mut items {
+        item.make_changes_final();
+    }
     let rows = items.into_iter().map(|item| item.row);
     rows.filter(|row| row.closed_at.is_none_or(|at| at >= settings.period_start)).collect()
 }

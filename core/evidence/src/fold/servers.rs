@@ -207,38 +207,45 @@ impl ServerReadings {
         }
 
         // The connections that a dead process opened after its last reading are unknown.
-        let last = self.readings.last().map_or(0, |reading| reading.at.micros());
-        let gone: Vec<Moment> = by_process
-            .values()
-            .filter_map(|own| own.last().filter(|reading| !reading.is_last))
-            .filter(|reading| reading.at.micros() + PRESUMED_DEAD_AFTER_US < last)
-            .map(|reading| reading.at)
-            .collect();
-
-        let mut segments: Vec<Vec<BypassBounds>> = Vec::new();
-        let mut before: Option<&CounterReading> = None;
-        for reading in self.readings.iter().filter(|reading| reading.server_count.is_some()) {
-            let server_count = saturating_i64(reading.server_count.unwrap_or(0));
-            let goes_on = before.is_some_and(|before| {
-                before.server_count <= reading.server_count
-                    && before.stats_reset_at == reading.stats_reset_at
-                    && !gone.iter().any(|at| *at >= before.at && *at < reading.at)
-            });
-            if !goes_on {
-                segments.push(Vec::new());
+        let latest_micros = self.readings.last().map_or(0, |reading| reading.at.micros());
+        let mut death_times: Vec<Moment> = Vec::new();
+        for process_readings in by_process.values() {
+            if let Some(latest) = process_readings.last()
+                && !latest.is_last
+                && latest.at.micros() + PRESUMED_DEAD_AFTER_US < latest_micros
+            {
+                death_times.push(latest.at);
             }
-            before = Some(reading);
-
-            let (opened_count, opened_max) =
-                edge_connection_count_bounds(&by_process, reading, &gone);
-            let lower = server_count - opened_max;
-            let upper_bound = server_count - opened_count;
-            let beyond =
-                BypassBounds { at: reading.at, server_count, opened_count, lower, upper_bound };
-            segments.last_mut().into_iter().for_each(|segment| segment.push(beyond));
         }
 
-        segments.iter_mut().for_each(|segment| tighten_bypass_bounds(segment));
+        let mut segments: Vec<Vec<BypassBounds>> = Vec::new();
+        let mut previous: Option<&CounterReading> = None;
+        for reading in &self.readings {
+            let Some(server_count) = reading.server_count else { continue };
+            let server_count = saturating_i64(server_count);
+            let (opened_count, opened_max) =
+                edge_connection_count_bounds(&by_process, reading, &death_times);
+            let lower = server_count - opened_max;
+            let upper_bound = server_count - opened_count;
+            let bounds =
+                BypassBounds { at: reading.at, server_count, opened_count, lower, upper_bound };
+
+            let continues_segment = previous.is_some_and(|previous| {
+                previous.server_count <= reading.server_count
+                    && previous.stats_reset_at == reading.stats_reset_at
+                    && !death_times.iter().any(|at| *at >= previous.at && *at < reading.at)
+            });
+            if continues_segment && let Some(segment) = segments.last_mut() {
+                segment.push(bounds);
+            } else {
+                segments.push(vec![bounds]);
+            }
+            previous = Some(reading);
+        }
+
+        for segment in &mut segments {
+            tighten_bypass_bounds(segment);
+        }
         segments
     }
 }
@@ -308,39 +315,50 @@ fn reconcile_daily_connections(
     };
 
     // Use the first reading after each end of the day, or else the last reading.
-    let all = || (0..).zip(segments).flat_map(|(n, s)| s.iter().map(move |beyond| (n, *beyond)));
-    let place = |at: Moment| all().find(|(_, beyond)| beyond.at >= at).or_else(|| all().last());
-    let (Some((first, begin)), Some((last, end))) = (place(from), place(to)) else {
-        return unknown;
-    };
+    let Some((begin_segment, begin)) = first_bounds_from(segments, from) else { return unknown };
+    let Some((end_segment, end)) = first_bounds_from(segments, to) else { return unknown };
 
     let begins_late = begin.at > from.plus_micros(PRESUMED_DEAD_AFTER_US)
-        && all().all(|(_, its)| its.at >= begin.at);
-    if begins_late || end.at < to.plus_micros(-PRESUMED_DEAD_AFTER_US) || begin.at >= to {
+        && segments.iter().flatten().all(|bounds| bounds.at >= begin.at);
+    let ends_early = end.at < to.plus_micros(-PRESUMED_DEAD_AFTER_US);
+    if begins_late || ends_early || begin.at >= to {
         return unknown;
     }
-    if first != last {
+    if begin_segment != end_segment {
         return ServerDay { counter_reset: Some(true), ..unknown };
     }
 
     let counted = end.server_count - begin.server_count;
-    let known = ServerDay { counted_by_server: Some(counted), ..unknown };
+    let counted_day = ServerDay { counted_by_server: Some(counted), ..unknown };
     // Contradictory bounds indicate a pooler between the edges and the server.
     if begin.lower > begin.upper_bound || end.lower > end.upper_bound {
         let opened = end.opened_count - begin.opened_count;
         let is_pooled = counted < opened;
-        return ServerDay {
-            opened_by_edges: Some(opened),
-            counter_reset: is_pooled.then_some(false),
-            ..known
-        };
+        let counter_reset = if is_pooled { Some(false) } else { None };
+        return ServerDay { opened_by_edges: Some(opened), counter_reset, ..counted_day };
     }
 
-    let more = (end.lower - begin.upper_bound).max(0);
+    let bypassed_min = (end.lower - begin.upper_bound).max(0);
+    let bypassed_max = end.upper_bound - begin.lower;
+    let opened = counted - bypassed_min;
     ServerDay {
-        opened_by_edges: Some(counted - more),
-        uncertain: (end.upper_bound - begin.lower - more).clamp(0, counted - more),
+        opened_by_edges: Some(opened),
+        uncertain: (bypassed_max - bypassed_min).clamp(0, opened),
         counter_reset: Some(false),
-        ..known
+        ..counted_day
     }
+}
+
+/// Returns the first bounds at or after `at`, or else the last ones, with their segment's index.
+fn first_bounds_from(segments: &[Vec<BypassBounds>], at: Moment) -> Option<(usize, BypassBounds)> {
+    let mut latest = None;
+    for (index, segment) in segments.iter().enumerate() {
+        for bounds in segment {
+            latest = Some((index, *bounds));
+            if bounds.at >= at {
+                return latest;
+            }
+        }
+    }
+    latest
 }

@@ -99,47 +99,55 @@ impl StreamFold {
         settings: &PeriodSettings,
         is_day: bool,
     ) -> Vec<StreamRow> {
-        let name =
-            |source: &str| source.split(STREAM_SEPARATOR).next().unwrap_or(source).to_owned();
-        let mut latest: BTreeMap<String, i64> = BTreeMap::new();
+        let mut latest_by_edge: BTreeMap<&str, i64> = BTreeMap::new();
         for (source, stream) in &self.totals {
-            let known = latest.entry(name(source)).or_default();
-            *known = stream.latest.max(*known);
+            let latest = latest_by_edge.entry(edge_of_source(source)).or_default();
+            *latest = stream.latest.max(*latest);
         }
 
-        let none = BTreeMap::new();
-        let end = settings.period_end;
+        let no_streams = BTreeMap::new();
         let streams = if is_day {
-            self.days.get(&settings.period_start).unwrap_or(&none)
+            self.days.get(&settings.period_start).unwrap_or(&no_streams)
         } else {
             &self.totals
         };
 
-        // A removed edge cannot report anything later.
-        let reaches = |edge: &str| {
-            let gone = |edge: &Edge| edge.removed.is_some_and(|at| at < end);
-            let known = edges.get(edge)?;
-            Some(gone(known) || latest.get(edge).is_some_and(|last| *last >= end.micros()))
+        let end = settings.period_end;
+        let reaches_period_end = |name: &str| {
+            let edge = edges.get(name)?;
+            // A removed edge cannot report anything later.
+            let is_removed = edge.removed.is_some_and(|at| at < end);
+            let has_reported =
+                latest_by_edge.get(name).is_some_and(|latest| *latest >= end.micros());
+            Some(is_removed || has_reported)
         };
-
-        let row = |source: &str, stream: &StreamCount| StreamRow {
+        let to_row = |source: &str, stream: &StreamCount| StreamRow {
             source: source.into(),
             first_seq: stream.first_seq,
             last_seq: stream.last_seq,
             records: stream.records,
             lost: stream.lost,
             unclean_starts: stream.unclean_starts,
-            reaches_period_end: reaches(&name(source)),
+            reaches_period_end: reaches_period_end(edge_of_source(source)),
         };
-        let mut rows: Vec<StreamRow> = streams.iter().map(|(source, s)| row(source, s)).collect();
 
-        let empty = StreamCount { first_seq: 1, ..StreamCount::default() };
-        let here: BTreeSet<String> = streams.keys().map(|source| name(source)).collect();
-        let is_silent = |(edge, known): &(&String, &Edge)| {
-            let was_gone = known.removed.is_some_and(|at| at < settings.period_start);
-            !was_gone && known.enrolled < end && !here.contains(*edge)
-        };
-        rows.extend(edges.iter().filter(is_silent).map(|(edge, _)| row(edge, &empty)));
+        let mut rows = Vec::new();
+        let mut reporting_edges = BTreeSet::new();
+        for (source, stream) in streams {
+            rows.push(to_row(source, stream));
+            reporting_edges.insert(edge_of_source(source));
+        }
+
+        let empty_stream = StreamCount { first_seq: 1, ..StreamCount::default() };
+        for (name, edge) in edges {
+            let was_removed_before = edge.removed.is_some_and(|at| at < settings.period_start);
+            if !was_removed_before
+                && edge.enrolled < end
+                && !reporting_edges.contains(name.as_str())
+            {
+                rows.push(to_row(name, &empty_stream));
+            }
+        }
 
         rows
     }
@@ -171,6 +179,11 @@ pub(super) fn enrolled_edges(events: &[TimedEvent]) -> BTreeMap<String, Edge> {
         }
     }
     edges
+}
+
+/// Returns the name of the edge that writes the stream `source`.
+fn edge_of_source(source: &str) -> &str {
+    source.split(STREAM_SEPARATOR).next().unwrap_or(source)
 }
 
 #[cfg(test)]

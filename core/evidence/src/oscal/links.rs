@@ -57,28 +57,28 @@ impl<'p> LinkChecker<'p> {
     /// Returns the errors in one document.
     pub(crate) fn check_document(&mut self, document: &Value) -> Vec<String> {
         self.errors.clear();
-        let mut all = Vec::new();
-        visit_fields(document, &mut |name, value| all.push((name, value)));
+        let mut fields = Vec::new();
+        visit_fields(document, &mut |name, value| fields.push((name, value)));
 
-        let texts = all.iter().filter_map(|(name, value)| Some((*name, value.as_str()?)));
-        for (name, text) in texts {
-            self.check_string_field(name, text);
+        for &(name, value) in &fields {
+            if let Some(text) = value.as_str() {
+                self.check_string_field(name, text);
+            }
         }
 
-        for (name, value) in all {
+        for (name, value) in fields {
+            let elements = value.as_array().map(Vec::as_slice).unwrap_or_default();
             match name {
-                "rlinks" => value
-                    .as_array()
-                    .into_iter()
-                    .flatten()
-                    .for_each(|link| self.check_file_hash(link)),
+                "rlinks" => {
+                    for link in elements {
+                        self.check_file_hash(link);
+                    }
+                }
                 "methods" => self.check_assessment_methods(value),
                 "results" => {
-                    value
-                        .as_array()
-                        .into_iter()
-                        .flatten()
-                        .for_each(|result| self.check_result_not_empty(result));
+                    for result in elements {
+                        self.check_result_not_empty(result);
+                    }
                 }
                 _ => {}
             }

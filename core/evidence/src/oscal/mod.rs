@@ -328,41 +328,49 @@ impl DocumentBuilder<'_> {
 
     /// Returns a control's findings. One failed test fails its objectives; satisfying them requires every test to pass.
     fn control_findings(&self, control: &Control) -> Vec<Value> {
-        let all: Vec<Option<&TestResult>> =
-            control.tests.iter().map(|id| self.evidence.result(id)).collect();
-        let conclusive: Vec<&TestResult> = all
+        let results: Vec<&TestResult> =
+            control.tests.iter().filter_map(|id| self.evidence.result(id)).collect();
+        let conclusive: Vec<&TestResult> = results
             .iter()
-            .flatten()
             .copied()
-            .filter(|o| matches!(o.status, TestStatus::NoExceptions | TestStatus::ExceptionsNoted))
+            .filter(|result| {
+                matches!(result.status, TestStatus::NoExceptions | TestStatus::ExceptionsNoted)
+            })
             .collect();
+        let review_count = results.iter().filter(|result| result.kind == TestKind::Review).count();
 
-        let failed = conclusive.iter().any(|outcome| !outcome.findings.items.is_empty());
-        let reviews = all.iter().flatten().filter(|o| o.kind == TestKind::Review).count();
-        let whole = conclusive.len() + reviews == all.len() && !conclusive.is_empty();
-        if !failed && (!whole || !self.evidence.integrity_errors.is_empty()) {
+        let has_failed = conclusive.iter().any(|result| !result.findings.items.is_empty());
+        let is_fully_tested =
+            !conclusive.is_empty() && conclusive.len() + review_count == control.tests.len();
+        let (state, reason) = if has_failed {
+            ("not-satisfied", "fail")
+        } else if is_fully_tested && self.evidence.integrity_errors.is_empty() {
+            ("satisfied", "pass")
+        } else {
             return Vec::new();
-        }
+        };
 
-        let (state, reason) =
-            if failed { ("not-satisfied", "fail") } else { ("satisfied", "pass") };
-        let observed = |o: &&TestResult| json!({"observation-uuid": self.uuid_for(&format!("observation {}", o.id))});
-        let related: Vec<Value> = conclusive.iter().map(observed).collect();
-        let limit = match control.limit.as_str() {
+        let mut observations = Vec::new();
+        for result in &conclusive {
+            let uuid = self.uuid_for(&format!("observation {}", result.id));
+            observations.push(json!({"observation-uuid": uuid}));
+        }
+        let limitation = match control.limit.as_str() {
             "" => "Applies only to databases accessed through Writ".to_owned(),
             limit => format!("Applies only to databases accessed through Writ; {limit}"),
         };
 
-        let finding = |objective: String| {
-            json!({
+        let mut findings = Vec::new();
+        for objective in control_objectives(control) {
+            findings.push(json!({
                 "uuid": self.uuid_for(&format!("finding {objective}")),
                 "title": objective,
-                "description": limit,
+                "description": limitation,
                 "target": {"type": "objective-id", "target-id": objective, "status": {"state": state, "reason": reason}},
-                "related-observations": related,
-            })
-        };
-        control_objectives(control).into_iter().map(finding).collect()
+                "related-observations": observations,
+            }));
+        }
+        findings
     }
 
     fn file_resource(&self, file: &ManifestEntry) -> Value {

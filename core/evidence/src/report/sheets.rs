@@ -99,7 +99,7 @@ fn findings_sheet(evidence: &Evidence) -> Sheet {
     ];
     let mut sheet = Sheet::with_header("findings", &columns);
 
-    let mut left = 0;
+    let mut omitted_count = 0;
     for TestResult { id, finding, kind, findings, details, .. } in &evidence.results {
         let kind = match kind {
             TestKind::Completeness => "Gap",
@@ -118,10 +118,10 @@ fn findings_sheet(evidence: &Evidence) -> Sheet {
                 detail.response.as_ref().map_or(SheetCell::Empty, text_cell),
             ]);
         }
-        left += details.len().saturating_sub(ROWS_MAX);
+        omitted_count += details.len().saturating_sub(ROWS_MAX);
     }
 
-    add_omitted_count_row(&mut sheet, left, "results.json");
+    add_omitted_count_row(&mut sheet, omitted_count, "results.json");
     sheet
 }
 

@@ -42,40 +42,46 @@ pub(super) fn report_identification_fields(evidence: &Evidence) -> Vec<SummaryFi
 
 /// Returns the overall conclusion: a verdict, then the reason for it.
 pub(super) fn overall_conclusion(evidence: &Evidence) -> RichText {
+    if !evidence.integrity_errors.is_empty() {
+        let reason = " The audit log does not match its signed checkpoints.";
+        return vec![
+            styled_span(TextStyle::Bad, "No conclusion."),
+            styled_span(TextStyle::Plain, reason),
+        ];
+    }
+
     let tests = || evidence.results_of_kind(TestKind::Exception);
     let tested = tests().filter(|test| test.findings.cases > 0).count();
+    let passed = tests().filter(|test| test.status == TestStatus::NoExceptions).count();
     let failed = tests().filter(|test| test.status == TestStatus::ExceptionsNoted).count();
     let is_complete = evidence.completeness_gaps().is_empty();
 
-    let (tone, verdict) = match (failed, tested) {
-        _ if !evidence.integrity_errors.is_empty() => {
-            let reason = " The audit log does not match its signed checkpoints.";
-            return vec![
-                styled_span(TextStyle::Bad, "No conclusion."),
-                styled_span(TextStyle::Plain, reason),
-            ];
-        }
-        (1.., _) => (TextStyle::Bad, "Exceptions noted."),
-        (0, 0) => (TextStyle::Look, "No conclusion."),
-        (0, _) if is_complete => (TextStyle::Good, "No exceptions noted."),
-        (0, _) => (TextStyle::Look, "Qualified: the evidence is incomplete."),
+    let (tone, verdict) = if failed > 0 {
+        (TextStyle::Bad, "Exceptions noted.")
+    } else if tested == 0 {
+        (TextStyle::Look, "No conclusion.")
+    } else if is_complete {
+        (TextStyle::Good, "No exceptions noted.")
+    } else {
+        (TextStyle::Look, "Qualified: the evidence is incomplete.")
     };
 
-    let passed = tests().filter(|test| test.status == TestStatus::NoExceptions).count();
-    let tests = format_count_with_noun(tested, "control test", "control tests");
+    let total = format_count_with_noun(tested, "control test", "control tests");
     let mut reason = match evidence.exception_count() {
         0 if tested == 0 => " No control test had occurrences to test.".to_owned(),
-        0 => format!(" {passed} of {tests} passed."),
-        all => {
-            let exceptions = format_count_with_noun(all, "exception", "exceptions");
-            format!(" {passed} of {tests} passed, and {failed} failed with {exceptions}.")
+        0 => format!(" {passed} of {total} passed."),
+        count => {
+            let exceptions = format_count_with_noun(count, "exception", "exceptions");
+            format!(" {passed} of {total} passed, and {failed} failed with {exceptions}.")
         }
     };
-    reason.push_str(if is_complete {
-        " No gaps were found in the audit log."
+    if is_complete {
+        reason.push_str(" No gaps were found in the audit log.");
     } else {
-        " The audit log may not cover all database activity; see Completeness below."
-    });
+        reason.push_str(
+            " The audit log may not cover all database activity; see Completeness below.",
+        );
+    }
 
     vec![styled_span(tone, verdict), styled_span(TextStyle::Plain, reason)]
 }

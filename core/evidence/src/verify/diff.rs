@@ -71,22 +71,23 @@ impl<'f> FileComparer<'f> {
 
     /// Returns the differences.
     pub(super) fn finish(mut self) -> Vec<String> {
-        match (self.next_stored_line(), self.missing.take()) {
-            (Some(line), Some((first, _))) => {
+        let stored_line = self.next_stored_line();
+        let missing = self.missing.take();
+
+        match (stored_line, missing) {
+            (Some(line), Some((expected, _))) => {
                 // Show the text from shortly before the first difference.
-                let same = line.iter().zip(&first).take_while(|(one, other)| one == other).count();
-                let from = same.saturating_sub(SHOWN_CHARS_MAX * 3 / 4);
-                let [line, first] =
-                    [line, first].map(|its| quote_truncated(its.get(from..).unwrap_or_default()));
+                let common_length =
+                    line.iter().zip(&expected).take_while(|(one, other)| one == other).count();
+                let from = common_length.saturating_sub(SHOWN_CHARS_MAX * 3 / 4);
+                let line = quote_truncated(line.get(from..).unwrap_or_default());
+                let expected = quote_truncated(expected.get(from..).unwrap_or_default());
                 self.differences
-                    .push(format!("line {} is {line}, expected {first}", self.line_number));
+                    .push(format!("line {} is {line}, expected {expected}", self.line_number));
             }
             (Some(line), None) => {
-                self.differences.push(format!(
-                    "unexpected line {}: {}",
-                    self.line_number,
-                    quote_truncated(&line)
-                ));
+                let line = quote_truncated(&line);
+                self.differences.push(format!("unexpected line {}: {line}", self.line_number));
             }
             (None, missing) => {
                 self.missing = missing;

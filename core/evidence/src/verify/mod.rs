@@ -204,9 +204,9 @@ fn check_file_hashes(
     listed: &[ManifestEntry],
     verdict: &mut VerificationReport,
 ) -> io::Result<()> {
-    let there: BTreeSet<String> = files.names()?.into_iter().collect();
+    let present_names: BTreeSet<String> = files.names()?.into_iter().collect();
     for entry in listed {
-        if !there.contains(&entry.name) {
+        if !present_names.contains(&entry.name) {
             verdict.add_failure(&entry.name, "file is missing");
             continue;
         }
@@ -232,12 +232,12 @@ fn check_file_hashes(
         }
     }
 
-    let own = [MANIFEST_FILE, MANIFEST_HASH_FILE];
-    let is_listed = |name: &&String| {
-        own.contains(&name.as_str()) || listed.iter().any(|entry| entry.name == **name)
-    };
-    for name in there.iter().filter(|name| !is_listed(name)) {
-        verdict.add_failure(name, "file does not belong to the pack");
+    for name in &present_names {
+        let is_manifest = [MANIFEST_FILE, MANIFEST_HASH_FILE].contains(&name.as_str());
+        let is_listed = listed.iter().any(|entry| entry.name == *name);
+        if !is_manifest && !is_listed {
+            verdict.add_failure(name, "file does not belong to the pack");
+        }
     }
     Ok(())
 }
@@ -291,30 +291,34 @@ pub(crate) fn for_each_record(
 
 /// Feeds the records to `fold`, decompressing and hashing them on a second thread.
 fn feed_records_to_fold(files: &dyn PackFiles, fold: &mut RecordFold<'_>) -> Result<(), String> {
-    let (send, parts) = mpsc::sync_channel(2);
-    let read = move || {
-        let mut part = Vec::new();
-        let mut bytes = 0;
-        let read = for_each_record(files, |line| {
-            bytes += size_of::<HashedLine>() + line.record_bytes().len();
-            part.push(HashedLine::from(line));
-            if bytes < BATCH_BYTES {
+    let (sender, batches) = mpsc::sync_channel(2);
+    let read_batches = move || {
+        let mut batch = Vec::new();
+        let mut batch_bytes = 0;
+        let result = for_each_record(files, |line| {
+            batch_bytes += size_of::<HashedLine>() + line.record_bytes().len();
+            batch.push(HashedLine::from(line));
+            if batch_bytes < BATCH_BYTES {
                 return Ok(());
             }
-            bytes = 0;
-            send.send(std::mem::take(&mut part)).map_err(|error| error.to_string())
+
+            batch_bytes = 0;
+            let full_batch = std::mem::take(&mut batch);
+            sender.send(full_batch).map_err(|error| error.to_string())
         });
+
         // If the receiver is gone, it has already reported an error.
-        let _taken = send.send(part);
-        read
+        let _taken = sender.send(batch);
+        result
     };
 
     thread::scope(|scope| {
-        let reading = scope.spawn(read);
-        for (number, line) in (1_u64..).zip(parts.into_iter().flatten()) {
+        let reader = scope.spawn(read_batches);
+        let lines = batches.into_iter().flatten();
+        for (number, line) in (1_u64..).zip(lines) {
             fold.push(line).map_err(|error| format!("line {number}: {error}"))?;
         }
-        join_thread(reading)
+        join_thread(reader)
     })
 }
 
@@ -334,22 +338,27 @@ fn fold_and_verify_records(
     }
 
     let evidence = Evidence::new(manifest.setup.clone(), seals.clone(), fold.finish());
-    evidence.integrity_errors.iter().for_each(|doubt| verdict.add_failure(RECORDS_FILE, doubt));
+    for error in &evidence.integrity_errors {
+        verdict.add_failure(RECORDS_FILE, error);
+    }
 
     if !trusted.keys.is_empty() {
-        seals
-            .check_signatures(trusted.keys)
-            .iter()
-            .for_each(|doubt| verdict.add_failure(MANIFEST_FILE, doubt));
+        let signature_errors = seals.check_signatures(trusted.keys);
+        for error in &signature_errors {
+            verdict.add_failure(MANIFEST_FILE, error);
+        }
     }
-    match trusted.witnesses.map(|policy| seals.check_cosignatures(policy)).transpose() {
-        Ok(cosigned) => verdict.cosigned = cosigned,
-        Err(reason) => verdict.add_failure(MANIFEST_FILE, reason),
+
+    let cosignature_check = trusted.witnesses.map(|policy| seals.check_cosignatures(policy));
+    match cosignature_check {
+        Some(Ok(cosigned)) => verdict.cosigned = Some(cosigned),
+        Some(Err(reason)) => verdict.add_failure(MANIFEST_FILE, reason),
+        None => verdict.cosigned = None,
     }
 
     for anchor in trusted.anchors {
-        if let Some(what) = describe_anchor_mismatch(&evidence, anchor) {
-            verdict.add_failure(RECORDS_FILE, what);
+        if let Some(mismatch) = describe_anchor_mismatch(&evidence, anchor) {
+            verdict.add_failure(RECORDS_FILE, mismatch);
         }
     }
 
@@ -373,8 +382,11 @@ fn describe_anchor_mismatch(evidence: &Evidence, anchor: &Anchor) -> Option<Stri
         ));
     }
 
+    if *records == 0 {
+        return None;
+    }
+
     match evidence.roots.get(records) {
-        _ if *records == 0 => None,
         Some(found) if found == root => None,
         Some(_) => Some(format!("the log does not extend {label}: its history was rewritten")),
         None => Some(format!(

@@ -281,43 +281,21 @@ impl Impact {
     /// Returns the report as titled lists of sentences. Empty lists are omitted.
     #[must_use]
     pub fn sections(&self) -> Vec<(&'static str, Vec<String>)> {
-        let write = |WrittenTable { cause, table, via }: &WrittenTable| {
-            let table = display_name(table);
-            let via = display_name(via.as_deref().unwrap_or(""));
-            match cause {
-                WriteCause::Direct => table,
-                WriteCause::ForeignKey => format!("{table}, by a foreign key to {via}"),
-                WriteCause::Trigger => format!("{table}, by a trigger on {via}"),
-            }
-        };
-        let view = |DependentView { view, reads }: &DependentView| {
-            format!("{} reads {}", display_name(view), display_name(reads))
-        };
-        let flow = |SensitiveFlow { column, tag, into, masked }: &SensitiveFlow| {
-            let how = if *masked { "masked" } else { "unmasked" };
-            format!("copies {} ({tag}, {how}) into {}", display_name(column), display_name(into))
-        };
-        let lock = |TableLock { table, mode, rewrites }: &TableLock| {
-            let blocks = match mode.as_str() {
-                "ACCESS EXCLUSIVE" => "reads and writes",
-                "SHARE UPDATE EXCLUSIVE" => "only DDL and VACUUM",
-                _ => "writes",
-            };
-            let rewrite = if *rewrites { "rewrites" } else { "does not rewrite" };
-            format!("{mode} on {}: blocks {blocks}, and {rewrite} the table", display_name(table))
-        };
+        let mut incomplete = Vec::new();
+        if self.truncated {
+            incomplete.push(format!("lists are cut off after {ENTRIES_MAX} entries"));
+        }
 
-        let cut = self.truncated.then(|| format!("lists are cut off after {ENTRIES_MAX} entries"));
-        let all = [
+        let sections = [
             ("Dry run", self.describe_dry_run()),
             ("Limit", self.describe_limit()),
-            ("Writes", self.writes.iter().map(write).collect()),
-            ("Dependent views", self.views.iter().map(view).collect()),
-            ("Sensitive data", self.flows.iter().map(flow).collect()),
-            ("Locks", self.locks.iter().map(lock).collect()),
-            ("Incomplete", cut.into_iter().collect()),
+            ("Writes", self.writes.iter().map(describe_written_table).collect()),
+            ("Dependent views", self.views.iter().map(describe_dependent_view).collect()),
+            ("Sensitive data", self.flows.iter().map(describe_sensitive_flow).collect()),
+            ("Locks", self.locks.iter().map(describe_table_lock).collect()),
+            ("Incomplete", incomplete),
         ];
-        all.into_iter().filter(|(_, lines)| !lines.is_empty()).collect()
+        sections.into_iter().filter(|(_, lines)| !lines.is_empty()).collect()
     }
 
     fn describe_limit(&self) -> Vec<String> {
@@ -351,6 +329,39 @@ impl Impact {
             .map(|(name, rows)| format!("{}: {}", display_name(name), rows.describe()))
             .collect()
     }
+}
+
+/// Names a written table, and what causes the write.
+fn describe_written_table(WrittenTable { cause, table, via }: &WrittenTable) -> String {
+    let table = display_name(table);
+    let via = display_name(via.as_deref().unwrap_or(""));
+    match cause {
+        WriteCause::Direct => table,
+        WriteCause::ForeignKey => format!("{table}, by a foreign key to {via}"),
+        WriteCause::Trigger => format!("{table}, by a trigger on {via}"),
+    }
+}
+
+/// Says which table a view reads.
+fn describe_dependent_view(DependentView { view, reads }: &DependentView) -> String {
+    format!("{} reads {}", display_name(view), display_name(reads))
+}
+
+/// Says where a sensitive column is copied, and whether it is masked.
+fn describe_sensitive_flow(SensitiveFlow { column, tag, into, masked }: &SensitiveFlow) -> String {
+    let masking = if *masked { "masked" } else { "unmasked" };
+    format!("copies {} ({tag}, {masking}) into {}", display_name(column), display_name(into))
+}
+
+/// Says what a lock blocks, and whether the table is rewritten.
+fn describe_table_lock(TableLock { table, mode, rewrites }: &TableLock) -> String {
+    let blocks = match mode.as_str() {
+        "ACCESS EXCLUSIVE" => "reads and writes",
+        "SHARE UPDATE EXCLUSIVE" => "only DDL and VACUUM",
+        _ => "writes",
+    };
+    let rewrite = if *rewrites { "rewrites" } else { "does not rewrite" };
+    format!("{mode} on {}: blocks {blocks}, and {rewrite} the table", display_name(table))
 }
 
 #[cfg(test)]

@@ -113,35 +113,42 @@ fn validate_name_syntax(name: &str) -> Result<(), TemplateError> {
 impl Template {
     /// Checks the names and the limits. The error says what to correct.
     pub fn validate(&self) -> Result<(), TemplateError> {
-        [&self.name]
-            .into_iter()
-            .chain(&self.parameters)
-            .try_for_each(|name| validate_name_syntax(name))?;
+        validate_name_syntax(&self.name)?;
+        for parameter in &self.parameters {
+            validate_name_syntax(parameter)?;
+        }
+        if RESERVED_NAMES.contains(&self.name.as_str()) {
+            return Err(TemplateError::ReservedName(self.name.clone()));
+        }
 
-        let users = self.groups.len() + self.principals.len();
-        let distinct: BTreeSet<&String> = self.parameters.iter().collect();
-        let problem = if RESERVED_NAMES.contains(&self.name.as_str()) {
-            TemplateError::ReservedName(self.name.clone())
-        } else if distinct.len() < self.parameters.len()
-            || self.parameters.iter().any(|name| name == "idempotency_key")
-        {
-            TemplateError::ParameterConflict
-        } else if self.description.len() > DESCRIPTION_BYTES_MAX {
-            TemplateError::DescriptionTooLong
-        } else if self.rows_max == 0 {
-            TemplateError::ZeroRows
-        } else if !(1..=RUNS_PER_HOUR_MAX).contains(&self.runs_per_hour) {
-            TemplateError::RateOutOfRange
-        } else if self.lifetime.0 == 0 || self.lifetime > LIFETIME_MAX {
-            TemplateError::LifetimeOutOfRange
-        } else if users == 0 {
-            TemplateError::NoUsers
-        } else if users.max(self.parameters.len()).max(self.search_path.len()) > LIST_ITEMS_MAX {
-            TemplateError::ListTooLong
-        } else {
-            return Ok(());
-        };
-        Err(problem)
+        let distinct_parameters: BTreeSet<&String> = self.parameters.iter().collect();
+        let has_duplicate = distinct_parameters.len() < self.parameters.len();
+        if has_duplicate || self.parameters.iter().any(|name| name == "idempotency_key") {
+            return Err(TemplateError::ParameterConflict);
+        }
+
+        if self.description.len() > DESCRIPTION_BYTES_MAX {
+            return Err(TemplateError::DescriptionTooLong);
+        }
+        if self.rows_max == 0 {
+            return Err(TemplateError::ZeroRows);
+        }
+        if !(1..=RUNS_PER_HOUR_MAX).contains(&self.runs_per_hour) {
+            return Err(TemplateError::RateOutOfRange);
+        }
+        if self.lifetime.0 == 0 || self.lifetime > LIFETIME_MAX {
+            return Err(TemplateError::LifetimeOutOfRange);
+        }
+
+        let user_count = self.groups.len() + self.principals.len();
+        if user_count == 0 {
+            return Err(TemplateError::NoUsers);
+        }
+        let longest_list = user_count.max(self.parameters.len()).max(self.search_path.len());
+        if longest_list > LIST_ITEMS_MAX {
+            return Err(TemplateError::ListTooLong);
+        }
+        Ok(())
     }
 
     /// Returns true if the actor, and every principal that it acts for, may use the template.

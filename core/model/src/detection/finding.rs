@@ -124,23 +124,31 @@ impl<'r> FindingCollector<'r> {
             let chars = value(column).unwrap_or_default().chars().take(chars_max);
             chars.map(|c| if c.is_control() { ' ' } else { c }).collect::<String>()
         };
-        let lists = ["subject", "on_behalf_of", "involved"].into_iter().filter_map(&value);
-        let involved = lists.flat_map(|it| it.split(',')).flat_map(str::parse).take(LINKS_MAX);
+
+        let principal_lists =
+            ["subject", "on_behalf_of", "involved"].into_iter().filter_map(&value);
+        let principal_names = principal_lists.flat_map(|list| list.split(','));
+        let involved = principal_names.flat_map(str::parse).take(LINKS_MAX).collect();
+        let database = text("database", VALUE_CHARS_MAX);
+
         let finding = Finding {
-            key: self.rule.key.iter().map(|it| text(it, VALUE_CHARS_MAX)).collect(),
+            key: self.rule.key.iter().map(|column| text(column, VALUE_CHARS_MAX)).collect(),
             summary: text("summary", SUMMARY_CHARS_MAX),
-            subject: value("subject").and_then(|it| it.parse().ok()),
-            involved: involved.collect(),
-            environment: value("environment").and_then(|it| it.parse().ok()),
-            database: Some(text("database", VALUE_CHARS_MAX)).filter(|it| !it.is_empty()),
+            subject: value("subject").and_then(|id| id.parse().ok()),
+            involved,
+            environment: value("environment").and_then(|name| name.parse().ok()),
+            database: if database.is_empty() { None } else { Some(database) },
             at,
-            count: value("occurrences").and_then(|it| it.parse().ok()).unwrap_or(1),
+            count: value("occurrences").and_then(|count| count.parse().ok()).unwrap_or(1),
             records: value("lake_index").into_iter().flat_map(str::parse).collect(),
             sessions: value("session_id").into_iter().flat_map(str::parse).collect(),
         };
 
-        let known = self.findings.entry(finding.key.clone());
-        known.and_modify(|it| it.merge(&finding)).or_insert(finding);
+        if let Some(earlier) = self.findings.get_mut(&finding.key) {
+            earlier.merge(&finding);
+        } else {
+            self.findings.insert(finding.key.clone(), finding);
+        }
     }
 
     /// Returns the findings, oldest first.

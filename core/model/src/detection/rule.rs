@@ -123,14 +123,13 @@ impl DetectionRule {
         }
 
         let settings = parse_settings(text)?;
-        let find = |name: &str| settings.iter().find(|it| it.0 == name).map(|it| it.1);
-        let require = |name: &str| {
-            find(name).filter(|it| !it.is_empty()).ok_or_else(|| {
-                format!("the setting `{name}` is missing; add a line `-- {name}: …` at the top")
-            })
-        };
-        let list = |text: &str| -> Vec<String> {
-            text.split(',').map(|it| it.trim().to_owned()).collect()
+        let find =
+            |name: &str| settings.iter().find(|(key, _)| *key == name).map(|(_, value)| *value);
+        let require = |name: &str| match find(name) {
+            Some(value) if !value.is_empty() => Ok(value),
+            _ => Err(format!(
+                "the setting `{name}` is missing; add a line `-- {name}: …` at the top"
+            )),
         };
 
         let title = require("title")?;
@@ -138,28 +137,38 @@ impl DetectionRule {
             return Err(format!("a title is one line of at most {TITLE_BYTES_MAX} bytes"));
         }
 
-        let severity = find("severity").unwrap_or(Severity::Medium.as_str());
-        let mut severities = [Severity::Low, Severity::Medium, Severity::High].into_iter();
-        let record_kinds = find("on").map(list).unwrap_or_default();
-        if let Some(kind) = record_kinds.iter().find(|it| !RECORD_KINDS.contains(&it.as_str())) {
-            return Err(format!(
-                "unknown kind of record `{kind}`; use {}",
-                RECORD_KINDS.join(", ")
-            ));
+        let record_kinds = find("on").map(split_setting_list).unwrap_or_default();
+        if let Some(kind) = record_kinds.iter().find(|kind| !RECORD_KINDS.contains(&kind.as_str()))
+        {
+            let valid_kinds = RECORD_KINDS.join(", ");
+            return Err(format!("unknown kind of record `{kind}`; use {valid_kinds}"));
         }
 
-        let timeout = find("timeout").map(|it| parse_duration("timeout", it, TIMEOUT_SECONDS));
+        let severity_name = find("severity").unwrap_or(Severity::Medium.as_str());
+        let severities = [Severity::Low, Severity::Medium, Severity::High];
+        let Some(severity) = severities.into_iter().find(|level| level.as_str() == severity_name)
+        else {
+            return Err(format!("unknown severity `{severity_name}`; use low, medium or high"));
+        };
+
+        let interval_text = require("interval")?;
+        let interval = parse_duration("interval", interval_text, INTERVAL_SECONDS)?;
+        let timeout = match find("timeout") {
+            Some(timeout_text) => parse_duration("timeout", timeout_text, TIMEOUT_SECONDS)?,
+            None => DEFAULT_TIMEOUT,
+        };
+
+        let key_columns = require("key")?;
+        let query = split_query(text)?;
         Ok(Self {
             name: name.clone(),
             title: title.to_owned(),
-            severity: severities
-                .find(|it| it.as_str() == severity)
-                .ok_or_else(|| format!("unknown severity `{severity}`; use low, medium or high"))?,
-            interval: parse_duration("interval", require("interval")?, INTERVAL_SECONDS)?,
-            timeout: timeout.transpose()?.unwrap_or(DEFAULT_TIMEOUT),
-            key: list(require("key")?),
+            severity,
+            interval,
+            timeout,
+            key: split_setting_list(key_columns),
             record_kinds,
-            query: split_query(text)?,
+            query,
         })
     }
 
@@ -223,46 +232,53 @@ fn split_query(text: &str) -> Result<Vec<QueryPart>, String> {
     let mut has_ended = false;
 
     while let Some(first) = rest.chars().next() {
-        let end_of = |closer: &str, skipped: usize| {
-            let found = rest.get(skipped..).and_then(|it| it.find(closer));
-            found.map(|at| skipped + at + closer.len())
-        };
+        let variable = VARIABLES.iter().enumerate().find(|(_, name)| rest.starts_with(**name));
         let mut length = first.len_utf8();
+
         if rest.starts_with("--") {
-            length = end_of("\n", 2).unwrap_or(rest.len());
+            length = length_through(rest, 2, "\n").unwrap_or(rest.len());
             current.push('\n');
         } else if rest.starts_with("/*") {
-            length = end_of("*/", 2).ok_or("a comment is not closed")?;
+            length = length_through(rest, 2, "*/").ok_or("a comment is not closed")?;
             current.push(' ');
         } else if first == ';' {
             has_ended = true;
         } else if has_ended && !first.is_whitespace() {
             return Err("a rule has exactly one query".to_owned());
-        } else if let Some((index, name)) =
-            VARIABLES.iter().enumerate().find(|(_, name)| rest.starts_with(**name))
-        {
+        } else if let Some((index, name)) = variable {
             length = name.len();
-            parts.extend([
-                QueryPart::Text(std::mem::take(&mut current)),
-                QueryPart::Variable(index),
-            ]);
-        } else {
-            if matches!(first, '\'' | '"') {
-                length =
-                    end_of(first.encode_utf8(&mut [0; 4]), 1).ok_or("a quote is not closed")?;
-            }
+            parts.push(QueryPart::Text(std::mem::take(&mut current)));
+            parts.push(QueryPart::Variable(index));
+        } else if matches!(first, '\'' | '"') {
+            let quote = if first == '"' { "\"" } else { "'" };
+            length = length_through(rest, 1, quote).ok_or("a quote is not closed")?;
             current.push_str(rest.get(..length).unwrap_or_default());
+        } else {
+            current.push(first);
         }
 
         rest = rest.get(length..).unwrap_or_default();
     }
 
     parts.push(QueryPart::Text(current));
-    if !(0..VARIABLES.len()).all(|index| parts.contains(&QueryPart::Variable(index))) {
+    let has_every_variable =
+        (0..VARIABLES.len()).all(|index| parts.contains(&QueryPart::Variable(index)));
+    if !has_every_variable {
         return Err("each run would report the same records; add `lake_index BETWEEN :first_record AND :last_record`".to_owned());
     }
 
     Ok(parts)
+}
+
+/// Splits the value of a setting at its commas, and trims each item.
+fn split_setting_list(value: &str) -> Vec<String> {
+    value.split(',').map(|item| item.trim().to_owned()).collect()
+}
+
+/// Returns the length of `text` up to and including the first `closer` after its opener.
+fn length_through(text: &str, opener_length: usize, closer: &str) -> Option<usize> {
+    let content_length = text.get(opener_length..)?.find(closer)?;
+    Some(opener_length + content_length + closer.len())
 }
 
 #[cfg(test)]

@@ -51,35 +51,21 @@ impl CatalogListing {
 
         let is_of_view = |row: &TextRow| views.iter().any(|view| view.get(..2) == row.get(..2));
         let mut objects = BTreeMap::<String, [String; 6]>::new();
-        for (kind, rows, length) in parts {
+        for (kind, rows, name_length) in parts {
             let is_code = matches!(kind, "trigger" | "view" | "routine");
             for row in rows.iter().filter(|row| is_code || !is_of_view(row)) {
-                let Some((path, details)) = row.split_at_checked(length) else { continue };
+                let Some((path, details)) = row.split_at_checked(name_length) else { continue };
                 let name = format!("{kind} {}", path.join("."));
-                let table = if length == 3 && !is_code { path.get(..2) } else { None };
-                let entry = objects.entry(name.clone()).or_insert_with(|| {
-                    let owner =
-                        table.map(|it| format!("table {}", it.join("."))).unwrap_or_default();
-                    let shown = match details.first() {
-                        Some(detail) if kind == "column" => detail.clone(),
-                        _ => String::new(),
-                    };
-                    [
-                        name.clone(),
-                        name,
-                        owner,
-                        if is_code { "t" } else { "f" }.to_owned(),
-                        shown,
-                        String::new(),
-                    ]
-                });
+                let entry = objects.entry(name.clone());
+                let [.., digest] =
+                    entry.or_insert_with(|| new_listed_object(kind, name, is_code, path, details));
 
                 // An object can have several rows, so each digest also covers the one before it.
-                let digest = DigestBuilder::new("writ mysql object v1")
-                    .field(&entry[5])
+                let chained = DigestBuilder::new("writ mysql object v1")
+                    .field(&*digest)
                     .field(details)
                     .finish();
-                entry[5] = BindingDigest(digest).to_string();
+                *digest = BindingDigest(chained).to_string();
             }
         }
 
@@ -104,4 +90,24 @@ impl CatalogListing {
     ) -> Option<MysqlCatalog> {
         MysqlCatalog::from_rows(&self.server, &self.definitions, estimates, before)
     }
+}
+
+/// Returns the entry of an object in the listing, with an empty digest.
+fn new_listed_object(
+    kind: &str,
+    name: String,
+    is_code: bool,
+    path: &[String],
+    details: &[String],
+) -> [String; 6] {
+    let owner = match path {
+        [schema, table, _] if !is_code => format!("table {schema}.{table}"),
+        _ => String::new(),
+    };
+    let description = match details.first() {
+        Some(detail) if kind == "column" => detail.clone(),
+        _ => String::new(),
+    };
+    let code_flag = if is_code { "t" } else { "f" };
+    [name.clone(), name, owner, code_flag.to_owned(), description, String::new()]
 }

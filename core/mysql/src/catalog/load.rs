@@ -33,7 +33,7 @@ pub type CatalogRows = [Vec<TextRow>; CATALOG_QUERY_COUNT];
 /// Returns the queries that read the definitions.
 #[must_use]
 pub fn catalog_queries(version: ServerVersion) -> [String; CATALOG_QUERY_COUNT] {
-    let system = SYSTEM_SCHEMAS.map(|it| format!("'{it}'")).join(", ");
+    let system = SYSTEM_SCHEMAS.map(|schema| format!("'{schema}'")).join(", ");
     let select = |schema: &str, columns: &str, from: &str, order: &str| {
         format!(
             "SELECT {schema}, {columns} FROM information_schema.{from} WHERE {schema} NOT IN ({system}) ORDER BY 1, 2{order}"
@@ -41,16 +41,17 @@ pub fn catalog_queries(version: ServerVersion) -> [String; CATALOG_QUERY_COUNT] 
     };
 
     // A default can read other columns of its row, as a generated column does. MySQL lists a literal without quotes.
-    let default = match version.is_mariadb {
-        true => "column_default",
-        false => "IF(extra LIKE '%DEFAULT_GENERATED%', column_default, '')",
+    let default = if version.is_mariadb {
+        "column_default"
+    } else {
+        "IF(extra LIKE '%DEFAULT_GENERATED%', column_default, '')"
     };
-    let (index_details, checks) = match version.is_mariadb {
-        true => ("'', ignored = 'YES'", "check_constraints"),
-        false => (
-            "expression, is_visible = 'NO'",
-            "check_constraints JOIN information_schema.table_constraints USING (constraint_schema, constraint_name)",
-        ),
+    let index_details =
+        if version.is_mariadb { "'', ignored = 'YES'" } else { "expression, is_visible = 'NO'" };
+    let checks = if version.is_mariadb {
+        "check_constraints"
+    } else {
+        "check_constraints JOIN information_schema.table_constraints USING (constraint_schema, constraint_name)"
     };
 
     [
@@ -336,16 +337,20 @@ impl MysqlCatalog {
             routines,
         ] = rows;
 
+        let version = ServerVersion::parse(version)?;
         let mut catalog = Self {
-            version: ServerVersion::parse(version)?,
+            version,
             ignores_name_case: name_case != "0",
-            last_oid: before.map_or(FIRST_USER_OID, |it| it.last_oid),
+            last_oid: before.map_or(FIRST_USER_OID, |old| old.last_oid),
             ..Self::default()
         };
 
-        tables.iter().for_each(|row| catalog.add_table(row, before));
+        for row in tables {
+            catalog.add_table(row, before);
+        }
         catalog.for_each_row(columns, |table, row| {
-            table.add_column(row, before.and_then(|it| it.table(&table.schema, &table.name)));
+            let old_table = before.and_then(|old| old.table(&table.schema, &table.name));
+            table.add_column(row, old_table);
         });
         catalog.for_each_row(columns, MysqlTable::add_generation_expression);
         catalog.for_each_row(indexes, MysqlTable::add_index_part);
@@ -354,29 +359,28 @@ impl MysqlCatalog {
         catalog.for_each_row(actions, MysqlTable::set_foreign_key_actions);
         catalog.for_each_row(partitions, MysqlTable::add_partitioning);
         catalog.for_each_row(triggers, |table, row| {
-            table.triggers.extend(<&[String; 3]>::try_from(row).ok().cloned())
+            if let Ok(trigger) = <&[String; 3]>::try_from(row) {
+                table.triggers.push(trigger.clone());
+            }
         });
         catalog.for_each_row(views, |table, row| table.definition = row.first().cloned());
         catalog.for_each_row(estimates, |table, row| {
-            table.row_estimate = row.first().and_then(|it| it.parse().ok()).unwrap_or(0)
+            table.row_estimate = row.first().and_then(|count| count.parse().ok()).unwrap_or(0)
         });
 
         for row in routines {
             if let [schema, name, kind, ..] = row.as_slice()
                 && kind == "FUNCTION"
             {
-                catalog
-                    .functions
-                    .entry(catalog.normalize_name(schema))
-                    .or_default()
-                    .insert(name.to_lowercase());
+                let schema = catalog.normalize_name(schema);
+                catalog.functions.entry(schema).or_default().insert(name.to_lowercase());
             }
         }
 
         // A table without columns was not read completely, so nothing is known about its data.
-        catalog.tables.values_mut().for_each(|tables| {
-            tables.retain(|_, it| !it.columns.is_empty() || it.definition.is_some())
-        });
+        for tables in catalog.tables.values_mut() {
+            tables.retain(|_, table| !table.columns.is_empty() || table.definition.is_some());
+        }
         catalog.build_lookups();
         Some(catalog)
     }
@@ -384,21 +388,23 @@ impl MysqlCatalog {
     fn add_table(&mut self, row: &TextRow, before: Option<&Self>) {
         let [schema, name, kind, engine] = row.as_slice() else { return };
         // The shared code takes these for PostgreSQL's own schemas, and would not classify their columns.
-        if ["pg_catalog", "pg_temp", "pg_toast"].iter().any(|it| schema.starts_with(it))
-            || kind == "TEMPORARY"
-        {
+        let is_reserved_schema =
+            ["pg_catalog", "pg_temp", "pg_toast"].iter().any(|prefix| schema.starts_with(prefix));
+        if is_reserved_schema || kind == "TEMPORARY" {
             return;
         }
 
-        let known = before.and_then(|it| it.table(schema, name));
-        self.last_oid += u32::from(known.is_none());
+        let old_table = before.and_then(|old| old.table(schema, name));
+        if old_table.is_none() {
+            self.last_oid += 1;
+        }
         let table = MysqlTable {
-            oid: known.map_or(self.last_oid, |it| it.oid),
+            oid: old_table.map_or(self.last_oid, |old| old.oid),
             schema: schema.clone(),
             name: name.clone(),
             definition: (kind == "VIEW").then(String::new),
             is_transactional: engine == "InnoDB" && kind != "SEQUENCE",
-            last_column_number: known.map_or(0, |it| it.last_column_number),
+            last_column_number: old_table.map_or(0, |old| old.last_column_number),
             ..MysqlTable::default()
         };
 
@@ -424,18 +430,17 @@ impl MysqlCatalog {
         let mut code = ImplicitCode::default();
         let mut children = std::mem::take(&mut self.children);
 
-        for table in self.tables.values().flat_map(|it| it.values()) {
+        for table in self.tables.values().flat_map(|tables| tables.values()) {
             relations.push(table.to_relation());
             for column in &table.columns {
-                let relation = table.oid;
-                let source = table.oid;
-                let sources = table.column_numbers(&column.sources).into_iter();
-                code.dependencies.extend(sources.map(|source_column| ColumnDependency {
-                    relation,
-                    column: column.number,
-                    source,
-                    source_column,
-                }));
+                for source_column in table.column_numbers(&column.sources) {
+                    code.dependencies.push(ColumnDependency {
+                        relation: table.oid,
+                        column: column.number,
+                        source: table.oid,
+                        source_column,
+                    });
+                }
             }
 
             let constraint = |name: &String, kind, columns: &Vec<String>| RelationConstraint {
@@ -447,19 +452,24 @@ impl MysqlCatalog {
                 referenced_columns: Vec::new(),
                 has_action: false,
             };
-            code.keys.extend(
-                table
-                    .primary_key()
-                    .map(|it| constraint(&it.name, RelationConstraintKind::Primary, &it.columns)),
-            );
+            if let Some(key) = table.primary_key() {
+                code.keys.push(constraint(
+                    &key.name,
+                    RelationConstraintKind::Primary,
+                    &key.columns,
+                ));
+            }
 
             for key in &table.foreign_keys {
-                let Some(parent) = self.table(&key.parent.0, &key.parent.1) else { continue };
-                let known = children.entry(parent.oid).or_default();
-                let own = (table.schema.clone(), table.name.clone());
-                if known.last() != Some(&own) {
-                    known.push(own);
+                let (parent_schema, parent_name) = &key.parent;
+                let Some(parent) = self.table(parent_schema, parent_name) else { continue };
+
+                let siblings = children.entry(parent.oid).or_default();
+                let child = (table.schema.clone(), table.name.clone());
+                if siblings.last() != Some(&child) {
+                    siblings.push(child);
                 }
+
                 code.keys.push(RelationConstraint {
                     referenced: parent.oid,
                     referenced_columns: parent.column_numbers(&key.parent_columns),
@@ -470,8 +480,8 @@ impl MysqlCatalog {
         }
 
         self.children = children;
-        self.shared = Arc::new(
-            Catalog::new(self.version.number, relations, Vec::new()).with_implicit_code(code),
-        );
+        let shared =
+            Catalog::new(self.version.number, relations, Vec::new()).with_implicit_code(code);
+        self.shared = Arc::new(shared);
     }
 }

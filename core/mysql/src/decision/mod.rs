@@ -127,24 +127,19 @@ impl MysqlRequest<'_> {
         self.make_calls_approvable(text, &mut analysis.facts);
 
         let mut decision = evaluate(&analysis.facts);
-        let computed = analysis.computed_on.iter().find(|it| !self.masks.may_compute_on_mask(it));
+        let computed_column =
+            analysis.computed_on.iter().find(|column| !self.masks.may_compute_on_mask(column));
         let mut code = sqlstate::REFUSED;
-        match (&decision.verdict, computed) {
-            (Verdict::Deny(_), _) => {
-                code = self.refine_denial(&analysis.facts, Arc::make_mut(&mut decision))
-            }
-            _ if let Some((sqlstate, refusal)) = self.refuse_rare_sql(&analysis) => {
-                code = sqlstate;
-                decision = Arc::new(refusal);
-            }
+        if matches!(decision.verdict, Verdict::Deny(_)) {
+            code = self.refine_denial(&analysis.facts, Arc::make_mut(&mut decision));
+        } else if let Some((refusal_code, refusal)) = self.refuse_rare_sql(&analysis) {
+            code = refusal_code;
+            decision = Arc::new(refusal);
+        } else if analysis.is_unmaskable {
             // E3: policy can permit opaque statements, but not a leak.
-            _ if analysis.is_unmaskable => {
-                Arc::make_mut(&mut decision).verdict = Verdict::Deny(unmaskable_denial())
-            }
-            (_, Some(column)) => {
-                decision = Arc::new(computation_refusal(column, self.policy.subject.epoch))
-            }
-            (_, None) => {}
+            Arc::make_mut(&mut decision).verdict = Verdict::Deny(unmaskable_denial());
+        } else if let Some(column) = computed_column {
+            decision = Arc::new(computation_refusal(column, self.policy.subject.epoch));
         }
 
         let data_check = self.apply_deployment_guard(&analysis, &mut decision);
@@ -196,55 +191,39 @@ impl MysqlRequest<'_> {
 
         let facts = &analysis.facts;
         let allowance = &terms.allowance;
-        let discards = analysis.discards.iter();
-        let discards: Vec<&DiscardedData> = discards
-            .filter(|it| !allowance.allows_drop(&it.schema, &it.table, it.column.as_deref()))
+        let discards: Vec<&DiscardedData> = analysis
+            .discards
+            .iter()
+            .filter(|data| {
+                !allowance.allows_drop(&data.schema, &data.table, data.column.as_deref())
+            })
             .collect();
-        let name = |it: &&DiscardedData| {
-            [&it.schema, &it.table]
-                .into_iter()
-                .chain(&it.column)
-                .map(String::as_str)
-                .collect::<Vec<_>>()
-                .join(".")
-        };
 
         let only_uses_rows = facts
             .kinds
             .iter()
-            .all(|it| matches!(it, K::Select | K::Insert | K::Update | K::Delete));
-        let unknown = facts
-            .opaque
-            .iter()
-            .find(|it| matches!(it, OpaqueReason::UnknownNode(_)) && !only_uses_rows);
+            .all(|kind| matches!(kind, K::Select | K::Insert | K::Update | K::Delete));
+        let changes_privileges = facts.kinds.iter().any(|kind| matches!(kind, K::Grant | K::Role));
+        let unknown_node =
+            facts.opaque.iter().find(|reason| matches!(reason, OpaqueReason::UnknownNode(_)));
 
-        let effects = UnapprovedEffects {
-            destroyed: discards.iter().map(name).collect(),
-            changes_privileges: !allowance.may_grant
-                && facts.kinds.iter().any(|it| matches!(it, K::Grant | K::Role)),
-            is_unbounded: facts.kinds.contains(&K::Server),
+        let effects = match unknown_node {
+            Some(reason) if !only_uses_rows => Err(reason.clone()),
+            _ => Ok(UnapprovedEffects {
+                destroyed: discards.iter().copied().map(discarded_data_name).collect(),
+                changes_privileges: changes_privileges && !allowance.may_grant,
+                is_unbounded: facts.kinds.contains(&K::Server),
+            }),
         };
-        let effects = unknown.map_or(Ok(effects), |why| Err(why.clone()));
-        *decision = Arc::new(hold_unapproved_effects(terms, effects, Decision::clone(decision)));
+        let guarded = hold_unapproved_effects(terms, effects, Decision::clone(decision));
+        *decision = Arc::new(guarded);
 
-        // A locking read sees the latest rows, also in a transaction that has an older snapshot.
-        let has_data = |it: &&DiscardedData| {
-            let condition =
-                it.column.iter().map(|it| format!(" WHERE {} IS NOT NULL", quote_name(it)));
-            let schema = quote_name(&it.schema);
-            let table = quote_name(&it.table);
-            format!(
-                "EXISTS (SELECT 1 FROM {schema}.{table}{} LOCK IN SHARE MODE)",
-                condition.collect::<String>()
-            )
-        };
-
-        (decision.rules.iter().map(|it| it.as_str()).eq([DROP_RULE])).then(|| {
-            format!(
-                "SELECT {} LIMIT 1",
-                discards.iter().map(has_data).collect::<Vec<_>>().join(" OR ")
-            )
-        })
+        let has_only_drop_rule = decision.rules.iter().map(|rule| rule.as_str()).eq([DROP_RULE]);
+        if !has_only_drop_rule {
+            return None;
+        }
+        let conditions: Vec<String> = discards.into_iter().map(data_exists_condition).collect();
+        Some(format!("SELECT {} LIMIT 1", conditions.join(" OR ")))
     }
 
     /// Applies policy and the session's rules to a statement's facts.
@@ -303,17 +282,23 @@ impl MysqlRequest<'_> {
             suggest_approval_comment(decision);
         }
 
-        match (is_denied_as_opaque(decision), facts.opaque.first(), &mut decision.verdict) {
-            (true, Some(OpaqueReason::Syntax(_)), _) => sqlstate::SYNTAX_ERROR,
-            (true, Some(OpaqueReason::UnknownRelation(name)), Verdict::Deny(denial)) => {
+        if !is_denied_as_opaque(decision) {
+            return sqlstate::REFUSED;
+        }
+
+        let is_plan = facts.kinds.contains(&StatementKind::Explain);
+        let uses_only_server_tables = facts.ddl.kinds.is_empty()
+            && facts.reads.iter().chain(&facts.writes).all(|relation| relation.oid == 0);
+
+        match (facts.opaque.first(), &mut decision.verdict) {
+            (Some(OpaqueReason::Syntax(_)), _) => sqlstate::SYNTAX_ERROR,
+            (Some(OpaqueReason::UnknownRelation(name)), Verdict::Deny(denial)) => {
                 *denial = unknown_table_denial(name);
                 sqlstate::UNDEFINED_TABLE
             }
             // No choice of columns helps with a plan, or with the server's own tables.
-            (true, Some(OpaqueReason::Rewrite(_)), Verdict::Deny(denial))
-                if facts.kinds.contains(&StatementKind::Explain)
-                    || facts.reads.iter().chain(&facts.writes).all(|it| it.oid == 0)
-                        && facts.ddl.kinds.is_empty() =>
+            (Some(OpaqueReason::Rewrite(_)), Verdict::Deny(denial))
+                if is_plan || uses_only_server_tables =>
             {
                 denial.next_step =
                     "this needs a session in which nothing is masked; ask an administrator"
@@ -334,4 +319,24 @@ fn unknown_table_denial(name: &str) -> Denial {
 
 fn has_untrusted_call(facts: &StatementFacts) -> bool {
     facts.opaque.iter().any(|it| matches!(it, OpaqueReason::UntrustedFunction(_)))
+}
+
+/// Returns `schema.table`, or `schema.table.column`.
+fn discarded_data_name(DiscardedData { schema, table, column }: &DiscardedData) -> String {
+    match column {
+        Some(column) => format!("{schema}.{table}.{column}"),
+        None => format!("{schema}.{table}"),
+    }
+}
+
+/// Returns an SQL condition that is true if the table or the column has data.
+fn data_exists_condition(data: &DiscardedData) -> String {
+    let schema = quote_name(&data.schema);
+    let table = quote_name(&data.table);
+    let filter = match &data.column {
+        Some(column) => format!(" WHERE {} IS NOT NULL", quote_name(column)),
+        None => String::new(),
+    };
+    // A locking read sees the latest rows, also in a transaction that has an older snapshot.
+    format!("EXISTS (SELECT 1 FROM {schema}.{table}{filter} LOCK IN SHARE MODE)")
 }

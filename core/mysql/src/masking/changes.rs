@@ -31,63 +31,66 @@ impl StatementMasker<'_, '_> {
     ) -> Result<(), OpaqueReason> {
         let analyzer = self.analyzer;
         let table = used.table;
-        let (tokens, Some(change)) = (analyzer.tokens, &analyzer.scan.change) else {
-            return Ok(());
-        };
+        let tokens = analyzer.tokens;
+        let Some(change) = &analyzer.scan.change else { return Ok(()) };
         if change.verb == ChangeVerb::Replace {
             return Err(refusal(table, "REPLACE would overwrite them"));
         }
+
         // An assignment counts too: `Changed: 0` would confirm a guess. No qualifier and no alias is trusted here.
-        let tables: BTreeSet<usize> =
-            analyzer.tables.iter().flat_map(|it| it.reference.name.tokens.clone()).collect();
-        let named = (0..tokens.len())
-            .filter(|at| {
-                !tables.contains(at) && analyzer.scan.place(*at).clause != Clause::InsertColumns
-            })
-            .filter_map(|at| analyzer.possible_column(at))
-            .flat_map(|name| columns_named(table, name));
-        if let Some(column) = named.chain(&used.columns).find(|it| masks.contains_key(*it)) {
+        let table_name_tokens: BTreeSet<usize> =
+            analyzer.tables.iter().flat_map(|other| other.reference.name.tokens.clone()).collect();
+        let may_name_column = |at: &usize| {
+            !table_name_tokens.contains(at)
+                && analyzer.scan.place(*at).clause != Clause::InsertColumns
+        };
+        let names =
+            (0..tokens.len()).filter(may_name_column).filter_map(|at| analyzer.possible_column(at));
+        let named_columns = names.flat_map(|name| columns_named(table, name));
+        if let Some(column) =
+            named_columns.chain(&used.columns).find(|column| masks.contains_key(*column))
+        {
             return Err(refusal(table, &format!("a change to its rows cannot use {column}")));
         }
         self.collect_insertable_masks(used, masks);
 
+        let is_insert = change.verb == ChangeVerb::Insert;
         let assigned = analyzer.columns_at(used, &change.assigned);
-        self.approvable.extend(
-            revealing_constraints(table, masks, &assigned, change.verb == ChangeVerb::Insert)
-                .map(OpaqueReason::Oracle),
-        );
+        let constraints = revealing_constraints(table, masks, &assigned, is_insert);
+        self.approvable.extend(constraints.map(OpaqueReason::Oracle));
+
         let hint = ignore_index_hint(table, masks);
-        if hint.is_empty() || change.verb == ChangeVerb::Insert {
+        if hint.is_empty() || is_insert {
             return Ok(());
         }
+
         // Limits, variables, warnings and errors all show the order in which the rows are changed.
-        if (0..tokens.len()).any(|at| tokens.keyword(at) == "limit" || tokens.is_symbol(at, b':'))
-            && !analyzer.changes_one_row
-        {
+        let shows_order =
+            (0..tokens.len()).any(|at| tokens.keyword(at) == "limit" || tokens.is_symbol(at, b':'));
+        if shows_order && !analyzer.changes_one_row {
             return Err(refusal(
                 table,
                 "LIMIT or := in a change would reveal their order; select the rows by their key",
             ));
         }
+
         let reference = &used.reference;
         if change.verb == ChangeVerb::Update || !change.delete_targets.is_empty() {
-            let kept = tokens.span(reference.tokens.start..reference.hints_start);
-            self.edits.push(Edit {
-                range: kept.end..tokens.span(reference.tokens.clone()).end,
-                sql: format!("{hint} "),
-            });
+            let hints_start = tokens.span(reference.tokens.start..reference.hints_start).end;
+            let hints_end = tokens.span(reference.tokens.clone()).end;
+            self.edits.push(Edit { range: hints_start..hints_end, sql: format!("{hint} ") });
             return Ok(());
         }
+
         // A single-table DELETE takes no hint. It can only choose an index whose first column it may name.
-        let is_usable = |it: &crate::catalog::TableIndex| {
-            it.columns.iter().any(|it| masks.contains_key(it))
-                && it.columns.first().is_some_and(|it| used.columns.contains(it))
+        let is_usable = |index: &crate::catalog::TableIndex| {
+            index.columns.iter().any(|column| masks.contains_key(column))
+                && index.columns.first().is_some_and(|column| used.columns.contains(column))
         };
-        if reference.hints_start < reference.tokens.end
-            || (!analyzer.changes_one_row && table.indexes.iter().any(is_usable))
-        {
-            self.approvable
-                .push(OpaqueReason::Comparison(format!("{}.{}", table.schema, table.name)));
+        let has_hints = reference.hints_start < reference.tokens.end;
+        if has_hints || (!analyzer.changes_one_row && table.indexes.iter().any(is_usable)) {
+            let name = format!("{}.{}", table.schema, table.name);
+            self.approvable.push(OpaqueReason::Comparison(name));
         }
         Ok(())
     }
@@ -112,36 +115,43 @@ impl StatementMasker<'_, '_> {
 
     /// Finds foreign keys whose check would reveal whether a masked value exists.
     pub(super) fn check_foreign_keys(&mut self, used: &UsedTable<'_>) {
-        let (catalog, Some(change)) = (self.analyzer.catalog, &self.analyzer.scan.change) else {
-            return;
-        };
-
-        let assigned = self.analyzer.columns_at(used, &change.assigned);
-        let has = |names: &[String], test: &dyn Fn(&str) -> bool| names.iter().any(|it| test(it));
-        let is_assigned = |name: &str| assigned.iter().any(|it| it.eq_ignore_ascii_case(name));
-        let is_masked = |table: &MysqlTable, name: &str| {
-            self.masks_of(table)
-                .is_some_and(|masks| columns_named(table, name).any(|it| masks.contains_key(it)))
-        };
-
+        let catalog = self.analyzer.catalog;
+        let Some(change) = &self.analyzer.scan.change else { return };
         let inserts = matches!(change.verb, ChangeVerb::Insert | ChangeVerb::Replace);
         let deletes = matches!(change.verb, ChangeVerb::Delete | ChangeVerb::Replace);
-        let own =
-            used.table.foreign_keys.iter().filter(|key| inserts || has(&key.columns, &is_assigned));
-        let own = own.filter_map(|key| {
-            Some((used.table, key, catalog.table(&key.parent.0, &key.parent.1)?))
-        });
-        let incoming = catalog
-            .references_to(used.table)
-            .filter(|(_, key)| deletes || has(&key.parent_columns, &is_assigned));
-        let keys = own.chain(incoming.map(|(child, key)| (child, key, used.table)));
 
-        let revealing = keys.filter(|(child, key, parent)| {
-            has(&key.columns, &|it| is_masked(child, it))
-                || has(&key.parent_columns, &|it| is_masked(parent, it))
-        });
-        let reasons: Vec<_> =
-            revealing.map(|(_, key, _)| OpaqueReason::Oracle(key.name.clone())).collect();
+        let assigned = self.analyzer.columns_at(used, &change.assigned);
+        let is_assigned =
+            |name: &String| assigned.iter().any(|column| column.eq_ignore_ascii_case(name));
+        let has_masked_column = |table: &MysqlTable, names: &[String]| {
+            let Some(masks) = self.masks_of(table) else { return false };
+            let mut columns = names.iter().flat_map(|name| columns_named(table, name));
+            columns.any(|column| masks.contains_key(column))
+        };
+
+        // The server checks the table's own keys, and the keys that refer to the table.
+        let mut reasons = Vec::new();
+        for key in &used.table.foreign_keys {
+            let is_checked = inserts || key.columns.iter().any(is_assigned);
+            let (parent_schema, parent_name) = &key.parent;
+            if is_checked
+                && let Some(parent) = catalog.table(parent_schema, parent_name)
+                && (has_masked_column(used.table, &key.columns)
+                    || has_masked_column(parent, &key.parent_columns))
+            {
+                reasons.push(OpaqueReason::Oracle(key.name.clone()));
+            }
+        }
+        for (child, key) in catalog.references_to(used.table) {
+            let is_checked = deletes || key.parent_columns.iter().any(is_assigned);
+            if is_checked
+                && (has_masked_column(child, &key.columns)
+                    || has_masked_column(used.table, &key.parent_columns))
+            {
+                reasons.push(OpaqueReason::Oracle(key.name.clone()));
+            }
+        }
+
         self.approvable.extend(reasons);
     }
 }
@@ -162,20 +172,26 @@ fn revealing_constraints<'t>(
         }
     }
 
-    let unique = table
-        .indexes
-        .iter()
-        .filter(|it| it.is_unique)
-        .map(move |it| (&it.name, it.columns.iter().collect::<Vec<_>>(), inserts));
-    let checks = table.checks.iter().map(|(name, columns)| (name, columns.iter().collect(), false));
-    let generated = table.columns.iter().map(|it| (&it.name, it.sources.iter().collect(), false));
+    let is_masked = |column: &String| masks.contains_key(column);
+    let is_changed = |column: &String| changed.contains(column);
+    let mut names = Vec::new();
 
-    unique
-        .chain(checks)
-        .chain(generated)
-        .filter(move |(_, columns, is_probed)| {
-            columns.iter().any(|it| masks.contains_key(*it))
-                && (*is_probed || columns.iter().any(|it| changed.contains(*it)))
-        })
-        .map(|(name, ..)| format!("{name} of {}.{}", table.schema, table.name))
+    for index in table.indexes.iter().filter(|index| index.is_unique) {
+        let is_probed = inserts || index.columns.iter().any(is_changed);
+        if is_probed && index.columns.iter().any(is_masked) {
+            names.push(&index.name);
+        }
+    }
+    for (name, columns) in &table.checks {
+        if columns.iter().any(is_masked) && columns.iter().any(is_changed) {
+            names.push(name);
+        }
+    }
+    for column in &table.columns {
+        if column.sources.iter().any(is_masked) && column.sources.iter().any(is_changed) {
+            names.push(&column.name);
+        }
+    }
+
+    names.into_iter().map(|name| format!("{name} of {}.{}", table.schema, table.name))
 }

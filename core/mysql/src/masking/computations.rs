@@ -74,10 +74,10 @@ impl RowComparisons {
             found.has_grouping |= clause == Clause::GroupBy || tokens.keyword(at) == "having";
             match (clause, tokens.keyword(at)) {
                 (Clause::SelectList, "distinct" | "distinctrow" | "unique") => {
-                    _ = found.distinct_queries.insert(query)
+                    found.distinct_queries.insert(query);
                 }
                 (Clause::GroupBy, _) if tokens.kind(at) == TokenKind::Number => {
-                    _ = found.distinct_queries.insert(query)
+                    found.distinct_queries.insert(query);
                 }
                 (Clause::SelectList, _) if is_wildcard(tokens, at) => {
                     found.has_distinct_wildcard |= found.distinct_queries.contains(&query)
@@ -104,20 +104,20 @@ impl StatementMasker<'_, '_> {
             token_visits: 0,
         };
 
-        for used in self.analyzer.tables.iter().filter(|it| !it.is_target) {
+        for used in self.analyzer.tables.iter().filter(|used| !used.is_target) {
             let Some(masks) = self.masks_of(used.table) else { continue };
             search.lists_with_key.clear();
-            for column in used.table.columns.iter().filter(|it| used.columns.contains(&it.name)) {
-                let mask =
-                    masks.get(&column.name).filter(|it| expressions::is_constant(column, it));
-                if mask.is_some_and(|it| {
-                    self.is_computed_on(
-                        used,
-                        column,
-                        expressions::keeps_null(column, it),
-                        &mut search,
-                    )
-                }) {
+
+            for column in
+                used.table.columns.iter().filter(|column| used.columns.contains(&column.name))
+            {
+                let Some(mask) = masks.get(&column.name) else { continue };
+                if !expressions::is_constant(column, mask) {
+                    continue;
+                }
+
+                let keeps_null = expressions::keeps_null(column, mask);
+                if self.is_computed_on(used, column, keeps_null, &mut search) {
                     let schema = used.table.schema.clone();
                     let relation = used.table.name.clone();
                     computed.insert(ColumnRef { schema, relation, column: column.name.clone() });
@@ -135,29 +135,31 @@ impl StatementMasker<'_, '_> {
         search: &mut ComputationSearch,
     ) -> bool {
         let analyzer @ StatementAnalyzer { tokens, scan, tables, .. } = self.analyzer;
-        let is_shared =
-            || tables.iter().filter(|it| it.table.column(&column.name).is_some()).count() > 1;
-        if search.comparisons.has_natural_join && is_shared() {
-            return true;
+        if search.comparisons.has_natural_join {
+            let owners = tables.iter().filter(|other| other.table.column(&column.name).is_some());
+            if owners.count() > 1 {
+                return true;
+            }
         }
 
+        // Each pass can find new aliases of the column, which the next pass follows.
         let mut names = BTreeSet::from([column.name.to_ascii_lowercase()]);
         for _ in 0..ALIAS_DEPTH_MAX {
             if !search.may_visit(tokens.len()) {
                 return true;
             }
 
-            let known = names.len();
+            let name_count = names.len();
             for at in scan.start..tokens.len() {
-                let position = match analyzer.column_token(at) {
-                    Some(name) if names.contains(name) && analyzer.owners_of(at)(used) => {
-                        self.position_of_column(at)
-                    }
-                    _ if self.selects_all_columns(at, used) => {
-                        selected_position(scan.place(at), None)
-                    }
-                    _ => continue,
+                let has_name = analyzer.column_token(at).is_some_and(|name| names.contains(name));
+                let position = if has_name && analyzer.owners_of(at)(used) {
+                    self.position_of_column(at)
+                } else if self.selects_all_columns(at, used) {
+                    selected_position(scan.place(at), None)
+                } else {
+                    continue;
                 };
+
                 let is_computed = match position {
                     ColumnPosition::Selected(alias) => {
                         names.extend(alias);
@@ -172,7 +174,7 @@ impl StatementMasker<'_, '_> {
                     return true;
                 }
             }
-            if names.len() == known {
+            if names.len() == name_count {
                 return false;
             }
         }
@@ -240,29 +242,37 @@ impl StatementMasker<'_, '_> {
 
     fn find_primary_key_in_list(&self, at: usize, used: &UsedTable<'_>) -> bool {
         let analyzer = self.analyzer;
-        let place = self.analyzer.scan.place(at);
+        let Some(primary_key) = used.table.primary_key() else { return false };
+
+        let list_place = analyzer.scan.place(at);
         let is_in_list = |at: &usize| {
-            (analyzer.scan.place(*at).clause, analyzer.scan.place(*at).query)
-                == (place.clause, place.query)
+            let place = analyzer.scan.place(*at);
+            place.clause == list_place.clause && place.query == list_place.query
+        };
+        let lists_column = |at: usize, column: &str| {
+            analyzer.column_token(at).is_some_and(|name| name.eq_ignore_ascii_case(column))
+                && analyzer.owners_of(at)(used)
+                && matches!(
+                    self.position_of_column(at),
+                    ColumnPosition::Selected(_) | ColumnPosition::Grouped
+                )
         };
 
-        let is_listed = |key: &String| {
-            let is_key = |at: usize| {
-                analyzer.column_token(at).is_some_and(|it| it.eq_ignore_ascii_case(key))
-                    && analyzer.owners_of(at)(used)
-                    && matches!(
-                        self.position_of_column(at),
-                        ColumnPosition::Selected(_) | ColumnPosition::Grouped
-                    )
-            };
-            let is_masked = self.masks_of(used.table).is_some_and(|it| it.contains_key(key));
-            !is_masked
-                && (0..analyzer.tokens.len())
-                    .filter(is_in_list)
-                    .any(|at| is_key(at) || self.selects_all_columns(at, used))
-        };
+        for column in &primary_key.columns {
+            let is_masked =
+                self.masks_of(used.table).is_some_and(|masks| masks.contains_key(column));
+            if is_masked {
+                return false;
+            }
 
-        used.table.primary_key().is_some_and(|key| key.columns.iter().all(is_listed))
+            let mut list = (0..analyzer.tokens.len()).filter(is_in_list);
+            let is_listed =
+                list.any(|at| lists_column(at, column) || self.selects_all_columns(at, used));
+            if !is_listed {
+                return false;
+            }
+        }
+        true
     }
 
     fn position_of_column(&self, at: usize) -> ColumnPosition {
@@ -290,7 +300,7 @@ impl StatementMasker<'_, '_> {
             TokenKind::Name | TokenKind::String | TokenKind::Number | TokenKind::Symbol(b')')
         );
         let names_column =
-            |name: &str| self.analyzer.tables.iter().any(|it| it.table.column(name).is_some());
+            |name: &str| self.analyzer.tables.iter().any(|used| used.table.column(name).is_some());
         let follows_column = place.clause == Clause::SelectList
             && self.analyzer.column_token(previous).is_some_and(names_column);
         let starts_item = tokens.is_symbol(previous, b',')
@@ -303,26 +313,28 @@ impl StatementMasker<'_, '_> {
                 && !is_reserved(tokens.keyword(alias))
                 && ends_item(alias + 1);
 
+        // Without AS, an alias follows its value directly.
+        if follows_value || (follows_column && !starts_item && ends_item(at + 1)) {
+            return ColumnPosition::Harmless;
+        }
+        if is_counted || (is_null_test && !follows_operator) {
+            return ColumnPosition::NullTest;
+        }
+
         match place.clause {
-            // Without AS, an alias follows its value directly.
-            _ if follows_value || (follows_column && !starts_item && ends_item(at + 1)) => {
-                ColumnPosition::Harmless
-            }
-            _ if is_counted || (is_null_test && !follows_operator) => ColumnPosition::NullTest,
             Clause::OrderBy
                 if starts_item && ends_item(tokens.skip_keywords(at + 1, &["asc", "desc"])) =>
             {
                 ColumnPosition::Harmless
             }
-            Clause::SelectList if starts_item && (ends_item(at + 1) || has_alias) => {
+            Clause::SelectList if starts_item && has_alias => {
                 // An alias can also be a string.
-                let name = || {
-                    tokens
-                        .text(alias..alias + 1)
-                        .trim_matches(['`', '\'', '"'])
-                        .to_ascii_lowercase()
-                };
-                selected_position(place, has_alias.then(name))
+                let text = tokens.text(alias..alias + 1);
+                let name = text.trim_matches(['`', '\'', '"']).to_ascii_lowercase();
+                selected_position(place, Some(name))
+            }
+            Clause::SelectList if starts_item && ends_item(at + 1) => {
+                selected_position(place, None)
             }
             Clause::GroupBy if starts_item && ends_item(at + 1) => ColumnPosition::Grouped,
             _ => ColumnPosition::Computed,

@@ -99,11 +99,14 @@ pub(super) fn mask_sql(column: &TableColumn, mask: &ColumnMask, version: ServerV
     let value = quote_name(&column.name);
     let Some(constant) = redacted_constant(column, mask, version) else { return "NULL".to_owned() };
 
-    let masked = match visible_part(column, mask) {
-        _ if mask.kind == MaskKind::Null => return format!("IF(TRUE, NULL, {constant})"),
-        None => return constant,
+    if mask.kind == MaskKind::Null {
+        return format!("IF(TRUE, NULL, {constant})");
+    }
+    let Some(visible) = visible_part(column, mask) else { return constant };
+
+    let masked = match visible {
         // A string is redacted if its ends are more than half of it.
-        Some(VisiblePart::Ends { first, last }) => {
+        VisiblePart::Ends { first, last } => {
             let shown = usize::from(first) + usize::from(last);
             let stars = "*".repeat(length_max(column).saturating_sub(shown).min(ASTERISK_COUNT));
             format!(
@@ -111,7 +114,7 @@ pub(super) fn mask_sql(column: &TableColumn, mask: &ColumnMask, version: ServerV
                 shown * 2
             )
         }
-        Some(VisiblePart::Domain) => {
+        VisiblePart::Domain => {
             let host = format!("SUBSTRING({value}, LOCATE('@', {value}) + 1)");
             format!(
                 "IF(LOCATE('@', {value}) > 0 AND CHAR_LENGTH({host}) < 256 AND LEFT({host}, 256) REGEXP '^[A-Za-z0-9.-]+$', CONCAT('***@', {host}), {constant})"

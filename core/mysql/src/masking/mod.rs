@@ -71,25 +71,35 @@ pub(crate) fn apply_masks(
     analyzer: StatementAnalyzer<'_>,
     masks: &ColumnMasks,
 ) -> StatementAnalysis {
+    let has_window_function =
+        (0..analyzer.tokens.len()).any(|at| analyzer.tokens.keyword(at) == "over");
     let mut masker = StatementMasker {
         analyzer: &analyzer,
         masks,
         edits: Vec::new(),
         approvable: Vec::new(),
         insertable_masks: BTreeSet::new(),
-        has_window_function: (0..analyzer.tokens.len())
-            .any(|at| analyzer.tokens.keyword(at) == "over"),
+        has_window_function,
     };
     let refusal = if masks.is_empty() { None } else { masker.rewrite().err() };
-    let computed_on = if masker.edits.is_empty() { Vec::new() } else { masker.computed_columns() };
-    let StatementMasker { edits, approvable, insertable_masks, .. } = masker;
-    let masked_sql = (!edits.is_empty()).then(|| splice(&analyzer.tokens.sql, edits));
     let is_unmaskable = refusal.is_some();
 
-    let checked = match &masked_sql {
-        Some(sql) if !is_unmaskable => rewrite_check::check_rewrite(&analyzer, sql, masks),
-        _ => Ok(false),
-    };
+    let has_edits = !masker.edits.is_empty();
+    let computed_on = if has_edits { masker.computed_columns() } else { Vec::new() };
+    let StatementMasker { edits, approvable, insertable_masks, .. } = masker;
+    let masked_sql = has_edits.then(|| splice(&analyzer.tokens.sql, edits));
+
+    let mut mask_reads_real_values = false;
+    let mut rewrite_fault = None;
+    if let Some(sql) = &masked_sql
+        && !is_unmaskable
+    {
+        match rewrite_check::check_rewrite(&analyzer, sql, masks) {
+            Ok(reads_real_values) => mask_reads_real_values = reads_real_values,
+            Err(fault) => rewrite_fault = Some(fault),
+        }
+    }
+
     let changes_masked_rows = changes::changes_masked_rows(&analyzer.facts, masks);
     let may_signal_masked_value =
         stored_code::may_signal_masked_value(&analyzer.facts, analyzer.catalog, masks);
@@ -102,9 +112,9 @@ pub(crate) fn apply_masks(
         masked_sql,
         is_unmaskable,
         computed_on,
-        reads_real_values: changes_masked_rows || checked == Ok(true),
+        reads_real_values: changes_masked_rows || mask_reads_real_values,
         may_signal_masked_value,
-        rewrite_fault: checked.err(),
+        rewrite_fault,
         insertable_masks,
         skipped_check,
         discards,
@@ -165,8 +175,8 @@ impl<'m> StatementMasker<'m, '_> {
     fn rewrite(&mut self) -> Result<(), OpaqueReason> {
         let analyzer = self.analyzer;
         // Policy can permit a function by its name and approve stored code. Nothing else that is opaque can run with masks.
-        let is_unknown = |it: &&OpaqueReason| {
-            !matches!(it, OpaqueReason::UntrustedFunction(_) | OpaqueReason::StoredCode(_))
+        let is_unknown = |reason: &&OpaqueReason| {
+            !matches!(reason, OpaqueReason::UntrustedFunction(_) | OpaqueReason::StoredCode(_))
         };
         if let Some(reason) = analyzer.facts.opaque.iter().find(is_unknown)
             && masks_user_data(self.masks)
@@ -175,11 +185,12 @@ impl<'m> StatementMasker<'m, '_> {
         }
 
         self.mask_server_activity()?;
-        analyzer.indirect.iter().try_for_each(|it| self.check_indirect_use(it))?;
-        analyzer
-            .system_tables
-            .iter()
-            .try_for_each(|(reference, name)| self.mask_statistics(reference, name))?;
+        for indirect in &analyzer.indirect {
+            self.check_indirect_use(indirect)?;
+        }
+        for (reference, name) in &analyzer.system_tables {
+            self.mask_statistics(reference, name)?;
+        }
 
         for used in &analyzer.tables {
             if used.is_target {
@@ -193,28 +204,27 @@ impl<'m> StatementMasker<'m, '_> {
                     "FOR SYSTEM_TIME and FOR PORTION OF cannot be masked",
                 ));
             }
-            if used.table.storage_order_columns().any(|it| masks.contains_key(it)) {
-                self.approvable.push(OpaqueReason::Comparison(format!(
-                    "{}.{}",
-                    used.table.schema, used.table.name
-                )));
+            if used.table.storage_order_columns().any(|column| masks.contains_key(column)) {
+                let name = format!("{}.{}", used.table.schema, used.table.name);
+                self.approvable.push(OpaqueReason::Comparison(name));
             }
 
-            match used.is_target {
-                true => self.check_change(used, masks)?,
-                false => self.replace_table(used, masks),
+            if used.is_target {
+                self.check_change(used, masks)?;
+            } else {
+                self.replace_table(used, masks);
             }
         }
 
         self.shorten_column_names();
         self.keep_result_names();
 
-        match self.edits.iter().any(|edit| analyzer.names.is_latin1 && !edit.sql.is_ascii()) {
-            true => Err(OpaqueReason::Rewrite(
+        if analyzer.names.is_latin1 && self.edits.iter().any(|edit| !edit.sql.is_ascii()) {
+            return Err(OpaqueReason::Rewrite(
                 "a table has a name outside ASCII, so the session must use utf8mb4".into(),
-            )),
-            false => Ok(()),
+            ));
         }
+        Ok(())
     }
 
     fn hides(&self, (schema, relation, _): (&str, &str, &str)) -> bool {
@@ -228,9 +238,11 @@ impl<'m> StatementMasker<'m, '_> {
 
     fn mask_server_activity(&mut self) -> Result<(), OpaqueReason> {
         let analyzer = self.analyzer;
-        let closed_list =
-            (lists_processes(analyzer) && self.hides_statistics()).then_some("the process list");
-        if let Some(source) = analyzer.server_data.as_deref().or(closed_list) {
+        let mut revealing_source = analyzer.server_data.as_deref();
+        if revealing_source.is_none() && lists_processes(analyzer) && self.hides_statistics() {
+            revealing_source = Some("the process list");
+        }
+        if let Some(source) = revealing_source {
             return Err(OpaqueReason::Rewrite(format!(
                 "{source} can show masked values or the SQL of other sessions"
             )));
@@ -255,11 +267,9 @@ impl<'m> StatementMasker<'m, '_> {
         }
 
         if analyzer.shows_process_list {
-            let whole = analyzer.tokens.span(0..analyzer.tokens.len());
-            self.edits.push(Edit {
-                range: whole,
-                sql: process_list::show_query(analyzer.catalog.version),
-            });
+            let range = analyzer.tokens.span(0..analyzer.tokens.len());
+            let sql = process_list::show_query(analyzer.catalog.version);
+            self.edits.push(Edit { range, sql });
         }
         Ok(())
     }
@@ -286,13 +296,9 @@ impl<'m> StatementMasker<'m, '_> {
             }
             // A hint cannot keep a view from returning its rows in the order of an index.
             IndirectUse::View(view, ..) => {
-                if table
-                    .indexes
-                    .iter()
-                    .flat_map(|it| &it.columns)
-                    .chain(&table.partition_columns)
-                    .any(is_masked)
-                {
+                let indexed_columns = table.indexes.iter().flat_map(|index| &index.columns);
+                let mut ordering_columns = indexed_columns.chain(&table.partition_columns);
+                if ordering_columns.any(is_masked) {
                     self.approvable.push(OpaqueReason::Comparison(view.clone()));
                 }
                 Ok(())
@@ -343,37 +349,43 @@ impl<'m> StatementMasker<'m, '_> {
         let tokens = self.analyzer.tokens;
         let has_wildcard =
             || reference.is_table_statement || (0..tokens.len()).any(|at| is_wildcard(tokens, at));
-        let columns = table
-            .columns
-            .iter()
-            .filter(|it| !it.is_invisible || (used.columns.contains(&it.name) && !has_wildcard()));
         // mysqldump marks its queries with this option.
         let is_dump = tokens.has_keywords(0, &["select", "sql_no_cache"]);
-        let is_plan = self.analyzer.indirect.iter().any(|it| matches!(it, IndirectUse::Plan(_)));
+        let is_plan =
+            self.analyzer.indirect.iter().any(|indirect| matches!(indirect, IndirectUse::Plan(_)));
         let version = self.analyzer.catalog.version;
-        let items: Vec<String> = columns
-            .map(|column| match masks.get(&column.name) {
-                None => quote_name(&column.name),
-                Some(mask) => {
-                    let unique = is_dump
-                        .then(|| expressions::unique_mask_sql(table, column, masks))
-                        .flatten();
-                    let sql = match is_plan {
-                        true => expressions::redacted_constant(column, mask, version)
-                            .unwrap_or_else(|| "NULL".to_owned()),
-                        false => {
-                            unique.unwrap_or_else(|| expressions::mask_sql(column, mask, version))
-                        }
-                    };
-                    format!("{sql} AS {}", quote_name(&column.name))
-                }
-            })
-            .collect();
+
+        let mut items: Vec<String> = Vec::new();
+        for column in &table.columns {
+            let is_listed =
+                !column.is_invisible || (used.columns.contains(&column.name) && !has_wildcard());
+            if !is_listed {
+                continue;
+            }
+
+            let name = quote_name(&column.name);
+            let Some(mask) = masks.get(&column.name) else {
+                items.push(name);
+                continue;
+            };
+            let sql = if is_plan {
+                let constant = expressions::redacted_constant(column, mask, version);
+                constant.unwrap_or_else(|| "NULL".to_owned())
+            } else if is_dump
+                && let Some(unique) = expressions::unique_mask_sql(table, column, masks)
+            {
+                unique
+            } else {
+                expressions::mask_sql(column, mask, version)
+            };
+            items.push(format!("{sql} AS {name}"));
+        }
+
         // A lock on the outer query alone would lock nothing.
         let alias = reference.alias.to_ascii_lowercase();
-        let mut locks = self.analyzer.scan.locks.iter();
-        let lock = locks.find(|it| {
-            it.query == reference.query && (it.aliases.is_empty() || it.aliases.contains(&alias))
+        let lock = self.analyzer.scan.locks.iter().find(|lock| {
+            lock.query == reference.query
+                && (lock.aliases.is_empty() || lock.aliases.contains(&alias))
         });
 
         // Under LOCK TABLES, the table must have the alias with which it was locked. But MariaDB 10.11 can crash on a
@@ -387,7 +399,7 @@ impl<'m> StatementMasker<'m, '_> {
             tokens.text(reference.partition.clone()),
             quote_name(&format!("{}{suffix}", reference.alias)),
             ignore_index_hint(table, masks),
-            lock.map_or("", |it| &it.sql),
+            lock.map_or("", |lock| &lock.sql),
         );
         self.replace_reference(reference, &query);
     }
@@ -435,18 +447,16 @@ impl<'m> StatementMasker<'m, '_> {
             let span = tokens.span(item.clone());
             let has_no_alias =
                 matches!(tokens.kind(item.end - 1), TokenKind::Symbol(b')') | TokenKind::Number);
-            if has_no_alias && self.edits.iter().any(|edit| span.contains(&edit.range.start)) {
-                let name: String = tokens
-                    .text(item)
-                    .chars()
-                    .map(|it| if it.is_ascii() && it != '\0' { it } else { '?' })
-                    .take(ALIAS_BYTES_MAX)
-                    .collect();
-                self.edits.push(Edit {
-                    range: span.end..span.end,
-                    sql: format!(" AS {} ", quote_name(name.trim_end())),
-                });
+            let is_changed = self.edits.iter().any(|edit| span.contains(&edit.range.start));
+            if !has_no_alias || !is_changed {
+                continue;
             }
+
+            let to_ascii = |c: char| if c.is_ascii() && c != '\0' { c } else { '?' };
+            let name: String =
+                tokens.text(item).chars().map(to_ascii).take(ALIAS_BYTES_MAX).collect();
+            let sql = format!(" AS {} ", quote_name(name.trim_end()));
+            self.edits.push(Edit { range: span.end..span.end, sql });
         }
     }
 }

@@ -32,8 +32,8 @@ pub(crate) fn check_rewrite(
     crate::statements::analyze_statement(&mut rewritten);
 
     // A database can have a function of the same name as one that a mask calls.
-    let mut added = rewritten.facts.opaque.difference(&original.facts.opaque);
-    if added.any(|it| !matches!(it, OpaqueReason::UntrustedFunction(_))) {
+    let mut added_reasons = rewritten.facts.opaque.difference(&original.facts.opaque);
+    if added_reasons.any(|reason| !matches!(reason, OpaqueReason::UntrustedFunction(_))) {
         return Err(unreadable());
     }
     if table_ids(&rewritten.tables) != table_ids(&original.tables) {
@@ -46,12 +46,13 @@ pub(crate) fn check_rewrite(
             continue;
         };
         let reference = MaskedReference { analyzer: &rewritten, used, masks };
-        let reads = match used.is_target {
-            true => reference.names_no_masked_column().then_some(false),
-            false => reference.check_derived_table(),
-        };
-        reads_real_values |=
-            reads.ok_or_else(|| unmasked_read(&used.table.schema, &used.table.name))?;
+        let fault = || unmasked_read(&used.table.schema, &used.table.name);
+        if !used.is_target {
+            let mask_reads_column = reference.check_derived_table().ok_or_else(fault)?;
+            reads_real_values |= mask_reads_column;
+        } else if !reference.names_no_masked_column() {
+            return Err(fault());
+        }
     }
 
     for indirect in &rewritten.indirect {
@@ -134,23 +135,24 @@ impl MaskedReference<'_, '_> {
         }
 
         let names = item.clone().filter_map(|at| analyzer.possible_column(at));
-        let mut named = names.flat_map(|name| columns_named(used.table, name));
-        if !named.any(|name| masks.contains_key(name)) {
+        let mut named_columns = names.flat_map(|name| columns_named(used.table, name));
+        if !named_columns.any(|name| masks.contains_key(name)) {
             return Some(false);
         }
 
+        // The item must be exactly an unmasked column, or exactly the mask of a masked one.
         let text = tokens.text(item);
-        let mut columns = used.table.columns.iter();
-        columns.find_map(|column| {
+        for column in &used.table.columns {
             let name = quote_name(&column.name);
-            match masks.get(&column.name) {
-                None => (text == name).then_some(false),
-                Some(mask) => {
-                    let expression = expressions::mask_sql(column, mask, analyzer.catalog.version);
-                    (text == format!("{expression} AS {name}"))
-                        .then_some(!expressions::is_constant(column, mask))
+            if let Some(mask) = masks.get(&column.name) {
+                let expression = expressions::mask_sql(column, mask, analyzer.catalog.version);
+                if text == format!("{expression} AS {name}") {
+                    return Some(!expressions::is_constant(column, mask));
                 }
+            } else if text == name {
+                return Some(false);
             }
-        })
+        }
+        None
     }
 }

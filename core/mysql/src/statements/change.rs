@@ -42,33 +42,33 @@ impl<'a> StatementAnalyzer<'a> {
             self.facts.rows.retention = ValueRetention::Kept;
         }
 
-        if self.system_tables.iter().any(|(it, _)| self.is_target(change, it, None)) {
+        if self.system_tables.iter().any(|(reference, _)| self.is_target(change, reference, None)) {
             self.add_kind(StatementKind::Server);
         }
 
-        let targets: Vec<bool> = self
+        let target_flags: Vec<bool> = self
             .tables
             .iter()
-            .map(|it| self.is_target(change, &it.reference, Some(it.table)))
+            .map(|used| self.is_target(change, &used.reference, Some(used.table)))
             .collect();
-        self.tables
-            .iter_mut()
-            .zip(targets)
-            .for_each(|(used, is_target)| used.is_target = is_target);
-        for used in self.tables.clone().iter().filter(|it| it.is_target) {
-            self.write_table(change, used);
+        for (used, is_target) in self.tables.iter_mut().zip(target_flags) {
+            used.is_target = is_target;
+        }
+        let tables = self.tables.clone();
+        for target in tables.iter().filter(|used| used.is_target) {
+            self.write_table(change, target);
         }
 
-        let is_temporary =
-            |it: &TableReference| matches!(self.resolve(&it.name), ResolvedName::Temporary);
-        if self.facts.writes.is_empty()
+        let is_temporary = |reference: &TableReference| {
+            matches!(self.resolve(&reference.name), ResolvedName::Temporary)
+        };
+        let has_no_target = self.facts.writes.is_empty()
             && self.facts.opaque.is_empty()
             && !self.facts.kinds.contains(&StatementKind::Server)
-            && !self.own_references().any(is_temporary)
-        {
-            self.facts
-                .opaque
-                .insert(syntax_error("the table or the column to change was not found"));
+            && !self.own_references().any(is_temporary);
+        if has_no_target {
+            let reason = syntax_error("the table or the column to change was not found");
+            self.facts.opaque.insert(reason);
         }
 
         self.forget_unread_targets(change);
@@ -104,6 +104,13 @@ impl<'a> StatementAnalyzer<'a> {
         reference: &TableReference,
         table: Option<&MysqlTable>,
     ) -> bool {
+        if reference.query != CHANGE_QUERY {
+            return false;
+        }
+        if self.own_references().count() == 1 {
+            return true;
+        }
+
         let is_alias = |name: &str| {
             !name.is_ascii()
                 || !reference.alias.is_ascii()
@@ -113,23 +120,20 @@ impl<'a> StatementAnalyzer<'a> {
         let assigns = |at: &usize| match (qualifier(self.tokens, *at), table) {
             (Some(alias), _) => is_alias(alias),
             (None, Some(table)) => {
-                columns_named(table, self.tokens.identifier(*at).unwrap_or_default())
-                    .next()
-                    .is_some()
+                let name = self.tokens.identifier(*at).unwrap_or_default();
+                columns_named(table, name).next().is_some()
             }
             (None, None) => self.tables.is_empty() || !self.is_column_of_own_table(*at),
         };
 
-        reference.query == CHANGE_QUERY
-            && match change.verb {
-                _ if self.own_references().count() == 1 => true,
-                ChangeVerb::Insert | ChangeVerb::Replace => true,
-                ChangeVerb::Update => change.assigned.iter().any(assigns),
-                ChangeVerb::Delete => {
-                    change.delete_targets.is_empty()
-                        || change.delete_targets.iter().any(|it| is_alias(&it.name))
-                }
+        match change.verb {
+            ChangeVerb::Insert | ChangeVerb::Replace => true,
+            ChangeVerb::Update => change.assigned.iter().any(assigns),
+            ChangeVerb::Delete => {
+                change.delete_targets.is_empty()
+                    || change.delete_targets.iter().any(|target| is_alias(&target.name))
             }
+        }
     }
 
     fn is_column_of_own_table(&self, at: usize) -> bool {
@@ -163,26 +167,29 @@ impl<'a> StatementAnalyzer<'a> {
             }
         };
         merge_use(&mut self.facts.writes, relation_use(table, columns));
+
+        let is_view = table.definition.is_some();
         let mut written = vec![table];
-        if table.definition.is_some() {
+        if is_view {
             // Any table that a view reads may be the one that it writes.
-            let below =
-                self.facts.reads.iter().filter_map(|it| self.catalog.table(&it.schema, &it.name));
-            written = below.filter(|it| self.is_read_by_view(it)).collect();
+            let read_tables = self
+                .facts
+                .reads
+                .iter()
+                .filter_map(|read| self.catalog.table(&read.schema, &read.name));
+            written = read_tables.filter(|table| self.is_read_by_view(table)).collect();
             for &table in &written {
-                merge_use(
-                    &mut self.facts.writes,
-                    RelationUse { through_view: true, ..relation_use(table, table.column_names()) },
-                );
+                let write = relation_use(table, table.column_names());
+                merge_use(&mut self.facts.writes, RelationUse { through_view: true, ..write });
                 self.indirect.push(IndirectUse::Whole("it is changed through a view", table));
             }
         }
 
-        let mut stored = written.iter().filter(|it| it.definition.is_none()).peekable();
-        self.facts.uncounted_changes |=
-            stored.peek().is_none() || stored.any(|it| !it.is_transactional);
+        let has_only_views = written.iter().all(|table| table.definition.is_some());
+        let has_nontransactional_table =
+            written.iter().any(|table| table.definition.is_none() && !table.is_transactional);
+        self.facts.uncounted_changes |= has_only_views || has_nontransactional_table;
 
-        let is_view = table.definition.is_some();
         for table in written {
             let mut triggers = TriggerEffects::default();
             triggers.collect(table, &self.facts.kinds, self.catalog);
@@ -220,36 +227,38 @@ impl<'a> StatementAnalyzer<'a> {
         let path = [ancestors, &[parent.oid]].concat();
         let mut rows = 0_u32;
         for (child, key) in self.catalog.references_to(parent) {
-            let is_assigned = key.parent_columns.iter().any(|it| may_change(parent, it, assigned));
-            if !((deletes && key.acts_on_delete) || (is_assigned && key.acts_on_update)) {
+            let is_assigned =
+                key.parent_columns.iter().any(|column| may_change(parent, column, assigned));
+            let has_action = (deletes && key.acts_on_delete) || (is_assigned && key.acts_on_update);
+            if !has_action {
                 continue;
             }
+
             let columns: BTreeSet<String> = key.columns.iter().cloned().collect();
             let changed = if deletes { BTreeSet::new() } else { columns.clone() };
-            merge_use(
-                &mut self.facts.writes,
-                RelationUse { through_view: true, ..relation_use(child, changed) },
-            );
+            let write = RelationUse { through_view: true, ..relation_use(child, changed) };
+            merge_use(&mut self.facts.writes, write);
 
             // In a tree, the average is one child for each row, but one row can have all others below it.
-            if deletes && key.deletes_rows && path.contains(&child.oid) {
-                rows = rows
-                    .saturating_add(u32::try_from(child.row_estimate).unwrap_or(u32::MAX).max(1));
+            let deletes_children = deletes && key.deletes_rows;
+            if deletes_children && path.contains(&child.oid) {
+                let table_rows = u32::try_from(child.row_estimate).unwrap_or(u32::MAX).max(1);
+                rows = rows.saturating_add(table_rows);
                 continue;
             }
 
-            let deletes_children = deletes && key.deletes_rows;
             let is_new = path.len() <= CASCADE_DEPTH_MAX
                 && seen.insert((child.oid, &key.name, deletes_children));
-            let further = if is_new {
+            let rows_below_child = if is_new {
                 self.add_cascades(child, deletes_children, &columns, seen, &path)
             } else {
                 0
             };
-            let direct = u32::try_from(child.row_estimate.div_ceil(parent.row_estimate.max(1)))
-                .unwrap_or(u32::MAX)
-                .max(1);
-            rows = rows.saturating_add(direct.saturating_mul(further.saturating_add(1)));
+
+            let average_children = child.row_estimate.div_ceil(parent.row_estimate.max(1));
+            let children = u32::try_from(average_children).unwrap_or(u32::MAX).max(1);
+            let rows_per_child = rows_below_child.saturating_add(1);
+            rows = rows.saturating_add(children.saturating_mul(rows_per_child));
         }
         rows
     }
@@ -275,11 +284,11 @@ impl<'a> StatementAnalyzer<'a> {
         let has_source_query =
             (0..tokens.len()).any(|at| matches!(tokens.keyword(at), "select" | "table"));
 
+        // Only the session's own temporary tables are changed.
+        let is_temporary = self.facts.writes.is_empty() && self.facts.opaque.is_empty();
+
         let extent = match change.verb {
-            // Only the session's own temporary tables are changed.
-            _ if self.facts.writes.is_empty() && self.facts.opaque.is_empty() => {
-                WriteExtent::Bounded
-            }
+            _ if is_temporary => WriteExtent::Bounded,
             ChangeVerb::Insert | ChangeVerb::Replace
                 if self.facts.rows.upserts && has_source_query =>
             {
@@ -292,19 +301,25 @@ impl<'a> StatementAnalyzer<'a> {
                 else {
                     return WriteExtent::Everything;
                 };
-                let ends = |at: &usize| match tokens.keyword(*at) {
+                let ends_condition = |at: &usize| match tokens.keyword(*at) {
                     "order" | "limit" => true,
                     "returning" => self.catalog.version.is_mariadb,
                     _ => false,
                 };
-                let end = tokens.top_level(start..tokens.len()).find(ends).unwrap_or(tokens.len());
+                let end = tokens
+                    .top_level(start..tokens.len())
+                    .find(ends_condition)
+                    .unwrap_or(tokens.len());
 
-                let tables =
-                    self.tables.iter().filter(|it| it.reference.query == CHANGE_QUERY).collect();
+                let tables = self
+                    .tables
+                    .iter()
+                    .filter(|used| used.reference.query == CHANGE_QUERY)
+                    .collect();
                 let is_single_table =
                     self.own_references().count() == 1 && !self.has_derived_table(start);
-                let (extent, rows) =
-                    ConditionReader { tokens, tables }.extent(start + 1..end, is_single_table);
+                let reader = ConditionReader { tokens, tables };
+                let (extent, rows) = reader.extent(start + 1..end, is_single_table);
                 self.changes_one_row = rows == 1;
                 extent
             }

@@ -46,25 +46,26 @@ impl<'a> StatementAnalyzer<'a> {
             other => other,
         };
         self.facts.ddl.kinds.insert(kind.to_owned());
-        if has_option("replace") && !has_option("temporary") {
-            self.add_kind(if matches!(kind, "table" | "schema" | "sequence") {
-                StatementKind::Drop
-            } else {
-                StatementKind::Alter
-            });
+        let is_temporary = has_option("temporary");
+        if has_option("replace") && !is_temporary {
+            let replacement = match kind {
+                "table" | "schema" | "sequence" => StatementKind::Drop,
+                _ => StatementKind::Alter,
+            };
+            self.add_kind(replacement);
         }
 
         match (kind, verb) {
             ("table", _) if tokens.keyword(0) == "rename" => self.read_rename(name),
-            ("table", StatementKind::Create) => {
-                self.read_create_table(name, has_option("temporary"))
-            }
+            ("table", StatementKind::Create) => self.read_create_table(name, is_temporary),
             ("table", StatementKind::Alter) => self.read_alter_table(name),
             ("table" | "view" | "sequence", StatementKind::Drop) => {
-                self.read_drop_tables(name, has_option("temporary"))
+                self.read_drop_tables(name, is_temporary)
             }
-            ("sequence", _) if !has_option("temporary") => {
-                self.define_table(verb, &self.name_at(name)?).map(drop)
+            ("sequence", _) if !is_temporary => {
+                let sequence = self.name_at(name)?;
+                self.define_table(verb, &sequence)?;
+                Ok(())
             }
             ("index", _) => self.read_index(verb, name),
             ("schema", _) => self.read_schema(verb, name),
@@ -209,30 +210,23 @@ impl<'a> StatementAnalyzer<'a> {
             }
             _ => false,
         };
-        let in_columns = range.start
-            ..if tokens.is_symbol(range.start, b'(')
-                && tokens.keyword(range.start + 1) != "partition"
-            {
-                tokens.skip_group(range.start)
-            } else {
-                range.start
-            };
+        let has_column_list =
+            tokens.is_symbol(range.start, b'(') && tokens.keyword(range.start + 1) != "partition";
+        let list_end = if has_column_list { tokens.skip_group(range.start) } else { range.start };
+        let column_list = range.start..list_end;
+
         for at in range.clone() {
-            let value = at + 1 + usize::from(tokens.is_symbol(at + 1, b'='));
-            let is_option = !in_columns.contains(&at)
+            let value = if tokens.is_symbol(at + 1, b'=') { at + 2 } else { at + 1 };
+            let is_option = !column_list.contains(&at)
                 && !is_column(at)
                 && !matches!(tokens.kind(at + 1), TokenKind::Symbol(b',' | b')') | TokenKind::End);
+
             match tokens.keyword(at) {
-                "engine"
-                    if is_option
-                        && !ORDINARY_ENGINES.contains(
-                            &tokens
-                                .text(value..value + 1)
-                                .to_ascii_lowercase()
-                                .trim_matches(['\'', '"', '`']),
-                        ) =>
-                {
-                    return Err(OpaqueReason::UnknownNode("this storage engine".into()));
+                "engine" if is_option => {
+                    let engine = tokens.text(value..value + 1).to_ascii_lowercase();
+                    if !ORDINARY_ENGINES.contains(&engine.trim_matches(['\'', '"', '`'])) {
+                        return Err(OpaqueReason::UnknownNode("this storage engine".into()));
+                    }
                 }
                 "directory"
                     if tokens.kind(value) == TokenKind::String
@@ -248,14 +242,10 @@ impl<'a> StatementAnalyzer<'a> {
                     let mut parent = self.name_at(at + 1)?;
                     parent.schema = parent.schema.or_else(|| table.schema.clone());
                     if let ResolvedName::Table(table) = self.resolve(&parent) {
-                        self.use_named_columns(
-                            table,
-                            parent.tokens.end..tokens.skip_group(parent.tokens.end),
-                        );
-                        self.indirect.push(IndirectUse::Columns(
-                            table,
-                            table.storage_order_columns().cloned().collect(),
-                        ));
+                        let key_end = tokens.skip_group(parent.tokens.end);
+                        self.use_named_columns(table, parent.tokens.end..key_end);
+                        let order_columns = table.storage_order_columns().cloned().collect();
+                        self.indirect.push(IndirectUse::Columns(table, order_columns));
                     }
                 }
                 _ => {}
@@ -267,17 +257,19 @@ impl<'a> StatementAnalyzer<'a> {
     fn read_create_table(&mut self, at: usize, is_temporary: bool) -> ReadResult {
         let tokens = self.tokens;
         let name = self.name_at(at)?;
-        let full = self.full_name(&name);
+        let full_name = self.full_name(&name);
+        let (schema, table) = &full_name;
+        let is_ascii = schema.is_ascii() && name.name.is_ascii();
 
         if !is_temporary {
             self.define_table(StatementKind::Create, &name)?;
-            self.facts.ddl.creates.insert(full);
-        } else if !(full.0.is_ascii() && name.name.is_ascii()) && self.catalog.ignores_name_case {
+            self.facts.ddl.creates.insert(full_name);
+        } else if !is_ascii && self.catalog.ignores_name_case {
             // The server folds such names in its own way, so it may take this one for another table's.
             return Err(OpaqueReason::UnknownNode(
                 "a temporary table with a name outside ASCII".into(),
             ));
-        } else if self.shadows_table(&full.0, &full.1) {
+        } else if self.shadows_table(schema, table) {
             return Err(OpaqueReason::UnknownNode(
                 "a temporary table with the name of another table".into(),
             ));
@@ -285,9 +277,9 @@ impl<'a> StatementAnalyzer<'a> {
             self.define_temporary(StatementKind::Create, &name);
             // OR REPLACE drops the old table even if the statement then fails.
             if tokens.keyword(1) == "or" {
-                self.session.drops.push(full.clone());
+                self.session.drops.push(full_name.clone());
             }
-            self.session.creates = Some(full);
+            self.session.creates = Some(full_name);
             self.facts.rows.retention = ValueRetention::Kept;
         }
 
@@ -301,15 +293,16 @@ impl<'a> StatementAnalyzer<'a> {
             "values" => !matches!(tokens.keyword(at + 1), "less" | "in"),
             _ => false,
         };
-        let query = (name.tokens.end..tokens.len()).find(starts_query).map(|mut start| {
-            while tokens.is_symbol(start - 1, b'(') {
-                start -= 1;
-            }
-            start
-        });
+        let Some(mut query_start) = (name.tokens.end..tokens.len()).find(starts_query) else {
+            return self.read_table_body(&name, name.tokens.end..tokens.len());
+        };
+        // The query can be in parentheses.
+        while tokens.is_symbol(query_start - 1, b'(') {
+            query_start -= 1;
+        }
 
-        self.read_table_body(&name, name.tokens.end..query.unwrap_or(tokens.len()))?;
-        query.into_iter().for_each(|start| self.read_expressions(StatementKind::Select, start));
+        self.read_table_body(&name, name.tokens.end..query_start)?;
+        self.read_expressions(StatementKind::Select, query_start);
         Ok(())
     }
 
@@ -318,40 +311,29 @@ impl<'a> StatementAnalyzer<'a> {
         let name = self.name_at(at)?;
         let body = name.tokens.end..tokens.len();
         let table = self.define_table(StatementKind::Alter, &name)?;
-        table.into_iter().for_each(|it| self.find_discards_of_alter(it, body.clone()));
+        if let Some(table) = table {
+            self.find_discards_of_alter(table, body.clone());
+        }
         self.read_table_body(&name, body.clone())?;
 
-        let renames = body.clone().any(|at| tokens.keyword(at) == "rename");
         let Some(table) = table else {
-            return if renames && self.facts.opaque.is_empty() {
-                Err(self.unsupported(2))
-            } else {
-                Ok(())
-            };
+            let renames = body.clone().any(|at| tokens.keyword(at) == "rename");
+            if renames && self.facts.opaque.is_empty() {
+                return Err(self.unsupported(2));
+            }
+            return Ok(());
         };
         self.read_expressions_of_alter(table, body.clone());
 
-        let only_adds = |item: &Range<usize>| match (
-            tokens.keyword(item.start),
-            tokens.keyword(item.start + 1),
-        ) {
-            ("add", _) => !item.clone().any(|at| {
-                matches!(
-                    tokens.keyword(at),
-                    "partition" | "primary" | "versioning" | "auto_increment" | "serial"
-                )
-            }),
-            ("disable" | "enable", "keys") => item.len() == 2,
-            ("algorithm" | "lock", _) => item.len() <= 3,
-            _ => false,
-        };
-        match tokens.split_at_commas(body.clone()).iter().all(only_adds) {
-            true => self.use_named_columns(table, body.clone()),
-            false => self.indirect.push(IndirectUse::Whole(REDEFINED, table)),
+        let actions = tokens.split_at_commas(body.clone());
+        if actions.iter().all(|action| is_additive_action(tokens, action)) {
+            self.use_named_columns(table, body.clone());
+        } else {
+            self.indirect.push(IndirectUse::Whole(REDEFINED, table));
         }
 
         let mut new_name = (table.schema.clone(), table.name.clone());
-        let mut columns = BTreeMap::new();
+        let mut renamed_columns = BTreeMap::new();
         for at in tokens.top_level(body) {
             let column = self.column_after(at);
             let new_column = match (tokens.keyword(at), tokens.keyword(at + 1)) {
@@ -359,25 +341,31 @@ impl<'a> StatementAnalyzer<'a> {
                 ("rename", "column") => column + 2,
                 ("rename", "index" | "key") => continue,
                 ("rename", _) => {
-                    let target = tokens.skip_keywords(at + 1, &["to", "as"]);
-                    new_name = self.full_name(
-                        &self.name_at(target + usize::from(tokens.is_symbol(target, b'=')))?,
-                    );
+                    let mut target = tokens.skip_keywords(at + 1, &["to", "as"]);
+                    if tokens.is_symbol(target, b'=') {
+                        target += 1;
+                    }
+                    let target_name = self.name_at(target)?;
+                    new_name = self.full_name(&target_name);
                     self.define(StatementKind::Alter, new_name.clone());
                     continue;
                 }
                 _ => continue,
             };
 
-            let old = columns_named(table, tokens.identifier(column).unwrap_or_default());
-            columns.extend(
-                old.filter_map(|old| Some((old.clone(), tokens.exact_identifier(new_column)?)))
-                    .filter(|(old, new)| old != new),
-            );
+            let written_name = tokens.identifier(column).unwrap_or_default();
+            for old in columns_named(table, written_name) {
+                if let Some(new) = tokens.exact_identifier(new_column)
+                    && *old != new
+                {
+                    renamed_columns.insert(old.clone(), new);
+                }
+            }
         }
 
-        if !columns.is_empty() || (&new_name.0, &new_name.1) != (&table.schema, &table.name) {
-            self.add_rename(table, new_name, columns);
+        let is_table_renamed = (&new_name.0, &new_name.1) != (&table.schema, &table.name);
+        if is_table_renamed || !renamed_columns.is_empty() {
+            self.add_rename(table, new_name, renamed_columns);
         }
         Ok(())
     }
@@ -487,15 +475,15 @@ impl<'a> StatementAnalyzer<'a> {
         let name = self.name_at(at)?;
         let (schema, own_name) = self.full_name(&name);
         if verb != StatementKind::Drop && kind != "view" {
-            self.facts.ddl.code.insert(format!("{kind} {schema}.{own_name}"));
-            self.facts
-                .opaque
-                .insert(OpaqueReason::StoredCode(format!("{kind} {schema}.{own_name}")));
+            let description = format!("{kind} {schema}.{own_name}");
+            self.facts.ddl.code.insert(description.clone());
+            self.facts.opaque.insert(OpaqueReason::StoredCode(description));
         }
         if (at..tokens.len()).any(|at| tokens.keyword(at) == "soname") {
             self.add_kind(StatementKind::Server);
         }
 
+        let defines_view = kind == "view" && verb != StatementKind::Drop;
         let mut viewed = BTreeMap::new();
         // A view's names are resolved in the default database, and a routine's in its own.
         for named in (name.tokens.end..tokens.len()).filter_map(|at| tokens.object_name(at)) {
@@ -504,16 +492,12 @@ impl<'a> StatementAnalyzer<'a> {
                 ..named.clone()
             };
             for resolved in [self.resolve(&named), self.resolve(&in_own_schema)] {
-                if let ResolvedName::Table(table) = resolved {
-                    viewed.extend(
-                        (kind == "view" && verb != StatementKind::Drop)
-                            .then_some((table.oid, table)),
-                    );
-                    self.indirect.push(IndirectUse::Whole(
-                        "stored code that names it would see its real values",
-                        table,
-                    ));
+                let ResolvedName::Table(table) = resolved else { continue };
+                if defines_view {
+                    viewed.insert(table.oid, table);
                 }
+                let reason = "stored code that names it would see its real values";
+                self.indirect.push(IndirectUse::Whole(reason, table));
             }
         }
 
@@ -521,9 +505,10 @@ impl<'a> StatementAnalyzer<'a> {
         let selects_all =
             (at..tokens.len()).any(|at| is_wildcard(tokens, at) || tokens.keyword(at) == "table");
         for table in viewed.into_values() {
-            let columns = match selects_all {
-                true => table.column_names(),
-                false => named_columns(tokens, table, name.tokens.end..tokens.len()),
+            let columns = if selects_all {
+                table.column_names()
+            } else {
+                named_columns(tokens, table, name.tokens.end..tokens.len())
             };
             merge_use(&mut self.facts.reads, relation_use(table, columns));
         }
@@ -553,4 +538,15 @@ impl<'a> StatementAnalyzer<'a> {
 fn named_columns(tokens: &Tokens, table: &MysqlTable, range: Range<usize>) -> BTreeSet<String> {
     let names = range.filter_map(|at| tokens.identifier(at));
     names.flat_map(|name| columns_named(table, name)).cloned().collect()
+}
+
+/// Returns true if an action of `ALTER TABLE` redefines nothing that the table already has.
+fn is_additive_action(tokens: &Tokens, action: &Range<usize>) -> bool {
+    let redefining_words = ["partition", "primary", "versioning", "auto_increment", "serial"];
+    match tokens.keyword(action.start) {
+        "add" => !action.clone().any(|at| redefining_words.contains(&tokens.keyword(at))),
+        "disable" | "enable" => tokens.keyword(action.start + 1) == "keys" && action.len() == 2,
+        "algorithm" | "lock" => action.len() <= 3,
+        _ => false,
+    }
 }

@@ -27,29 +27,36 @@ pub(crate) fn analyze_statement(analyzer: &mut StatementAnalyzer<'_>) {
         mark_unknown(&mut analyzer.facts, OpaqueReason::UnknownNode("LIMIT ROWS EXAMINED".into()));
     }
     analyzer.check_server_files();
+
     let count = |kind| (0..tokens.len()).filter(|at| tokens.kind(*at) == kind).count();
-    analyzer.facts.parameters = u32::try_from(count(TokenKind::Symbol(b'?'))).unwrap_or(u32::MAX);
-    analyzer.session.uses_variables = count(TokenKind::UserVariable) > 0 && analyzer.facts.ddl.kinds.is_empty()
-            // The host of an account looks like a variable.
-            && !analyzer.facts.kinds.contains(&StatementKind::Grant);
-    let is_session_function =
-        |name| matches!(name, "last_insert_id" | "found_rows" | "row_count" | "lastval");
-    analyzer.session.reads_session_values = analyzer.facts.ddl.code.is_empty()
-        && (count(TokenKind::SystemVariable) > 0
-            || analyzer
-                .facts
-                .functions
-                .iter()
-                .filter_map(|it| it.rsplit('.').next())
-                .any(is_session_function));
-    if count(TokenKind::UserVariable) > 0 && !analyzer.facts.reads.is_empty() {
+    let parameter_count = count(TokenKind::Symbol(b'?'));
+    let has_user_variable = count(TokenKind::UserVariable) > 0;
+    let has_system_variable = count(TokenKind::SystemVariable) > 0;
+    let has_semicolon = count(TokenKind::Symbol(b';')) > 0;
+    analyzer.facts.parameters = u32::try_from(parameter_count).unwrap_or(u32::MAX);
+
+    // The host of an account looks like a variable.
+    let is_grant = analyzer.facts.kinds.contains(&StatementKind::Grant);
+    let is_ddl = !analyzer.facts.ddl.kinds.is_empty();
+    analyzer.session.uses_variables = has_user_variable && !is_ddl && !is_grant;
+
+    let calls_session_function = analyzer.facts.functions.iter().any(|function| {
+        let name = function.rsplit('.').next().unwrap_or_default();
+        matches!(name, "last_insert_id" | "found_rows" | "row_count" | "lastval")
+    });
+    let is_stored_code = !analyzer.facts.ddl.code.is_empty();
+    analyzer.session.reads_session_values =
+        !is_stored_code && (has_system_variable || calls_session_function);
+
+    if has_user_variable && !analyzer.facts.reads.is_empty() {
         analyzer.facts.rows.retention = ValueRetention::Kept;
     }
     if !analyzer.scan.locks.is_empty() {
         analyzer.facts.session.insert(SessionEffect::RowLocks);
     }
+
     // Only the body of stored code has semicolons. The server refuses a second statement too.
-    if count(TokenKind::Symbol(b';')) > 0 && analyzer.facts.ddl.code.is_empty() {
+    if has_semicolon && !is_stored_code {
         analyzer.facts = writ_model::StatementFacts { statements: 2, ..Default::default() };
         mark_unknown(&mut analyzer.facts, syntax_error("a query can have only one statement"));
     }
@@ -175,28 +182,31 @@ impl StatementAnalyzer<'_> {
             let is_definition = at == 1
                 && !executes
                 && tokens.keyword(1) != "for"
-                && tokens.object_name(1).is_some_and(|it| tokens.len() <= it.tokens.end + 1);
+                && tokens.object_name(1).is_some_and(|name| tokens.len() <= name.tokens.end + 1);
             self.add_kind(StatementKind::Select);
             return if is_definition { Ok(()) } else { Err(self.unsupported(1)) };
         }
 
         self.add_kind(StatementKind::Explain);
         self.read_query_or_change(at);
-        match executes {
-            true => self.facts.uncounted_changes |= self.scan.change.is_some(),
-            false => {
-                self.facts.extent = WriteExtent::Bounded;
-                self.facts.cascade_rows = 0;
-                self.facts.uncounted_changes = false;
-            }
+        if executes {
+            self.facts.uncounted_changes |= self.scan.change.is_some();
+        } else {
+            self.facts.extent = WriteExtent::Bounded;
+            self.facts.cascade_rows = 0;
+            self.facts.uncounted_changes = false;
         }
 
         // For a row that is found by its key, a plan and its warnings print the row's values.
         let only_plans_a_query = !executes && self.scan.change.is_none();
-        self.indirect.extend(self.tables.iter().map(|it| match only_plans_a_query {
-            true => IndirectUse::Plan(it.table),
-            false => IndirectUse::Whole(crate::analyzer::PLAN_SHOWS_VALUES, it.table),
-        }));
+        for used in &self.tables {
+            let indirect = if only_plans_a_query {
+                IndirectUse::Plan(used.table)
+            } else {
+                IndirectUse::Whole(crate::analyzer::PLAN_SHOWS_VALUES, used.table)
+            };
+            self.indirect.push(indirect);
+        }
         Ok(())
     }
 }

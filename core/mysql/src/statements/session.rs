@@ -205,37 +205,48 @@ impl StatementAnalyzer<'_> {
             "transaction" if self.has_only_words(first) => {
                 self.add_kind(StatementKind::Set);
                 self.note_read_write_option();
-                return Ok(());
+                Ok(())
             }
-            "role" => self.add_kind(StatementKind::SetRole),
-            "password" | "default" => self.add_kind(StatementKind::Role),
+            "role" => {
+                self.add_kind(StatementKind::SetRole);
+                Err(self.unsupported(2))
+            }
+            "password" | "default" => {
+                self.add_kind(StatementKind::Role);
+                Err(self.unsupported(2))
+            }
             _ => {
-                tokens
-                    .split_at_commas(1..tokens.len())
-                    .into_iter()
-                    .try_for_each(|item| self.read_assignment(item))?;
+                for assignment in tokens.split_at_commas(1..tokens.len()) {
+                    self.read_assignment(assignment)?;
+                }
                 self.read_expressions(StatementKind::Set, 1);
 
                 // Budgets and limits apply to a subquery.
                 if !self.tables.is_empty() {
                     self.add_kind(StatementKind::Select);
                 }
-                return Ok(());
+                Ok(())
             }
         }
-        Err(self.unsupported(2))
     }
 
     fn read_assignment(&mut self, item: Range<usize>) -> ReadResult {
         let tokens = self.tokens;
-        let mut at = item.start + usize::from(tokens.kind(item.start) == TokenKind::SystemVariable);
+        let mut at = item.start;
+        if tokens.kind(at) == TokenKind::SystemVariable {
+            at += 1;
+        }
+        if tokens.kind(at) == TokenKind::UserVariable {
+            return Ok(());
+        }
+
         match tokens.identifier(at) {
-            _ if tokens.kind(at) == TokenKind::UserVariable => return Ok(()),
             Some("global" | "persist" | "persist_only") => {
                 self.add_kind(StatementKind::Server);
                 return Err(OpaqueReason::UnknownNode("SET GLOBAL".into()));
             }
-            Some("session" | "local") => at += 1 + usize::from(tokens.is_symbol(at + 1, b'.')),
+            Some("session" | "local") if tokens.is_symbol(at + 1, b'.') => at += 2,
+            Some("session" | "local") => at += 1,
             _ => {}
         }
 
@@ -251,10 +262,9 @@ impl StatementAnalyzer<'_> {
             }
             _ if !is_assigned => return Err(self.unsupported(2)),
             "transaction_read_only" | "tx_read_only" => {
-                if !matches!(
-                    &*tokens.text(at + 2..item.end).to_ascii_lowercase(),
-                    "1" | "on" | "true"
-                ) {
+                let value = tokens.text(at + 2..item.end).to_ascii_lowercase();
+                let is_read_only = matches!(value.as_str(), "1" | "on" | "true");
+                if !is_read_only {
                     self.facts.session.insert(SessionEffect::ReadWrite);
                 }
             }
@@ -283,43 +293,32 @@ impl StatementAnalyzer<'_> {
             return Err(self.unsupported(at + 1));
         }
         // Some of these crash MariaDB.
-        if (filter..tokens.len())
-            .any(|at| matches!(tokens.keyword(at), "select" | "with" | "table" | "values"))
-        {
+        let starts_query =
+            |at: usize| matches!(tokens.keyword(at), "select" | "with" | "table" | "values");
+        if (filter..tokens.len()).any(starts_query) {
             return Err(OpaqueReason::UnknownNode("a subquery in SHOW".into()));
         }
 
         let pattern = tokens.text(at + 1..tokens.len()).to_ascii_lowercase();
+        let is_harmless_pattern = tokens.len() == at + 3
+            && (pattern.starts_with("like 'ssl_") || pattern == "like 'uptime'");
         match tokens.keyword(at) {
             word @ ("warnings" | "errors" | "count") => {
                 self.session.reads_earlier_values = true;
                 self.session.shows_messages = word != "count";
             }
-            "create"
-                if [
-                    "table",
-                    "view",
-                    "database",
-                    "schema",
-                    "trigger",
-                    "function",
-                    "procedure",
-                    "event",
-                    "sequence",
-                ]
-                .contains(&tokens.keyword(at + 1)) => {}
-            "status"
-                if tokens.len() == at + 3
-                    && (pattern.starts_with("like 'ssl_") || pattern == "like 'uptime'") => {}
+            "create" if can_show_create(tokens.keyword(at + 1)) => {}
+            "status" if is_harmless_pattern => {}
             word if SHOWN_DEFINITIONS.contains(&word) => {}
             word if SHOWN_COUNTERS.contains(&word) => {
                 self.server_counters = Some(format!("SHOW {}", word.to_uppercase()));
                 self.add_system_read(SERVER_COUNTERS_COLUMN.0, SERVER_COUNTERS_COLUMN.1);
                 let has_pattern =
                     tokens.keyword(at + 1) == "like" && tokens.kind(at + 2) == TokenKind::String;
-                let is_plain =
-                    word == "status" && tokens.len() == at + if has_pattern { 3 } else { 1 };
-                self.plain_status_words = is_plain.then_some(at..at + 1 + usize::from(has_pattern));
+                let statement_end = if has_pattern { at + 3 } else { at + 1 };
+                let words_end = if has_pattern { at + 2 } else { at + 1 };
+                let is_plain = word == "status" && tokens.len() == statement_end;
+                self.plain_status_words = is_plain.then_some(at..words_end);
             }
             word if SHOWN_ACTIVITY.contains(&word) => {
                 if word == "processlist" && tokens.len() == at + 1 {
@@ -331,6 +330,7 @@ impl StatementAnalyzer<'_> {
             }
             _ => return Err(self.unsupported(at + 1)),
         }
+
         self.session.shows_triggers = filter == tokens.len()
             && (tokens.keyword(at) == "triggers"
                 || tokens.has_keywords(at, &["create", "trigger"]));
@@ -396,4 +396,10 @@ fn unsupported_literal(variable: &str, assignment: &str) -> Option<String> {
         }
         _ => None,
     }
+}
+
+/// Returns true if `SHOW CREATE` is supported for this kind of object.
+fn can_show_create(kind: &str) -> bool {
+    let is_code = matches!(kind, "view" | "trigger" | "function" | "procedure" | "event");
+    is_code || matches!(kind, "table" | "database" | "schema" | "sequence")
 }

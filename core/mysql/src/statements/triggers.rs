@@ -40,29 +40,33 @@ impl<'a> TriggerEffects<'a> {
         catalog: &'a MysqlCatalog,
     ) {
         for [name, event, body] in &table.triggers {
-            let is_fired = kinds.iter().any(|it| it.as_str().eq_ignore_ascii_case(event));
-            if !is_fired || !self.fired.insert((&table.schema, name)) {
+            let is_fired = kinds.iter().any(|kind| kind.as_str().eq_ignore_ascii_case(event));
+            if !is_fired {
+                continue;
+            }
+            let is_new = self.fired.insert((&table.schema, name));
+            if !is_new {
                 continue;
             }
 
-            let tokens = tokenize(body.as_bytes(), catalog.version, false).ok();
-            let writes = tokens.as_ref().and_then(|it| find_writes(it, &table.schema, catalog));
-            let (Some(tokens), Some(writes)) = (tokens, writes) else {
+            // A body that cannot be read may write any table.
+            let Ok(tokens) = tokenize(body.as_bytes(), catalog.version, false) else {
+                self.may_outlast_rollback = true;
+                continue;
+            };
+            let Some(writes) = find_writes(&tokens, &table.schema, catalog) else {
                 self.may_outlast_rollback = true;
                 continue;
             };
 
             for (table, kinds) in writes {
                 self.may_outlast_rollback |= !table.is_transactional;
-                if kinds.iter().all(|it| *it == StatementKind::Insert) {
+                if kinds.iter().all(|kind| *kind == StatementKind::Insert) {
                     self.inserts.insert(indirect_write(table));
                 } else {
                     let deletes = kinds.contains(&StatementKind::Delete);
-                    self.changes.push(TriggerChange {
-                        table,
-                        deletes,
-                        assigned: assigned_names(&tokens),
-                    });
+                    let assigned = assigned_names(&tokens);
+                    self.changes.push(TriggerChange { table, deletes, assigned });
                 }
                 self.collect(table, &kinds, catalog);
             }
@@ -130,15 +134,21 @@ fn find_writes<'a>(
         if tokens.keyword(at) == "call" {
             return None;
         }
-        let Some((names, kinds)) = read_change_head(tokens, at) else { continue };
+        let Some((target_tokens, kinds)) = read_change_head(tokens, at) else { continue };
 
-        let starts = names.filter(|at| !tokens.is_symbol(before(*at), b'.'));
-        let tables = starts
-            .filter_map(|at| tokens.object_name(at))
-            .filter_map(|name| catalog.table(name.schema.as_deref().unwrap_or(schema), &name.name));
-        let known_count = writes.len();
-        writes.extend(tables.map(|table| (table, kinds.iter().copied().collect())));
-        if writes.len() == known_count {
+        let mut has_target = false;
+        for name_start in target_tokens {
+            if tokens.is_symbol(before(name_start), b'.') {
+                continue;
+            }
+            let Some(name) = tokens.object_name(name_start) else { continue };
+            let table_schema = name.schema.as_deref().unwrap_or(schema);
+            if let Some(table) = catalog.table(table_schema, &name.name) {
+                writes.push((table, kinds.iter().copied().collect()));
+                has_target = true;
+            }
+        }
+        if !has_target {
             return None;
         }
     }

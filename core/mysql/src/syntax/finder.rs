@@ -90,10 +90,10 @@ pub(crate) fn find_tables(
         finder.read_next()?;
     }
 
-    match finder.outer.is_empty() {
-        true => Ok(finder.scan),
-        false => Err(syntax_error("a parenthesis was not closed")),
+    if !finder.outer.is_empty() {
+        return Err(syntax_error("a parenthesis was not closed"));
     }
+    Ok(finder.scan)
 }
 
 struct TableFinder<'t> {
@@ -252,7 +252,9 @@ impl TableFinder<'_> {
                 self.read_assignment_target(at + 1);
             }
             "on" if tokens.has_keywords(at + 1, &["duplicate", "key", "update"]) => {
-                self.scan.change.iter_mut().for_each(|change| change.is_upsert = true);
+                if let Some(change) = &mut self.scan.change {
+                    change.is_upsert = true;
+                }
                 self.end_cte_scopes();
                 self.read_assignment_target(at + 4);
             }
@@ -291,12 +293,13 @@ impl TableFinder<'_> {
 
         let previous = before(at);
         let next = tokens.skip_group(at);
-        let is_whole_item = (tokens.is_symbol(previous, b',')
-            || starts_select_list(tokens.keyword(previous)))
-            && (matches!(tokens.kind(next), TokenKind::Symbol(b',') | TokenKind::End)
-                || matches!(tokens.keyword(next), "as" | "from"));
+        let starts_item =
+            tokens.is_symbol(previous, b',') || starts_select_list(tokens.keyword(previous));
+        let ends_item = matches!(tokens.kind(next), TokenKind::Symbol(b',') | TokenKind::End)
+            || matches!(tokens.keyword(next), "as" | "from");
+        let is_whole_item = starts_item && ends_item;
 
-        let (clause, output) = match outer.place.clause {
+        let (clause, mut output) = match outer.place.clause {
             Clause::TableList if outer.expects_table => {
                 (Clause::TableList, QueryOutput::OuterQuery)
             }
@@ -313,14 +316,10 @@ impl TableFinder<'_> {
         };
 
         // The rows of a derived table inside an operand are operands too.
-        let output = if outer.place.output == QueryOutput::Operand
-            && outer.is_query
-            && output != QueryOutput::Existence
-        {
-            QueryOutput::Operand
-        } else {
-            output
-        };
+        let is_inside_operand = outer.is_query && outer.place.output == QueryOutput::Operand;
+        if is_inside_operand && output != QueryOutput::Existence {
+            output = QueryOutput::Operand;
+        }
 
         self.advance();
         self.outer.push(Frame { expects_table: false, ..outer });
@@ -499,7 +498,8 @@ impl TableFinder<'_> {
     fn read_row_lock(&mut self, mut end: usize) -> Result<(), OpaqueReason> {
         let at = self.position();
         let tokens = self.tokens;
-        let mut sql = tokens.text(at..end).into_owned();
+        let lock_words = tokens.text(at..end);
+
         let mut aliases = Vec::new();
         let mut has_more = tokens.keyword(end) == "of";
         while has_more && let Some(name) = tokens.object_name(end + 1) {
@@ -508,20 +508,21 @@ impl TableFinder<'_> {
             end = name.tokens.end;
             has_more = tokens.is_symbol(end, b',');
         }
-        let options = match (tokens.keyword(end), tokens.kind(end + 1)) {
-            ("nowait", _) => 1,
-            ("wait", TokenKind::Number) => 2,
-            _ if tokens.has_keywords(end, &["skip", "locked"]) => 2,
-            _ => 0,
-        };
-        sql = format!("{sql} {}", tokens.text(end..end + options));
-        self.scan.locks.push(RowLock { query: self.frame.place.query, sql, aliases });
-        self.enter(Clause::Other, end + options);
 
-        match tokens.is_symbol(end + options, b',') {
-            true => Err(syntax_error("a list cannot go on after a locking clause")),
-            false => Ok(()),
+        let options_end = match tokens.keyword(end) {
+            "nowait" => end + 1,
+            "wait" if tokens.kind(end + 1) == TokenKind::Number => end + 2,
+            _ if tokens.has_keywords(end, &["skip", "locked"]) => end + 2,
+            _ => end,
+        };
+        let sql = format!("{lock_words} {}", tokens.text(end..options_end));
+        self.scan.locks.push(RowLock { query: self.frame.place.query, sql, aliases });
+        self.enter(Clause::Other, options_end);
+
+        if tokens.is_symbol(options_end, b',') {
+            return Err(syntax_error("a list cannot go on after a locking clause"));
         }
+        Ok(())
     }
 
     /// Starts an assignment, whose column is named at `at`.
@@ -572,9 +573,9 @@ impl TableFinder<'_> {
         match verb {
             ChangeVerb::Update => self.enter(Clause::TableList, next),
             ChangeVerb::Delete => {
-                let tables;
-                (change.delete_targets, tables) = read_delete_targets(tokens, next)?;
-                self.enter(Clause::TableList, tables);
+                let (targets, table_list) = read_delete_targets(tokens, next)?;
+                change.delete_targets = targets;
+                self.enter(Clause::TableList, table_list);
             }
             ChangeVerb::Insert | ChangeVerb::Replace => {
                 self.enter(Clause::Start, next);
@@ -585,12 +586,14 @@ impl TableFinder<'_> {
                         || tokens.is_symbol(list + 1, b'(');
                 if tokens.is_symbol(list, b'(') && !is_query {
                     self.skip_name_list(Clause::InsertColumns)?;
-                    let columns = (list..self.position()).filter(|at| {
+                    let is_column = |at: &usize| {
                         tokens.identifier(*at).is_some() && !tokens.is_symbol(at + 1, b'.')
-                    });
+                    };
+                    let columns: Vec<usize> = (list..self.position()).filter(is_column).collect();
                     // With an empty list, the values can still fill every column.
-                    change.inserted =
-                        Some(columns.collect()).filter(|it: &Vec<usize>| !it.is_empty());
+                    if !columns.is_empty() {
+                        change.inserted = Some(columns);
+                    }
                 }
             }
         }

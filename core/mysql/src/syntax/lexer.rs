@@ -128,9 +128,10 @@ pub fn split_statements(text: &str, version: ServerVersion) -> Result<Vec<&str>,
             has_token = true;
             continue;
         }
-        if std::mem::take(&mut has_token) {
+        if has_token {
             statements.extend(text.get(start..position).map(str::trim));
         }
+        has_token = false;
         start = text.len() - lexer.rest.len();
     }
 
@@ -232,31 +233,37 @@ impl<'t> Lexer<'t> {
     }
 
     fn read_block_comment(&mut self) -> Result<(), OpaqueReason> {
-        let marker = match self.after(2) {
+        let marker_length = match self.after(2) {
             [b'!', ..] => Some(3),
             [b'M', b'!', ..] if self.version.is_mariadb => Some(4),
             _ => None,
         };
 
-        if let Some(marker) = marker {
+        if let Some(marker_length) = marker_length {
             if self.is_in_comment {
                 return Err(syntax_error("executable comments cannot be nested"));
             }
-            let digits = count_leading(self.after(marker), u8::is_ascii_digit).min(6);
-            let digits = if digits < 5 { 0 } else { digits };
-            let needed = self.after(marker).iter().take(digits);
-            let needed = needed.fold(0, |sum, digit| sum * 10 + u32::from(digit - b'0'));
-            let is_for_mysql =
-                self.version.is_mariadb && marker == 3 && MYSQL_ONLY_VERSIONS.contains(&needed);
-            if needed <= self.version.number && !is_for_mysql {
+
+            // A version has five or six digits.
+            let digit_count = count_leading(self.after(marker_length), u8::is_ascii_digit);
+            let version_length = if digit_count < 5 { 0 } else { digit_count.min(6) };
+            let digits = self.after(marker_length).iter().take(version_length);
+            let needed_version = digits.fold(0, |sum, digit| sum * 10 + u32::from(digit - b'0'));
+
+            let is_for_mysql = self.version.is_mariadb
+                && marker_length == 3
+                && MYSQL_ONLY_VERSIONS.contains(&needed_version);
+            if needed_version <= self.version.number && !is_for_mysql {
                 self.is_in_comment = true;
-                self.skip_comment(marker + digits);
+                self.skip_comment(marker_length + version_length);
                 return Ok(());
             }
         }
 
-        let end = self.after(2).windows(2).position(|pair| pair == b"*/");
-        self.skip_comment(end.ok_or_else(|| syntax_error("a comment is not closed"))? + 4);
+        let Some(content_length) = self.after(2).windows(2).position(|pair| pair == b"*/") else {
+            return Err(syntax_error("a comment is not closed"));
+        };
+        self.skip_comment(content_length + b"/**/".len());
         Ok(())
     }
 
@@ -275,19 +282,22 @@ impl<'t> Lexer<'t> {
     }
 
     fn read_dot(&mut self) -> Result<(), OpaqueReason> {
-        let touches =
-            self.tokens.list.last().is_some_and(|it| it.end as usize == self.tokens.sql.len());
+        let touches_previous = self
+            .tokens
+            .list
+            .last()
+            .is_some_and(|token| token.end as usize == self.tokens.sql.len());
         let follows_name = match self.last_kind() {
             TokenKind::Name => true,
             TokenKind::Word => {
-                !self.tokens.names.last().is_some_and(|it| super::words::is_reserved(it))
+                !self.tokens.names.last().is_some_and(|word| super::words::is_reserved(word))
             }
             _ => false,
         };
 
         if self.after(1).first().is_some_and(u8::is_ascii_digit) {
             // Only an unquoted name makes the digits after its dot a name too.
-            if !(touches && follows_name) {
+            if !(touches_previous && follows_name) {
                 return self.read_number();
             }
             if self.tokens.sql.last() == Some(&b'`') {
@@ -299,37 +309,40 @@ impl<'t> Lexer<'t> {
             && self.after(1).first() == Some(&b'*')
             && matches!(self.tokens.keyword(0), "grant" | "revoke");
         // MariaDB reads `.name` as a table of the default database.
-        match follows_name || is_all_objects {
-            true => self.push(TokenKind::Symbol(b'.'), 1),
-            false => Err(syntax_error("a dot must follow a name")),
+        if !follows_name && !is_all_objects {
+            return Err(syntax_error("a dot must follow a name"));
         }
+        self.push(TokenKind::Symbol(b'.'), 1)
     }
 
     fn read_number(&mut self) -> Result<(), OpaqueReason> {
         let digits_at = |at: usize| count_leading(self.after(at), u8::is_ascii_digit);
-        let whole = digits_at(0);
-        let mut end = whole;
+        let integer_end = digits_at(0);
+        let mut end = integer_end;
         if self.after(end).starts_with(b".") {
             end += 1 + digits_at(end + 1);
         }
-        end += match self.after(end) {
+        let exponent_length = match self.after(end) {
             [b'e' | b'E', b'0'..=b'9', ..] => 1 + digits_at(end + 1),
             [b'e' | b'E', b'+' | b'-', b'0'..=b'9', ..] => 2 + digits_at(end + 2),
             _ => 0,
         };
+        end += exponent_length;
 
-        let word = count_leading(self.rest, is_word_byte);
-        let is_in_base =
-            |test: fn(&u8) -> bool| word > 2 && count_leading(self.after(2), test) == word - 2;
+        let word_end = count_leading(self.rest, is_word_byte);
+        let is_in_base = |is_digit: fn(&u8) -> bool| {
+            word_end > 2 && count_leading(self.after(2), is_digit) == word_end - 2
+        };
         match self.rest {
-            [b'0', b'x', ..] if is_in_base(u8::is_ascii_hexdigit) => end = word,
-            [b'0', b'b', ..] if is_in_base(|it| matches!(it, b'0' | b'1')) => end = word,
-            _ if end == whole && word > whole => return self.read_word(),
+            [b'0', b'x', ..] if is_in_base(u8::is_ascii_hexdigit) => end = word_end,
+            [b'0', b'b', ..] if is_in_base(|byte| matches!(byte, b'0' | b'1')) => end = word_end,
+            // A name can start with digits.
+            _ if end == integer_end && word_end > integer_end => return self.read_word(),
             _ => {}
         }
 
         // MySQL drops `1.e` before a dot or a parenthesis, so `db 1.e.t` would name a table.
-        if self.after(end).first().is_some_and(|it| is_word_byte(it) || *it == b'.') {
+        if self.after(end).first().is_some_and(|byte| is_word_byte(byte) || *byte == b'.') {
             return Err(syntax_error("a number must be followed by a space or an operator"));
         }
         self.push(TokenKind::Number, end)

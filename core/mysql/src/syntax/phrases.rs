@@ -46,9 +46,13 @@ pub(super) fn read_delete_targets(
         at += 1;
     }
 
-    match (first > start, tokens.keyword(at)) {
-        (true, "using") | (false, "from") => Ok((targets, at + 1)),
-        (true, _) => Ok((Vec::new(), first)),
-        (false, _) => Err(syntax_error("DELETE needs FROM")),
+    let starts_with_from = first > start;
+    let word_after_targets = if starts_with_from { "using" } else { "from" };
+    if tokens.keyword(at) == word_after_targets {
+        return Ok((targets, at + 1));
     }
+    if !starts_with_from {
+        return Err(syntax_error("DELETE needs FROM"));
+    }
+    Ok((Vec::new(), first))
 }

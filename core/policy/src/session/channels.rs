@@ -25,36 +25,43 @@ pub(crate) fn channel_denial(
 /// Each run has a session of its own. A `BEGIN` or a `SET` would seem to apply to the next run, and would not (E10).
 fn console_refusal(channel: SessionChannel, facts: &StatementFacts) -> Option<ChannelRefusal> {
     use StatementKind as K;
-    let has = |kinds: &[K]| facts.kinds.iter().any(|it| kinds.contains(it));
-    let changes_session = has(&[K::SetRole, K::Transaction, K::Cursor, K::Prepare, K::Discard])
-        || !facts.settings.is_empty()
-        || has(&[K::Set]) && !facts.session.is_empty();
+    let has_kind = |kinds: &[K]| facts.kinds.iter().any(|kind| kinds.contains(kind));
 
-    Some(match channel {
-        _ if facts.statements > 1 => ChannelRefusal {
+    if facts.statements > 1 {
+        return Some(ChannelRefusal {
             rule: "console.one-statement",
             reason: "the query page runs one statement at a time",
             next_step: "select one statement, and run it",
-        },
-        _ if changes_session => ChannelRefusal {
+        });
+    }
+
+    let changes_session =
+        has_kind(&[K::SetRole, K::Transaction, K::Cursor, K::Prepare, K::Discard])
+            || !facts.settings.is_empty()
+            || (has_kind(&[K::Set]) && !facts.session.is_empty());
+    if changes_session {
+        return Some(ChannelRefusal {
             rule: "console.no-session-state",
             reason: "settings, transactions and cursors are not available on the query page, because each statement has a session of its own and commits at once",
             next_step: "qualify names with their schema, or use a database client",
-        },
-        SessionChannel::Console if has(&[K::CopyIn, K::CopyOut]) => ChannelRefusal {
+        });
+    }
+
+    match channel {
+        SessionChannel::Console if has_kind(&[K::CopyIn, K::CopyOut]) => Some(ChannelRefusal {
             rule: "console.no-copy",
             reason: "COPY is not available on the query page",
             next_step: "run a SELECT and choose Export CSV, or use a database client",
-        },
-        SessionChannel::ConsoleExport if facts.may_write() && !has(&[K::Unknown]) => {
-            ChannelRefusal {
+        }),
+        SessionChannel::ConsoleExport if facts.may_write() && !has_kind(&[K::Unknown]) => {
+            Some(ChannelRefusal {
                 rule: "console.export-reads-only",
                 reason: "an export runs its statement again, so the statement must not change anything",
                 next_step: "export a SELECT",
-            }
+            })
         }
-        _ => return None,
-    })
+        _ => None,
+    }
 }
 
 /// A call is one statement, and it leaves no state behind. Calls can therefore share a session.
@@ -64,39 +71,44 @@ fn mcp_tool_refusal(channel: SessionChannel, facts: &StatementFacts) -> Option<C
         matches!(kind, K::Set | K::SetRole | K::Transaction | K::Cursor | K::Prepare | K::Discard)
     };
 
-    Some(match channel {
-        _ if facts.statements > 1 => ChannelRefusal {
+    if facts.statements > 1 {
+        return Some(ChannelRefusal {
             rule: "mcp.one-statement",
             reason: "a call runs exactly one statement",
             next_step: "send each statement in a call of its own, without BEGIN and COMMIT",
-        },
-        _ if facts.kinds.iter().any(is_stateful)
-            || !facts.settings.is_empty()
-            || facts.affects_other_sessions() =>
-        {
-            ChannelRefusal {
-                rule: "mcp.no-session-state",
-                reason: "settings, transactions, cursors, locks and notifications are not available in a call",
-                next_step: "send the statement by itself, qualify names with their schema, and read a setting with current_setting()",
-            }
-        }
-        _ if facts.kinds.contains(&K::CopyIn) || facts.kinds.contains(&K::CopyOut) => {
-            ChannelRefusal {
-                rule: "mcp.no-copy",
-                reason: "COPY is not available in a call",
-                next_step: "use SELECT or INSERT",
-            }
-        }
-        // Policy explains a statement that cannot be analyzed, such as one with a syntax error.
-        SessionChannel::Query if facts.may_write() && !facts.kinds.contains(&K::Unknown) => {
-            ChannelRefusal {
-                rule: "mcp.read-only",
-                reason: "the tool query is read-only",
-                next_step: "send changes with propose_change",
-            }
-        }
-        _ => return None,
-    })
+        });
+    }
+
+    let leaves_state = facts.kinds.iter().any(is_stateful)
+        || !facts.settings.is_empty()
+        || facts.affects_other_sessions();
+    if leaves_state {
+        return Some(ChannelRefusal {
+            rule: "mcp.no-session-state",
+            reason: "settings, transactions, cursors, locks and notifications are not available in a call",
+            next_step: "send the statement by itself, qualify names with their schema, and read a setting with current_setting()",
+        });
+    }
+
+    if facts.kinds.contains(&K::CopyIn) || facts.kinds.contains(&K::CopyOut) {
+        return Some(ChannelRefusal {
+            rule: "mcp.no-copy",
+            reason: "COPY is not available in a call",
+            next_step: "use SELECT or INSERT",
+        });
+    }
+
+    // Policy explains a statement that cannot be analyzed, such as one with a syntax error.
+    let is_query_tool = matches!(channel, SessionChannel::Query);
+    if is_query_tool && facts.may_write() && !facts.kinds.contains(&K::Unknown) {
+        return Some(ChannelRefusal {
+            rule: "mcp.read-only",
+            reason: "the tool query is read-only",
+            next_step: "send changes with propose_change",
+        });
+    }
+
+    None
 }
 
 /// Turns a hold into a denial in the tool `query`, which returns no handle to wait on.

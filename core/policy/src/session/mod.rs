@@ -91,14 +91,14 @@ impl PolicyContext<'_> {
         }
 
         let channel = self.context.channel;
-        let of_session = || {
-            roles::role_change_denial(self.session.role, role, facts).or_else(|| {
-                limit_checks::session_limit_denial(facts, &decision.limits, self.session.read_only)
-            })
-        };
         let is_denied = matches!(decision.verdict, Verdict::Deny(_));
-        let refusal = channels::channel_denial(channel, facts)
-            .or_else(|| if is_denied { None } else { of_session() });
+        let mut refusal = channels::channel_denial(channel, facts);
+        if refusal.is_none() && !is_denied {
+            refusal = roles::role_change_denial(self.session.role, role, facts).or_else(|| {
+                limit_checks::session_limit_denial(facts, &decision.limits, self.session.read_only)
+            });
+        }
+
         if let Some((rule, denial)) = refusal {
             decision.rules = rule.parse::<RuleId>().into_iter().collect();
             decision.verdict = Verdict::Deny(denial);

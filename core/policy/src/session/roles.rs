@@ -60,12 +60,16 @@ pub fn mapped_role(
     actor: &Actor,
     delegated: Option<&DelegatedContext>,
 ) -> Result<Option<String>, Denial> {
-    if delegated.is_some_and(|it| it.delegation.deployment.is_some()) {
+    if delegated.is_some_and(|context| context.delegation.deployment.is_some()) {
         return Ok(None);
     }
 
-    let person = if delegated.is_some() { actor.chain.split_first() } else { None };
-    let person = person.map(|(it, chain)| Actor { principal: it.clone(), chain: chain.to_vec() });
+    let person = match actor.chain.split_first() {
+        Some((principal, chain)) if delegated.is_some() => {
+            Some(Actor { principal: principal.clone(), chain: chain.to_vec() })
+        }
+        _ => None,
+    };
     let actor = person.as_ref().unwrap_or(actor);
 
     match resolve_role(&database.roles, actor) {

@@ -129,16 +129,17 @@ impl<'a> Analyzer<'a> {
         let Self { resolver, collector, clause, .. } = self;
         let RangeSource::Relation { schema, name, columns, only } = &entry.source else { return };
         let Some(relation) = resolver.catalog.relation(schema, name) else {
-            update_relation_uses(&mut collector.reads, schema, name, |used| match column {
-                Some(column) => {
+            update_relation_uses(&mut collector.reads, schema, name, |used| {
+                if let Some(column) = column {
                     used.columns.insert(column.to_owned());
+                } else {
+                    let sensitive = system_catalogs::sensitive_columns_of(schema, name);
+                    used.columns.extend(sensitive.map(str::to_owned));
                 }
-                None => used
-                    .columns
-                    .extend(system_catalogs::sensitive_columns_of(schema, name).map(str::to_owned)),
             });
             return;
         };
+
         let wanted = match (column, columns) {
             (Some(column), _) => vec![column.to_owned()],
             (None, Some(columns)) => columns.to_vec(),
@@ -151,46 +152,37 @@ impl<'a> Analyzer<'a> {
             references.note_read(relation, &wanted, *only, entry.target);
         }
 
-        let is_view = relation.kind == writ_model::RelationKind::View;
-        if entry.target && !(is_view && self.may_read_columns_in_view_write(relation, &wanted)) {
-            let why = match self.clause.retention.is_inside_definition() {
-                true => "a definition reads masked columns",
-                false => "the statement reads masked columns of the table that it modifies",
-            };
-            self.refuse_if_masked(relation, &wanted, why);
+        if !entry.target {
+            return;
         }
+        let is_view = relation.kind == writ_model::RelationKind::View;
+        if is_view && self.may_read_columns_in_view_write(relation, &wanted) {
+            return;
+        }
+
+        let reason = if self.clause.retention.is_inside_definition() {
+            "a definition reads masked columns"
+        } else {
+            "the statement reads masked columns of the table that it modifies"
+        };
+        self.refuse_if_masked(relation, &wanted, reason);
     }
 }
 
 impl FactCollector {
     /// Returns the recorded facts.
     pub(crate) fn into_facts(self) -> StatementFacts {
-        let uses = |uses: ColumnsByRelation| {
-            let of_schema = |(schema, relations): (String, BTreeMap<_, _>)| {
-                let named = move |(name, UsedColumns { oid, columns })| {
-                    let schema = schema.clone();
-                    RelationUse { oid, schema, name, columns, through_view: false }
-                };
-                relations.into_iter().map(named)
-            };
-            uses.into_iter().flat_map(of_schema).collect()
-        };
-
-        let mut reads: BTreeSet<RelationUse> = uses(self.reads);
+        let mut reads = flatten_relation_uses(self.reads);
         if !self.through_views.is_empty() {
-            let note = |read: RelationUse| {
+            let mark_through_view = |read: RelationUse| {
                 let through_view = self.through_views.contains(&read.oid);
                 RelationUse { through_view, ..read }
             };
-            reads = reads.into_iter().map(note).collect();
+            reads = reads.into_iter().map(mark_through_view).collect();
         }
 
-        StatementFacts {
-            reads,
-            writes: uses(self.writes),
-            extent: self.extents.extent(),
-            ..self.facts
-        }
+        let writes = flatten_relation_uses(self.writes);
+        StatementFacts { reads, writes, extent: self.extents.extent(), ..self.facts }
     }
 
     /// The oids of the relations that are read.
@@ -511,4 +503,16 @@ impl Visitor for Analyzer<'_> {
     fn type_name(&mut self, name: &pb::TypeName) {
         self.code.record_type_use(name, &self.resolver, &mut self.collector);
     }
+}
+
+/// Lists the relations of all schemas, each with its used columns.
+fn flatten_relation_uses(by_schema: ColumnsByRelation) -> BTreeSet<RelationUse> {
+    let mut uses = BTreeSet::new();
+    for (schema, relations) in by_schema {
+        for (name, UsedColumns { oid, columns }) in relations {
+            let schema = schema.clone();
+            uses.insert(RelationUse { oid, schema, name, columns, through_view: false });
+        }
+    }
+    uses
 }

@@ -268,11 +268,12 @@ impl EncodingSpec {
         let bytes = bytes.get(..length)?;
 
         let code = bytes.iter().fold(0_u32, |code, byte| code << 8 | u32::from(*byte));
-        let of = |run: &&OverrideRange| (run.first_code..=run.last_code).contains(&code);
-        let runs = DECODING_OVERRIDES.get(self.name).map(Vec::as_slice).unwrap_or_default();
-        if let Some(run) = runs.iter().find(of) {
-            let character =
-                char::from_u32(u32::from(run.first_character?) + code - run.first_code)?;
+        let has_code =
+            |range: &&OverrideRange| (range.first_code..=range.last_code).contains(&code);
+        let overrides = DECODING_OVERRIDES.get(self.name).map(Vec::as_slice).unwrap_or_default();
+        if let Some(range) = overrides.iter().find(has_code) {
+            let first_character = range.first_character?;
+            let character = char::from_u32(u32::from(first_character) + code - range.first_code)?;
             return Some((character, length));
         }
 
@@ -281,8 +282,8 @@ impl EncodingSpec {
             return Some((char::from(last), length));
         }
         // 8E and 8F stand before what has a byte more.
-        let of_euc = |byte: &u8| *byte >= 0xa1 || matches!(*byte, 0x8e | 0x8f);
-        if self.name.starts_with("EUC") && !(last >= 0xa1 && bytes.iter().all(of_euc)) {
+        let is_euc_byte = |byte: &u8| *byte >= 0xa1 || matches!(*byte, 0x8e | 0x8f);
+        if self.name.starts_with("EUC") && !(last >= 0xa1 && bytes.iter().all(is_euc_byte)) {
             return None;
         }
 
@@ -295,9 +296,12 @@ impl EncodingSpec {
 
         // The WHATWG code pages have control characters where Microsoft's and PostgreSQL's have
         // gaps.
-        let control = self.name.starts_with("WIN")
+        if self.name.starts_with("WIN")
             && last < FIRST_PRINTABLE_HIGH_BYTE
-            && character.is_control();
-        (!control).then_some((character, length))
+            && character.is_control()
+        {
+            return None;
+        }
+        Some((character, length))
     }
 }

@@ -201,28 +201,33 @@ impl Analyzer<'_> {
             return;
         }
 
-        let is_widening = command.subtype() == T::AtAlterColumnType
-            && found.and_then(|f| Some((f, f.column(&command.name)?))).is_some_and(|(of, c)| {
-                self.script.is_widening_type_change(of, c, command.def.as_deref(), &self.resolver)
-            });
+        let is_widening = if command.subtype() == T::AtAlterColumnType
+            && let Some(relation) = found
+            && let Some(column) = relation.column(&command.name)
+        {
+            let definition = command.def.as_deref();
+            self.script.is_widening_type_change(relation, column, definition, &self.resolver)
+        } else {
+            false
+        };
         if is_widening {
             // The USING expression is only the column itself, so it does not count as a read.
-            if let Some(NodeEnum::ColumnDef(to)) =
-                command.def.as_deref_mut().and_then(|d| d.node.as_mut())
+            if let Some(definition) = command.def.as_deref_mut()
+                && let Some(NodeEnum::ColumnDef(new_column)) = &mut definition.node
             {
-                to.raw_default = None;
+                new_column.raw_default = None;
             }
             return;
         }
 
         // A failed conversion or check shows the value that failed.
-        let read = match command.subtype() {
+        let named_columns = match command.subtype() {
             T::AtAlterColumnType => Some(vec![command.name.clone()]),
             T::AtAddConstraint => constraint_columns(command.def.as_deref()),
             _ => None,
         };
-        let read = read.unwrap_or_else(|| all_columns(found));
-        self.record_unmaskable_read(found, &read);
+        let read_columns = named_columns.unwrap_or_else(|| all_columns(found));
+        self.record_unmaskable_read(found, &read_columns);
     }
 }
 

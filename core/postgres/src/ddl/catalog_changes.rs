@@ -153,48 +153,48 @@ impl ScriptEffects {
         clause: &ClauseContext,
     ) {
         use pb::ObjectType as O;
-        collector.add_kind(
-            if drops_only_temporary(drop, resolver) { Kind::Discard } else { Kind::Drop },
-            clause,
-        );
+        let statement_kind =
+            if drops_only_temporary(drop, resolver) { Kind::Discard } else { Kind::Drop };
+        collector.add_kind(statement_kind, clause);
 
-        let kind = drop.remove_type();
         // PostgreSQL resolves all names before it drops anything.
-        let listed = drop.objects.iter().enumerate();
-        let schemas: Vec<_> = listed
-            .map(|(at, it)| {
-                qualify::qualify_drop_or_comment_target(
-                    resolver,
-                    at,
-                    kind,
-                    Some(it),
-                    self,
-                    collector,
-                    clause,
-                )
-            })
-            .collect();
+        let kind = drop.remove_type();
+        let mut resolved_schemas = Vec::with_capacity(drop.objects.len());
+        for (index, object) in drop.objects.iter().enumerate() {
+            let schema = qualify::qualify_drop_or_comment_target(
+                resolver,
+                index,
+                kind,
+                Some(object),
+                self,
+                collector,
+                clause,
+            );
+            resolved_schemas.push(schema);
+        }
 
-        for (object, schema) in drop.objects.iter().zip(schemas) {
+        for (object, resolved_schema) in drop.objects.iter().zip(resolved_schemas) {
             collector.record_object_name(Some(object));
-            if let (true, Some(NodeEnum::List(list))) = (is_relation_kind(kind), &object.node) {
-                match parse::strings(&list.items).as_slice() {
-                    [name] => self.record_relation_drop(
-                        &schema.unwrap_or_default(),
-                        name,
-                        resolver,
-                        collector,
-                    ),
-                    [.., schema, name] => {
-                        self.record_relation_drop(schema, name, resolver, collector)
+            match &object.node {
+                Some(NodeEnum::List(list)) if is_relation_kind(kind) => {
+                    let parts = parse::strings(&list.items);
+                    let resolved_schema = resolved_schema.unwrap_or_default();
+                    match parts.as_slice() {
+                        [name] => {
+                            self.record_relation_drop(&resolved_schema, name, resolver, collector)
+                        }
+                        [.., schema, name] => {
+                            self.record_relation_drop(schema, name, resolver, collector)
+                        }
+                        [] => {}
                     }
-                    [] => {}
                 }
-            }
-            if let (O::ObjectSchema, Some(NodeEnum::String(schema))) = (kind, &object.node) {
-                let members =
-                    resolver.catalog.relations().iter().filter(|it| it.schema == schema.sval);
-                self.changed_names.extend(members.map(|it| it.name.clone()));
+                Some(NodeEnum::String(schema)) if kind == O::ObjectSchema => {
+                    let relations = resolver.catalog.relations().iter();
+                    let members = relations.filter(|relation| relation.schema == schema.sval);
+                    self.changed_names.extend(members.map(|relation| relation.name.clone()));
+                }
+                _ => {}
             }
         }
 

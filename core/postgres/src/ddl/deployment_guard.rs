@@ -58,11 +58,10 @@ pub fn guarded_effects(
     names: &NameContext,
     allowance: &DeploymentAllowance,
 ) -> Result<GuardedEffects, OpaqueReason> {
-    let shortened = limits::check_and_estimate_depth(text)
-        .is_err()
-        .then(|| limits::strip_insert_statements(text));
+    let exceeds_limits = limits::check_and_estimate_depth(text).is_err();
+    let shortened = exceeds_limits.then(|| limits::strip_insert_statements(text));
     let text = shortened.as_deref().unwrap_or(text);
-    if shortened.is_some() && !may_have_guarded_statement(text) {
+    if exceeds_limits && !may_have_guarded_statement(text) {
         return Ok(GuardedEffects::default());
     }
 
@@ -78,11 +77,14 @@ pub fn guarded_effects(
             temporary: names.temp_relations.iter().map(String::as_str).collect(),
         };
 
-        tree.stmts
-            .iter()
-            .filter_map(|raw| raw.stmt.as_deref()?.node.as_ref())
-            .for_each(|it| scan.scan_statement(it));
-        scan.effects.changes_privileges &= !allowance.may_grant;
+        let statements = tree.stmts.iter().filter_map(|raw| raw.stmt.as_deref()?.node.as_ref());
+        for statement in statements {
+            scan.scan_statement(statement);
+        }
+
+        if allowance.may_grant {
+            scan.effects.changes_privileges = false;
+        }
         Ok(Some(scan.effects))
     })
 }
@@ -158,30 +160,34 @@ impl<'c> GuardScan<'c> {
     fn scan_statement(&mut self, statement: &NodeEnum) {
         use NodeEnum as N;
         match statement {
-            N::DropStmt(it) => {
-                it.objects.iter().for_each(|object| self.scan_dropped_object(it, object))
+            N::DropStmt(drop) => {
+                for object in &drop.objects {
+                    self.scan_dropped_object(drop, object);
+                }
             }
-            N::TruncateStmt(it) => self.scan_truncate(it),
-            N::AlterTableStmt(it) => self.scan_alter_table(it),
-            N::RenameStmt(it) => self.track_rename(it),
-            N::AlterObjectSchemaStmt(it) => {
-                let moved = self.range_var_tables(it.relation.as_ref());
-                self.renamed
-                    .extend(moved.into_iter().map(|table| (table.name.clone(), table, None)));
+            N::TruncateStmt(truncate) => self.scan_truncate(truncate),
+            N::AlterTableStmt(alter) => self.scan_alter_table(alter),
+            N::RenameStmt(rename) => self.track_rename(rename),
+            N::AlterObjectSchemaStmt(alter) => {
+                for table in self.range_var_tables(alter.relation.as_ref()) {
+                    self.renamed.push((table.name.clone(), table, None));
+                }
             }
-            N::VariableSetStmt(it) => {
-                self.is_path_known &= !["search_path", "role", ""].contains(&it.name.as_str())
+            N::VariableSetStmt(set) => {
+                let may_change_path = matches!(set.name.as_str(), "search_path" | "role" | "");
+                self.is_path_known &= !may_change_path;
             }
             N::DiscardStmt(_) => self.temporary.clear(),
             // They may call set_config.
             N::SelectStmt(_) | N::DoStmt(_) | N::CallStmt(_) => self.is_path_known = false,
-            N::CreateSchemaStmt(it) => it
-                .schema_elts
-                .iter()
-                .filter_map(|it| it.node.as_ref())
-                .for_each(|it| self.scan_statement(it)),
+            N::CreateSchemaStmt(create) => {
+                for element in create.schema_elts.iter().filter_map(|element| element.node.as_ref())
+                {
+                    self.scan_statement(element);
+                }
+            }
             N::GrantStmt(_) | N::AlterOwnerStmt(_) => self.effects.changes_privileges = true,
-            N::CopyStmt(it) => self.effects.is_unbounded |= !it.filename.is_empty(),
+            N::CopyStmt(copy) => self.effects.is_unbounded |= !copy.filename.is_empty(),
             N::AlterSystemStmt(_) | N::DropdbStmt(_) | N::DropOwnedStmt(_) => {
                 self.effects.is_unbounded = true
             }
@@ -226,32 +232,38 @@ impl<'c> GuardScan<'c> {
 
     fn record_destroyed_data(&mut self, table: &Relation, column: Option<&Column>) {
         // The request may use the old name or a new one.
-        let names = |own: &'_ str, number: Option<i16>| -> Vec<String> {
-            let new = self
-                .renamed
+        let mut table_names = vec![table.name.as_str()];
+        let mut column_names = vec![column.map(|column| column.name.as_str())];
+        for (new_name, renamed_table, renamed_column) in &self.renamed {
+            if renamed_table.oid != table.oid {
+                continue;
+            }
+            match renamed_column {
+                None => table_names.push(new_name.as_str()),
+                Some(renamed) if column.is_some_and(|column| column.number == renamed.number) => {
+                    column_names.push(Some(new_name.as_str()));
+                }
+                Some(_) => {}
+            }
+        }
+
+        let is_covered = table_names.iter().any(|table_name| {
+            column_names
                 .iter()
-                .filter(|it| it.1.oid == table.oid && it.2.map(|it| it.number) == number);
-            new.map(|it| it.0.clone()).chain([own.to_owned()]).collect()
-        };
-        let is_covered = names(&table.name, None).iter().any(|name| match column {
-            None => self.allowance.allows_drop(&table.schema, name, None),
-            Some(it) => names(&it.name, Some(it.number))
-                .iter()
-                .any(|it| self.allowance.allows_drop(&table.schema, name, Some(it))),
+                .any(|name| self.allowance.allows_drop(&table.schema, table_name, *name))
         });
 
         if !is_covered {
-            let suffix = column.map(|it| format!(".{}", it.name)).unwrap_or_default();
+            let suffix = column.map(|column| format!(".{}", column.name)).unwrap_or_default();
             let name = display_name(&format!("{}.{}{suffix}", table.schema, table.name));
-            self.effects.destroyed.0.insert((table.oid, column.map_or(0, |it| it.number)), name);
+            let column_number = column.map_or(0, |column| column.number);
+            self.effects.destroyed.0.insert((table.oid, column_number), name);
         } else if table.kind == RelationKind::Table && column.is_none() {
             // A partition is part of the table that was named. An inheriting table is not.
-            let catalog = self.catalog;
-            catalog
-                .relations()
-                .iter()
-                .filter(|it| it.parents.contains(&table.oid))
-                .for_each(|it| self.record_destroyed_data(it, None));
+            let relations = self.catalog.relations().iter();
+            for child in relations.filter(|relation| relation.parents.contains(&table.oid)) {
+                self.record_destroyed_data(child, None);
+            }
         }
     }
 
@@ -268,28 +280,31 @@ impl<'c> GuardScan<'c> {
 
         match drop.remove_type() {
             ObjectType::ObjectTable => {
-                self.candidate_tables(schema, name)
-                    .into_iter()
-                    .for_each(|table| self.record_destroyed_data(table, None));
+                for table in self.candidate_tables(schema, name) {
+                    self.record_destroyed_data(table, None);
+                }
                 self.temporary.remove(name);
             }
             ObjectType::ObjectSchema if cascades => {
-                let tables =
-                    self.catalog.relations().iter().filter(is_table).filter(|it| it.schema == name);
-                tables.for_each(|table| self.record_destroyed_data(table, None));
-                self.record_columns_of_dropped_type(|schema, _| schema == name);
+                let tables = self.catalog.relations().iter().filter(is_table);
+                for table in tables.filter(|table| table.schema == name) {
+                    self.record_destroyed_data(table, None);
+                }
+                self.record_columns_of_dropped_type(|type_schema, _| type_schema == name);
                 self.effects.is_unbounded |= !self.renamed.is_empty();
             }
             ObjectType::ObjectType | ObjectType::ObjectDomain if cascades => {
-                self.record_columns_of_dropped_type(|own, typed| {
-                    typed == name && (schema.is_empty() || own == schema)
+                self.record_columns_of_dropped_type(|type_schema, type_name| {
+                    type_name == name && (schema.is_empty() || type_schema == schema)
                 });
+
                 // The catalog does not say which tables and domains are built on these.
-                self.effects.is_unbounded |= drop.remove_type() == ObjectType::ObjectDomain
-                    || self
-                        .catalog
-                        .relations_named(name)
-                        .any(|it| it.kind == RelationKind::CompositeType);
+                let is_domain = drop.remove_type() == ObjectType::ObjectDomain;
+                let is_composite = self
+                    .catalog
+                    .relations_named(name)
+                    .any(|relation| relation.kind == RelationKind::CompositeType);
+                self.effects.is_unbounded |= is_domain || is_composite;
             }
             // The catalog does not say which columns depend on these.
             ObjectType::ObjectExtension | ObjectType::ObjectCollation => {

@@ -29,18 +29,25 @@ impl Analyzer<'_> {
         }
 
         let Ok(mut tree) = parse::parse(inner) else { return false };
-        let known = |s: &pb::RawStmt| {
-            s.stmt.as_ref().and_then(|n| n.node.as_ref()).is_some_and(is_simple_ddl)
+        let is_simple = |raw: &pb::RawStmt| {
+            raw.stmt
+                .as_ref()
+                .and_then(|statement| statement.node.as_ref())
+                .is_some_and(is_simple_ddl)
         };
-        if tree.stmts.is_empty() || !tree.stmts.iter().all(known) {
+        if tree.stmts.is_empty() || !tree.stmts.iter().all(is_simple) {
             return false;
         }
 
-        let outside = std::mem::take(&mut self.resolver.qualifiers.names);
-        for statement in tree.stmts.iter_mut().filter_map(|s| s.stmt.as_deref_mut()) {
+        // Positions in the block are relative to its body, so its qualifiers are collected separately.
+        let outer_qualifiers = std::mem::take(&mut self.resolver.qualifiers.names);
+        for statement in tree.stmts.iter_mut().filter_map(|raw| raw.stmt.as_deref_mut()) {
             self.analyze_statement(statement);
         }
-        for (at, schema) in std::mem::replace(&mut self.resolver.qualifiers.names, outside) {
+        let block_qualifiers =
+            std::mem::replace(&mut self.resolver.qualifiers.names, outer_qualifiers);
+
+        for (at, schema) in block_qualifiers {
             self.resolver.qualifiers.in_blocks.insert((location, offset + at), schema);
         }
         true
@@ -76,36 +83,49 @@ fn extract_do_block_statements(body: &str) -> Option<(usize, &str)> {
         }
     }
 
-    let is = |at: usize, word: &str| words.get(at).is_some_and(|w| w.2.eq_ignore_ascii_case(word));
-    let mut end = words.len();
-    if end > 0 && is(end - 1, ";") {
-        end -= 1;
-    }
-    end = end.checked_sub(1).filter(|e| is(0, "begin") && is(*e, "end"))?;
+    let word_at = |at: usize| words.get(at).map(|(_, _, text)| *text);
+    let is_word =
+        |at: usize, word: &str| word_at(at).is_some_and(|text| text.eq_ignore_ascii_case(word));
 
-    let handler = (1..end).find(|at| is(*at, "exception") && is(at - 1, ";"));
+    let mut end = words.len().checked_sub(1)?;
+    if is_word(end, ";") {
+        end = end.checked_sub(1)?;
+    }
+    if !is_word(0, "begin") || !is_word(end, "end") {
+        return None;
+    }
+
+    let handler = (1..end).find(|at| is_word(*at, "exception") && is_word(at - 1, ";"));
     if let Some(handler) = handler {
         let mut at = handler + 1;
-        if !is(at, "when") {
+        if !is_word(at, "when") {
             return None;
         }
 
         // The conditions must be names, and the handler must do nothing.
-        while is(at, "when") || is(at, "or") {
-            let name = words.get(at + 1)?.2;
-            name.chars().all(|c| c.is_ascii_alphabetic() || c == '_').then_some(())?;
+        while is_word(at, "when") || is_word(at, "or") {
+            let condition = word_at(at + 1)?;
+            if !condition.chars().all(|c| c.is_ascii_alphabetic() || c == '_') {
+                return None;
+            }
             at += 2;
         }
-        let nothing = is(at + 1, "null") && is(at + 2, ";");
-        if !is(at, "then") || at + (if nothing { 3 } else { 1 }) != end {
+        let has_null_statement = is_word(at + 1, "null") && is_word(at + 2, ";");
+        let handler_end = if has_null_statement { at + 3 } else { at + 1 };
+        if !is_word(at, "then") || handler_end != end {
             return None;
         }
         end = handler;
     }
 
-    let starts = |at: usize| is(at, "create") || is(at, "alter");
-    let all_sql = (1..end).filter(|at| *at == 1 || is(at - 1, ";")).all(starts);
-    let first = words.get(1)?;
-    let last = words.get(end.checked_sub(1)?)?;
-    (end > 2 && all_sql && last.2 == ";").then_some((first.0, body.get(first.0..last.1)?))
+    let mut statement_starts = (1..end).filter(|at| *at == 1 || is_word(at - 1, ";"));
+    let has_only_ddl = statement_starts.all(|at| is_word(at, "create") || is_word(at, "alter"));
+    if end <= 2 || !has_only_ddl || !is_word(end - 1, ";") {
+        return None;
+    }
+
+    let &(text_start, _, _) = words.get(1)?;
+    let &(_, text_end, _) = words.get(end - 1)?;
+    let statements = body.get(text_start..text_end)?;
+    Some((text_start, statements))
 }

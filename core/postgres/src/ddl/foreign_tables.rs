@@ -24,9 +24,9 @@ impl FactCollector {
         let is_foreign = |relation: &Relation| relation.kind == RelationKind::ForeignTable;
         let named = match definition {
             Some(NodeEnum::CreateForeignTableStmt(create)) => {
-                let name = create.base_stmt.as_ref().and_then(|base| base.relation.as_ref());
-                return self
-                    .record_foreign_source_change(name.map_or("", |name| &name.relname), clause);
+                let table = create.base_stmt.as_ref().and_then(|base| base.relation.as_ref());
+                self.record_foreign_source_change(table.map_or("", |table| &table.relname), clause);
+                return;
             }
             Some(NodeEnum::AlterTableStmt(alter))
                 if alter.cmds.iter().any(changes_remote_source) =>
@@ -50,14 +50,15 @@ impl FactCollector {
         };
 
         let Some(named) = named else { return };
-        if let ResolvedRelation::Relation(found) = resolver.names.resolve_relation_name(
+        let resolved = resolver.names.resolve_relation_name(
             resolver.catalog,
             &named.schemaname,
             &named.relname,
-        ) && let Some(table) = relatives_sharing_rows(resolver.catalog, found, false)
-            .into_iter()
-            .find(|r| is_foreign(r))
-        {
+        );
+        let ResolvedRelation::Relation(relation) = resolved else { return };
+
+        let relatives = relatives_sharing_rows(resolver.catalog, relation, false);
+        if let Some(table) = relatives.into_iter().find(|relative| is_foreign(relative)) {
             self.record_foreign_source_change(&table.name, clause);
         }
     }

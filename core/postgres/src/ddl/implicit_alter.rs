@@ -158,21 +158,21 @@ impl ScriptEffects {
         collector: &mut FactCollector,
         clause: &ClauseContext,
     ) {
-        let parts = index.index_params.iter().filter_map(|part| match &part.node {
+        let key_expressions = index.index_params.iter().filter_map(|part| match &part.node {
             Some(NodeEnum::IndexElem(element)) => element.expr.as_deref(),
             _ => None,
         });
+        let mut expressions = key_expressions.chain(index.where_clause.as_deref());
+        let can_fail = !expressions.all(is_infallible_expression);
 
-        let found = resolver.names.resolve_relation_name(
+        let table = resolver.names.resolve_relation_name(
             resolver.catalog,
             &relation.schemaname,
             &relation.relname,
         );
         let has_rows =
-            matches!(found, ResolvedRelation::Relation(found) if found.row_estimate > 0.0);
-        if index.unique && has_rows
-            || !parts.chain(index.where_clause.as_deref()).all(is_infallible_expression)
-        {
+            matches!(table, ResolvedRelation::Relation(table) if table.row_estimate > 0.0);
+        if (index.unique && has_rows) || can_fail {
             collector.record_implicit_alter(relation, resolver, clause);
         }
 
@@ -192,12 +192,14 @@ impl ScriptEffects {
         if name.is_empty() {
             return;
         }
-        let schema = match resolver.names.resolve_relation_name(
+
+        let resolved = resolver.names.resolve_relation_name(
             resolver.catalog,
             &table.schemaname,
             &table.relname,
-        ) {
-            ResolvedRelation::Relation(found) => found.schema.clone(),
+        );
+        let schema = match resolved {
+            ResolvedRelation::Relation(relation) => relation.schema.clone(),
             _ => resolver.names.schema_of_new_relation(table).to_owned(),
         };
         if schema == "pg_temp" || is_temporary(&table.schemaname, &table.relname, resolver) {
@@ -222,24 +224,30 @@ impl ScriptEffects {
                 if is_serial_or_identity(column) {
                     record_sequence_names(self, &table.relname, &column.colname, resolver);
                 }
-                column.constraints.iter().for_each(|part| {
-                    self.record_key_and_sequence_names(table, part, resolver, collector, clause)
-                });
+                for constraint in &column.constraints {
+                    self.record_key_and_sequence_names(
+                        table, constraint, resolver, collector, clause,
+                    );
+                }
             }
             Some(NodeEnum::Constraint(constraint)) => {
                 use pb::ConstrType as T;
-                let has_index = [T::ConstrPrimary, T::ConstrUnique, T::ConstrExclusion];
-                if has_index.contains(&constraint.contype()) {
+                let has_index = matches!(
+                    constraint.contype(),
+                    T::ConstrPrimary | T::ConstrUnique | T::ConstrExclusion
+                );
+                if has_index {
                     self.record_index_name(table, &constraint.conname, resolver, collector, clause);
                 }
 
                 for option in &constraint.options {
-                    if let Some(NodeEnum::DefElem(option)) = &option.node
-                        && option.defname == "sequence_name"
-                        && let Some(NodeEnum::List(name)) =
-                            option.arg.as_deref().and_then(|arg| arg.node.as_ref())
-                        && let Some(name) = parse::strings(&name.items).last()
-                    {
+                    let Some(NodeEnum::DefElem(option)) = &option.node else { continue };
+                    if option.defname != "sequence_name" {
+                        continue;
+                    }
+                    let value = option.arg.as_deref().and_then(|arg| arg.node.as_ref());
+                    let Some(NodeEnum::List(qualified_name)) = value else { continue };
+                    if let Some(name) = parse::strings(&qualified_name.items).last() {
                         self.record_index_name(table, name, resolver, collector, clause);
                     }
                 }
@@ -282,29 +290,31 @@ fn is_serial_or_identity(column: &pb::ColumnDef) -> bool {
 
 /// Returns true if an expression cannot fail on any row.
 pub(crate) fn is_infallible_expression(node: &Node) -> bool {
-    let all = |nodes: &[Node]| nodes.iter().all(is_infallible_expression);
-    let part = |node: &Option<Box<Node>>| node.as_deref().is_none_or(is_infallible_expression);
+    let are_infallible = |nodes: &[Node]| nodes.iter().all(is_infallible_expression);
+    let is_infallible =
+        |node: &Option<Box<Node>>| node.as_deref().is_none_or(is_infallible_expression);
 
     match &node.node {
         None | Some(NodeEnum::ColumnRef(_) | NodeEnum::AConst(_)) => true,
-        Some(NodeEnum::NullTest(test)) => part(&test.arg),
-        Some(NodeEnum::BooleanTest(test)) => part(&test.arg),
-        Some(NodeEnum::BoolExpr(parts)) => all(&parts.args),
-        Some(NodeEnum::CoalesceExpr(parts)) => all(&parts.args),
-        Some(NodeEnum::List(list)) => all(&list.items),
+        Some(NodeEnum::NullTest(test)) => is_infallible(&test.arg),
+        Some(NodeEnum::BooleanTest(test)) => is_infallible(&test.arg),
+        Some(NodeEnum::BoolExpr(parts)) => are_infallible(&parts.args),
+        Some(NodeEnum::CoalesceExpr(parts)) => are_infallible(&parts.args),
+        Some(NodeEnum::List(list)) => are_infallible(&list.items),
         // A cast of a constant fails at once or never, and every value can be cast to text.
         Some(NodeEnum::TypeCast(cast)) => {
-            let name = cast.type_name.as_ref().filter(|it| it.array_bounds.is_empty());
-            let is_text =
-                name.and_then(|it| built_in_name(&it.names)).is_some_and(|it| it == "text");
-            let constant = cast.arg.as_deref().and_then(parse::string_constant).is_some();
-            constant || is_text && part(&cast.arg)
+            let scalar_type =
+                cast.type_name.as_ref().filter(|target| target.array_bounds.is_empty());
+            let type_name = scalar_type.and_then(|target| built_in_name(&target.names));
+            let is_to_text = type_name.as_deref() == Some("text");
+            let is_constant = cast.arg.as_deref().and_then(parse::string_constant).is_some();
+            is_constant || (is_to_text && is_infallible(&cast.arg))
         }
         Some(NodeEnum::AExpr(expression)) => {
             let names = parse::strings(&expression.name);
             names.iter().all(|name| INFALLIBLE_OPERATORS.contains(&name.as_str()))
-                && part(&expression.lexpr)
-                && part(&expression.rexpr)
+                && is_infallible(&expression.lexpr)
+                && is_infallible(&expression.rexpr)
         }
         Some(NodeEnum::FuncCall(call)) => {
             let is_constant = |node| parse::string_constant(node).is_some();
@@ -316,7 +326,7 @@ pub(crate) fn is_infallible_expression(node: &Node) -> bool {
                 (Some("date_trunc"), [unit, _, zone]) => is_constant(unit) && is_constant(zone),
                 _ => false,
             };
-            is_total && all(&call.args)
+            is_total && are_infallible(&call.args)
         }
         _ => false,
     }

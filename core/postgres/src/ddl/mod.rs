@@ -41,22 +41,26 @@ impl Analyzer<'_> {
         keeping: DataRetention,
         work: impl FnOnce(&mut Self),
     ) {
-        let target = relation.map(|r| {
-            self.collector.resolve_target(r, &mut self.resolver, &self.script, &self.clause).1
+        let target = relation.map(|relation| {
+            let (_, entry) = self.collector.resolve_target(
+                relation,
+                &mut self.resolver,
+                &self.script,
+                &self.clause,
+            );
+            entry
         });
 
         self.with_query_level(|walk| {
-            for alias in ["old", "new"] {
-                if let Some(target) = &target {
-                    let alias = alias.to_owned();
-                    walk.resolver.push_entry(RangeEntry {
-                        alias,
+            if let Some(target) = target {
+                for alias in ["old", "new"] {
+                    let entry = RangeEntry {
+                        alias: alias.to_owned(),
                         unqualified: false,
                         ..target.clone()
-                    });
+                    };
+                    walk.resolver.push_entry(entry);
                 }
-            }
-            if let Some(target) = target {
                 walk.resolver.push_entry(target);
             }
             walk.with_retention(keeping, work);
@@ -106,14 +110,13 @@ impl Analyzer<'_> {
                 collector.add_kind(Kind::Grant, clause);
                 for object in &grant.objects {
                     collector.record_object_name(Some(object));
-                    if let Some(NodeEnum::RangeVar(it)) = &object.node {
-                        let found = resolver.names.resolve_relation_name(
-                            resolver.catalog,
-                            &it.schemaname,
-                            &it.relname,
-                        );
-                        resolver.qualify_relation(it, found, script, collector, clause);
-                    }
+                    let Some(NodeEnum::RangeVar(relation)) = &object.node else { continue };
+                    let found = resolver.names.resolve_relation_name(
+                        resolver.catalog,
+                        &relation.schemaname,
+                        &relation.relname,
+                    );
+                    resolver.qualify_relation(relation, found, script, collector, clause);
                 }
                 collector.invalidate_name_resolution(script);
             }
@@ -233,12 +236,13 @@ impl Analyzer<'_> {
         }
 
         // Resolve LIKE first: the new table may have the same unqualified name as its source.
-        let likes = |n: &&mut Node| matches!(n.node, Some(NodeEnum::TableLikeClause(_)));
-        create
-            .table_elts
-            .iter_mut()
-            .filter(likes)
-            .for_each(|like| self.analyze_table_element(like));
+        let is_like_clause =
+            |element: &Node| matches!(element.node, Some(NodeEnum::TableLikeClause(_)));
+        for element in &mut create.table_elts {
+            if is_like_clause(element) {
+                self.analyze_table_element(element);
+            }
+        }
         self.code.record_column_types(&create.table_elts);
         create.of_typename.children(self);
 
@@ -254,11 +258,11 @@ impl Analyzer<'_> {
         }
 
         self.with_unknown_columns(|walk| {
-            create
-                .table_elts
-                .iter_mut()
-                .filter(|n| !likes(n))
-                .for_each(|e| walk.analyze_table_element(e));
+            for element in &mut create.table_elts {
+                if !is_like_clause(element) {
+                    walk.analyze_table_element(element);
+                }
+            }
         });
         self.analyze_table_elements(&mut create.constraints);
         self.with_unknown_columns(|walk| {
@@ -438,11 +442,8 @@ impl Analyzer<'_> {
                 collector.mark_opaque(OpaqueReason::UnknownNode(
                     "CREATE SCHEMA with objects inside it".into(),
                 ));
-                collector
-                    .facts
-                    .ddl
-                    .code
-                    .insert(format!("the objects in schema {}", create.schemaname));
+                let description = format!("the objects in schema {}", create.schemaname);
+                collector.facts.ddl.code.insert(description);
                 collector.invalidate_name_resolution(script);
                 script.record_redefinition(collector, clause);
             }
@@ -477,11 +478,13 @@ impl Analyzer<'_> {
             Some(other) => {
                 let Self { resolver, script, collector, clause, .. } = self;
                 collector.record_ddl_settings(other, clause);
-                if script.analyze_additive_ddl(other, resolver, collector, clause) {
-                } else if let Some(kind) = resolver
-                    .kind_if_extension_installed(other)
-                    .or_else(|| rowless_statement_kind(other))
-                {
+                let is_additive = script.analyze_additive_ddl(other, resolver, collector, clause);
+                if is_additive {
+                    return;
+                }
+
+                let extension_kind = resolver.kind_if_extension_installed(other);
+                if let Some(kind) = extension_kind.or_else(|| rowless_statement_kind(other)) {
                     collector.add_kind(kind, clause);
                     collector.invalidate_name_resolution(script);
                     script.record_redefinition(collector, clause);
@@ -500,7 +503,8 @@ impl Analyzer<'_> {
         collector.facts.defines.insert(parse::strings(&create.funcname).join("."));
 
         let name = parse::strings(&create.funcname).pop().unwrap_or_default();
-        let exists = resolver.catalog.functions_named(&name).any(|it| it.oid >= FIRST_USER_OID);
+        let exists =
+            resolver.catalog.functions_named(&name).any(|function| function.oid >= FIRST_USER_OID);
         if create.replace && exists {
             collector.add_kind(Kind::Alter, clause);
         }
@@ -509,7 +513,9 @@ impl Analyzer<'_> {
         collector.record_function_settings(&create.options, clause);
         collector.record_creation_schema(&create.funcname);
         // The constraints of the return type apply to its results.
-        create.return_type.iter().for_each(|name| code.record_type_use(name, resolver, collector));
+        if let Some(return_type) = &create.return_type {
+            code.record_type_use(return_type, resolver, collector);
+        }
 
         self.with_unknown_columns(|walk| {
             walk.with_retention(DataRetention::Rows, |walk| {

@@ -33,45 +33,29 @@ pub(crate) fn targets_only_temporary(statement: &Node, resolver: &NameResolver<'
 /// Returns true if `statement` is DDL on existing relations alone, and `test` accepts the schema and
 /// name of each.
 pub(super) fn all_ddl_targets_match(statement: &Node, test: impl Fn(&str, &str) -> bool) -> bool {
-    let target = |relation: &Option<pb::RangeVar>| {
-        relation.as_ref().is_some_and(|it| test(&it.schemaname, &it.relname))
-    };
-
-    // The name of a column, a trigger or a policy follows that of its relation.
-    let owner = |object: &Node, kind: pb::ObjectType| {
-        use pb::ObjectType as T;
-        let Some(NodeEnum::List(list)) = &object.node else { return false };
-        let is_part = matches!(
-            kind,
-            T::ObjectColumn | T::ObjectTabconstraint | T::ObjectTrigger | T::ObjectPolicy
-        );
-        let mut parts = parse::strings(&list.items);
-        parts.truncate(parts.len().saturating_sub(usize::from(is_part)));
-        match parts.as_slice() {
-            _ if !is_part && !is_relation_kind(kind) => false,
-            [name] => test("", name),
-            [schema, name] => test(schema, name),
-            _ => false,
-        }
+    let matches_relation = |relation: &Option<pb::RangeVar>| {
+        relation.as_ref().is_some_and(|relation| test(&relation.schemaname, &relation.relname))
     };
 
     match &statement.node {
-        Some(NodeEnum::AlterTableStmt(it)) => {
-            target(&it.relation) && it.cmds.iter().all(affects_only_target)
+        Some(NodeEnum::AlterTableStmt(alter)) => {
+            matches_relation(&alter.relation) && alter.cmds.iter().all(affects_only_target)
         }
-        Some(NodeEnum::RenameStmt(it)) => {
-            target(&it.relation) && it.behavior() != pb::DropBehavior::DropCascade
+        Some(NodeEnum::RenameStmt(rename)) => {
+            matches_relation(&rename.relation) && rename.behavior() != pb::DropBehavior::DropCascade
         }
-        Some(NodeEnum::AlterSeqStmt(it)) => target(&it.sequence),
-        Some(NodeEnum::IndexStmt(it)) => target(&it.relation),
-        Some(NodeEnum::CreateTrigStmt(it)) => target(&it.relation),
-        Some(NodeEnum::CreatePolicyStmt(it)) => target(&it.table),
-        Some(NodeEnum::CommentStmt(it)) => {
-            it.object.as_deref().is_some_and(|object| owner(object, it.objtype()))
+        Some(NodeEnum::AlterSeqStmt(alter)) => matches_relation(&alter.sequence),
+        Some(NodeEnum::IndexStmt(index)) => matches_relation(&index.relation),
+        Some(NodeEnum::CreateTrigStmt(trigger)) => matches_relation(&trigger.relation),
+        Some(NodeEnum::CreatePolicyStmt(policy)) => matches_relation(&policy.table),
+        Some(NodeEnum::CommentStmt(comment)) => {
+            let Some(object) = comment.object.as_deref() else { return false };
+            relation_of_object_matches(object, comment.objtype(), &test)
         }
-        Some(NodeEnum::DropStmt(it)) => {
-            it.behavior() != pb::DropBehavior::DropCascade
-                && it.objects.iter().all(|object| owner(object, it.remove_type()))
+        Some(NodeEnum::DropStmt(drop)) => {
+            let kind = drop.remove_type();
+            drop.behavior() != pb::DropBehavior::DropCascade
+                && drop.objects.iter().all(|object| relation_of_object_matches(object, kind, &test))
         }
         _ => false,
     }
@@ -83,5 +67,30 @@ pub(crate) fn mark_ddl_as_temporary(collector: &mut FactCollector) {
     let kinds = &mut collector.facts.kinds;
     if kinds.remove(&Kind::Alter) | kinds.remove(&Kind::Drop) {
         kinds.insert(Kind::AlterNew);
+    }
+}
+
+/// Returns true if `test` accepts the schema and name of the relation that `object` is, or is a part of.
+fn relation_of_object_matches(
+    object: &Node,
+    kind: pb::ObjectType,
+    test: &dyn Fn(&str, &str) -> bool,
+) -> bool {
+    use pb::ObjectType as T;
+    let Some(NodeEnum::List(list)) = &object.node else { return false };
+    let mut names = parse::strings(&list.items);
+
+    if matches!(kind, T::ObjectColumn | T::ObjectTabconstraint | T::ObjectTrigger | T::ObjectPolicy)
+    {
+        // The name of a column, a trigger or a policy follows that of its relation.
+        names.pop();
+    } else if !is_relation_kind(kind) {
+        return false;
+    }
+
+    match names.as_slice() {
+        [name] => test("", name),
+        [schema, name] => test(schema, name),
+        _ => false,
     }
 }

@@ -20,17 +20,19 @@ impl Analyzer<'_> {
         // A schema of the search path, or a temporary relation.
         collector.add_session_effect(SessionEffect::Names);
 
-        match rename.rename_type() {
-            kind @ O::ObjectIndex
-                if self.collector.record_name_if_alter_index(
-                    kind,
-                    rename.relation.as_ref(),
-                    &self.resolver,
-                ) =>
-            {
-                self.script.changed_names.insert(rename.newname.clone());
-                self.collector.record_additive_ddl(&self.clause);
-            }
+        let kind = rename.rename_type();
+        let is_index = self.collector.record_name_if_alter_index(
+            kind,
+            rename.relation.as_ref(),
+            &self.resolver,
+        );
+        if is_index {
+            self.script.changed_names.insert(rename.newname.clone());
+            self.collector.record_additive_ddl(&self.clause);
+            return;
+        }
+
+        match kind {
             O::ObjectIndex
             | O::ObjectTable
             | O::ObjectView
@@ -42,11 +44,11 @@ impl Analyzer<'_> {
                 self.record_altered_relation(rename.relation.as_ref(), false);
                 self.collector.record_additive_ddl(&self.clause);
                 // The index of a key is renamed with it.
-                if rename.rename_type() == O::ObjectTabconstraint {
+                if kind == O::ObjectTabconstraint {
                     check_new_temporary_name(rename, &self.resolver, &mut self.collector);
                 }
             }
-            kind => {
+            _ => {
                 let Self { resolver, script, collector, .. } = self;
                 // A composite type is a relation.
                 if kind == O::ObjectType {

@@ -17,9 +17,9 @@ impl Analyzer<'_> {
                 let Self { resolver, collector, clause, .. } = self;
                 collector.add_kind(Kind::Create, clause);
                 let table = policy.table.clone();
-                table.iter().for_each(|table| {
-                    drop(collector.record_implicit_alter(table, resolver, clause))
-                });
+                if let Some(table) = &table {
+                    _ = collector.record_implicit_alter(table, resolver, clause);
+                }
                 self.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
                     policy.qual.children(walk);
                     policy.with_check.children(walk);
@@ -77,12 +77,11 @@ impl Analyzer<'_> {
 
         let table = trigger.relation.clone();
         // A trigger changes the effect of everyone's writes to the table.
-        if table
-            .as_ref()
-            .and_then(|table| collector.record_relation_use(table, resolver, script, clause))
-            .is_some()
-        {
-            collector.add_kind(Kind::Alter, clause);
+        if let Some(table) = &table {
+            let found = collector.record_relation_use(table, resolver, script, clause);
+            if found.is_some() {
+                collector.add_kind(Kind::Alter, clause);
+            }
         }
 
         if let Some(other) = &trigger.constrrel {

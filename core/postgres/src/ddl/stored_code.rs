@@ -55,22 +55,22 @@ pub(super) fn analyze_and_record_stored_code<'a>(
     let copied = functions_copied_to_new_table(&walk.resolver, statement);
 
     // The analysis reports each function, type and view only once, so it starts without any.
-    let before = (
-        take(&mut walk.collector.facts.functions),
-        take(&mut walk.code.implicit_uses.types),
-        take(&mut walk.resolver.views_seen),
-    );
+    let earlier_functions = take(&mut walk.collector.facts.functions);
+    let earlier_types = take(&mut walk.code.implicit_uses.types);
+    let earlier_views = take(&mut walk.resolver.views_seen);
     analyse(walk, node);
-    let functions = replace(&mut walk.collector.facts.functions, before.0);
-    let types = replace(&mut walk.code.implicit_uses.types, before.1);
-    walk.resolver.views_seen.extend(before.2);
+    let functions = replace(&mut walk.collector.facts.functions, earlier_functions);
+    let types = replace(&mut walk.code.implicit_uses.types, earlier_types);
+    walk.resolver.views_seen.extend(earlier_views);
 
     let catalog = walk.resolver.catalog;
-    let unlisted =
+    let unlisted_functions =
         functions.iter().chain(&copied).filter(|name| !is_allowlisted_function(catalog, name));
-    let unlisted =
-        unlisted.chain(types.iter().filter(|name| type_can_run_user_code(catalog, name)));
-    walk.collector.facts.ddl.code.extend(unlisted.map(|name| format!("{name} in {relation}")));
+    let types_with_code = types.iter().filter(|name| type_can_run_user_code(catalog, name));
+    for name in unlisted_functions.chain(types_with_code) {
+        walk.collector.facts.ddl.code.insert(format!("{name} in {relation}"));
+    }
+
     walk.collector.facts.functions.extend(functions);
     walk.code.implicit_uses.types.extend(types);
 }
@@ -101,7 +101,8 @@ fn classify_stored_code(catalog: &Catalog, statement: &NodeEnum) -> StoredConten
 fn stores_no_code(catalog: &Catalog, statement: &NodeEnum) -> bool {
     use NodeEnum as N;
     use pb::ObjectType as T;
-    let has_functions = |schema: &str| catalog.functions().iter().any(|it| it.schema == schema);
+    let has_functions =
+        |schema: &str| catalog.functions().iter().any(|function| function.schema == schema);
 
     match statement {
         // The elements of CREATE SCHEMA are analysed one by one.
@@ -119,25 +120,28 @@ fn stores_no_code(catalog: &Catalog, statement: &NodeEnum) -> bool {
         | N::SecLabelStmt(_)
         | N::GrantStmt(_)
         | N::DropStmt(_) => true,
-        N::CreateEnumStmt(it) => {
-            is_non_shadowing_type_name(catalog, &parse::strings(&it.type_name))
+        N::CreateEnumStmt(create) => {
+            is_non_shadowing_type_name(catalog, &parse::strings(&create.type_name))
         }
-        N::CreateRangeStmt(it) => {
-            let name = parse::strings(&it.type_name);
+        N::CreateRangeStmt(create) => {
+            let name = parse::strings(&create.type_name);
+            let Some(multirange) = multirange_name(&create.params) else { return false };
             // A range type and its multirange type come with functions of their names.
-            multirange_name(&it.params).is_some_and(|multirange| {
-                let mut constructors = name.last().into_iter().chain(&multirange);
-                constructors.all(|name| catalog.functions_named(name).next().is_none())
-            }) && is_non_shadowing_type_name(catalog, &name)
+            let mut constructors = name.last().into_iter().chain(&multirange);
+            let are_names_free =
+                constructors.all(|name| catalog.functions_named(name).next().is_none());
+            are_names_free && is_non_shadowing_type_name(catalog, &name)
         }
-        N::DefineStmt(it) => it.kind() == T::ObjectCollation,
-        N::RenameStmt(it) => match it.rename_type() {
-            T::ObjectSchema => !has_functions(&it.subname),
-            T::ObjectType => is_non_shadowing_type_name(catalog, std::slice::from_ref(&it.newname)),
+        N::DefineStmt(define) => define.kind() == T::ObjectCollation,
+        N::RenameStmt(rename) => match rename.rename_type() {
+            T::ObjectSchema => !has_functions(&rename.subname),
+            T::ObjectType => {
+                is_non_shadowing_type_name(catalog, std::slice::from_ref(&rename.newname))
+            }
             kind => is_object_kind_without_code(kind),
         },
-        N::AlterObjectSchemaStmt(it) => is_object_kind_without_code(it.object_type()),
-        N::AlterOwnerStmt(it) => is_object_kind_without_code(it.object_type()),
+        N::AlterObjectSchemaStmt(alter) => is_object_kind_without_code(alter.object_type()),
+        N::AlterOwnerStmt(alter) => is_object_kind_without_code(alter.object_type()),
         // These need the permission to administer the server, which includes running any code.
         _ => rowless_statement_kind(statement).is_some_and(|kind| {
             matches!(kind, StatementKind::Role | StatementKind::Grant | StatementKind::Server)
@@ -260,50 +264,56 @@ fn functions_copied_to_new_table(
         _ => None,
     });
 
-    let oids = sources.filter_map(|it| {
-        match resolver.names.resolve_relation_name(catalog, &it.schemaname, &it.relname) {
-            ResolvedRelation::Relation(found) => Some(found.oid),
-            _ => None,
-        }
-    });
+    let mut functions = BTreeSet::new();
+    for source in sources {
+        let resolved =
+            resolver.names.resolve_relation_name(catalog, &source.schemaname, &source.relname);
+        let ResolvedRelation::Relation(relation) = resolved else { continue };
 
-    oids.flat_map(|oid| catalog.relation_hooks(oid))
-        .filter(|hook| !matches!(hook.event, HookEvent::Trigger | HookEvent::Policy))
-        .filter_map(|hook| catalog.function_by_oid(hook.function))
-        .map(|function| format!("{}.{}", function.schema, function.name))
-        .collect()
+        for hook in catalog.relation_hooks(relation.oid) {
+            let is_copied = !matches!(hook.event, HookEvent::Trigger | HookEvent::Policy);
+            if is_copied && let Some(function) = catalog.function_by_oid(hook.function) {
+                functions.insert(format!("{}.{}", function.schema, function.name));
+            }
+        }
+    }
+    functions
 }
 
 /// Removes the defaults that only call `nextval` on their column's own sequence, so that the
 /// analysis finds every other call of that function.
 fn strip_own_sequence_defaults(statement: &mut NodeEnum, resolver: &NameResolver<'_>) {
     let (table, elements) = match statement {
-        NodeEnum::CreateStmt(it) => (&it.relation, &mut it.table_elts),
-        NodeEnum::AlterTableStmt(it) => (&it.relation, &mut it.cmds),
+        NodeEnum::CreateStmt(create) => (&create.relation, &mut create.table_elts),
+        NodeEnum::AlterTableStmt(alter) => (&alter.relation, &mut alter.cmds),
         _ => return,
     };
     let Some(table) = table else { return };
 
-    let remove = |column: &str, default: &mut Option<Box<Node>>| {
-        default.take_if(|default| is_nextval_of_own_sequence(table, column, default, resolver));
+    let strip_default = |column: &str, default: &mut Option<Box<Node>>| {
+        if let Some(expression) = default.as_deref()
+            && is_nextval_of_own_sequence(table, column, expression, resolver)
+        {
+            *default = None;
+        }
     };
     for element in elements {
         let definition = match element.node.as_mut() {
             Some(NodeEnum::AlterTableCmd(command)) => {
                 if command.subtype() == pb::AlterTableType::AtColumnDefault {
-                    remove(&command.name, &mut command.def);
+                    strip_default(&command.name, &mut command.def);
                 }
-                command.def.as_mut().and_then(|it| it.node.as_mut())
+                command.def.as_mut().and_then(|definition| definition.node.as_mut())
             }
             other => other,
         };
 
         let Some(NodeEnum::ColumnDef(column)) = definition else { continue };
         for constraint in &mut column.constraints {
-            if let Some(NodeEnum::Constraint(it)) = &mut constraint.node
-                && it.contype() == pb::ConstrType::ConstrDefault
+            if let Some(NodeEnum::Constraint(constraint)) = &mut constraint.node
+                && constraint.contype() == pb::ConstrType::ConstrDefault
             {
-                remove(&column.colname, &mut it.raw_expr);
+                strip_default(&column.colname, &mut constraint.raw_expr);
             }
         }
     }

@@ -51,28 +51,32 @@ impl ScriptEffects {
             return false;
         }
 
-        let name = match parse::strings(&to.names).as_slice() {
-            [schema, name] if schema == "pg_catalog" => name.clone(),
-            // Only if nothing can shadow the built-in type: no earlier schema in the path.
-            [name]
-                if !self.names_changed
-                    && !resolver.names.search_path.iter().skip(1).any(|s| s == "pg_catalog") =>
-            {
-                name.clone()
-            }
+        // An unqualified name counts only if nothing can shadow the built-in type: no earlier schema in the path.
+        let has_earlier_schema =
+            resolver.names.search_path.iter().skip(1).any(|schema| schema == "pg_catalog");
+        let name_parts = parse::strings(&to.names);
+        let new_type = match name_parts.as_slice() {
+            [schema, name] if schema == "pg_catalog" => name.as_str(),
+            [name] if !self.names_changed && !has_earlier_schema => name.as_str(),
             _ => return false,
         };
 
-        let (base, most) = split_type_and_length(from);
-        let integer = |name: &str| {
-            INTEGER_TYPES_BY_WIDTH.iter().position(|(g, printed)| name == *g || name == *printed)
+        let (old_type, old_length) = split_type_and_length(from);
+        let integer_rank = |name: &str| {
+            INTEGER_TYPES_BY_WIDTH
+                .iter()
+                .position(|(internal, printed)| name == *internal || name == *printed)
         };
-        match (base, name.as_str(), to.typmods.as_slice()) {
+        match (old_type, new_type, to.typmods.as_slice()) {
             (VARCHAR_TYPE_NAME | "text", "text" | "varchar", []) => true,
-            (VARCHAR_TYPE_NAME, "varchar", [length]) => {
-                matches!((most, integer_constant(length)), (Some(most), Some(length)) if most <= length)
+            (VARCHAR_TYPE_NAME, "varchar", [modifier]) => {
+                let Some(old_length) = old_length else { return false };
+                integer_constant(modifier).is_some_and(|new_length| old_length <= new_length)
             }
-            (from, to, []) => integer(from).zip(integer(to)).is_some_and(|(from, to)| from <= to),
+            (_, _, []) => {
+                let Some(old_rank) = integer_rank(old_type) else { return false };
+                integer_rank(new_type).is_some_and(|new_rank| old_rank <= new_rank)
+            }
             _ => false,
         }
     }

@@ -30,7 +30,7 @@ impl DecisionRequest<'_> {
                 && found.column.relation == name
                 && masked.contains_key(&found.column.column)
         };
-        let mut then = Vec::new();
+        let mut renamed_columns = Vec::new();
         for found in self.sensitive.list().iter().filter(is_masked) {
             let column = renamed_column_ref(moved, &found.column.column);
             if let Some(why) = explain_override_change(self.shared.known, &found.column, &column) {
@@ -39,25 +39,29 @@ impl DecisionRequest<'_> {
             if let Some(why) = self.explain_unsafe_name_reuse(relation, found, &column) {
                 return Some(why);
             }
-            then.push(ColumnSensitivity { column, tag: found.tag.clone() });
+            renamed_columns.push(ColumnSensitivity { column, tag: found.tag.clone() });
         }
 
         // Masks are evaluated independently of any statement.
         let PolicyContext { policies, subject, context, .. } = self.policy;
         let context = RequestContext { rows_expected: None, rows_undone: None, ..context.clone() };
-        let then = match masks_for_principal(policies, &subject, &context, &then, self.catalog) {
-            Ok(then) => then,
-            Err(denial) => return Some(denial.reason),
-        };
+        let new_masks =
+            match masks_for_principal(policies, &subject, &context, &renamed_columns, self.catalog)
+            {
+                Ok(new_masks) => new_masks,
+                Err(denial) => return Some(denial.reason),
+            };
 
-        let then = then.masks_of_relation(&moved.schema, &moved.name);
-        let hidden = |column: &str| then.is_some_and(|then| then.contains_key(column));
-        let shown =
-            masked.keys().find(|column| !hidden(&renamed_column_ref(moved, column).column))?;
-        Some(format!(
-            "policy would unmask {schema}.{name}.{shown} under the name {}",
-            renamed_column_ref(moved, shown)
-        ))
+        let still_masked = new_masks.masks_of_relation(&moved.schema, &moved.name);
+        for column in masked.keys() {
+            let renamed = renamed_column_ref(moved, column);
+            if !still_masked.is_some_and(|masks| masks.contains_key(renamed.column.as_str())) {
+                return Some(format!(
+                    "policy would unmask {schema}.{name}.{column} under the name {renamed}"
+                ));
+            }
+        }
+        None
     }
 
     fn explain_unsafe_name_reuse(

@@ -106,27 +106,25 @@ impl DecisionRequest<'_> {
         facts: &StatementFacts,
         decision: Decision,
     ) -> (Decision, SqlState) {
-        let mut decision = match self.policy.context.deployment() {
-            Some(_) => decision,
-            None => self.policy.apply_session_rules(
-                observe::apply_observe_mode(
-                    &self.policy,
-                    self.masks,
-                    self.sensitive,
-                    facts,
-                    decision,
-                ),
+        let is_deployment = self.policy.context.deployment().is_some();
+        let mut decision = if is_deployment {
+            decision
+        } else {
+            let observed = observe::apply_observe_mode(
+                &self.policy,
+                self.masks,
+                self.sensitive,
                 facts,
-                &self.names.role,
-            ),
+                decision,
+            );
+            self.policy.apply_session_rules(observed, facts, &self.names.role)
         };
 
         // E11: each write must be measured before a later statement of the query string commits it.
         let may_commit_unmeasured = decision.verdict == Verdict::Allow
             && facts.mixes_transaction_control()
             && self.policy.measures_changes(facts, &decision.limits);
-        let may_change_meaning =
-            facts.mixes_execute_with_session_change() && self.policy.context.deployment().is_none();
+        let may_change_meaning = facts.mixes_execute_with_session_change() && !is_deployment;
         if may_commit_unmeasured || may_change_meaning {
             let denial = separate_statements_denial();
             decision = builtin_denial(SEPARATE_STATEMENTS_RULE, denial, decision.epoch);
@@ -269,31 +267,34 @@ impl DecisionRequest<'_> {
         }
         unverified_calls::make_opaque_reasons_approvable(self, text, &mut facts);
 
-        let rewrite = analysis.rewrite_with_findings(catalog, self.names, masks);
-        let mut masking = MaskingEffect::default();
-        let (rewritten, mask_write_backs) = match rewrite {
-            Ok(found) => {
-                masking.defines_over_masks = !found.masked_definitions.is_empty();
-                facts.opaque.extend(found.masked_definitions);
-                masking.is_precaution = found.is_precaution;
-                masking.costs_disabled = found.costs_disabled;
-                if let Some(wrong) =
-                    mask_computations::first_forbidden_column(&found.mask_computations, masks)
-                {
-                    return mask_computations::computation_denial(self, facts, wrong);
-                }
-                let columns = found.mask_computations.into_iter().map(|it| it.column);
-                masking.computed_on =
-                    Some(columns.collect::<Arc<[_]>>()).filter(|it| !it.is_empty());
-                match found.rewrite {
-                    Rewrite::Unchanged => (None, Vec::new()),
-                    Rewrite::Text(text) => (Some(text), found.write_backs),
-                }
-            }
+        let findings = match analysis.rewrite_with_findings(catalog, self.names, masks) {
+            Ok(findings) => findings,
             Err(reason) => {
                 facts.opaque.insert(reason);
                 return self.refuse_unmaskable(analysis, facts, answer);
             }
+        };
+
+        let defines_over_masks = !findings.masked_definitions.is_empty();
+        facts.opaque.extend(findings.masked_definitions);
+        if let Some(forbidden) =
+            mask_computations::first_forbidden_column(&findings.mask_computations, masks)
+        {
+            return mask_computations::computation_denial(self, facts, forbidden);
+        }
+
+        let computed_columns: Arc<[_]> =
+            findings.mask_computations.into_iter().map(|computation| computation.column).collect();
+        let masking = MaskingEffect {
+            defines_over_masks,
+            is_precaution: findings.is_precaution,
+            costs_disabled: findings.costs_disabled,
+            computed_on: if computed_columns.is_empty() { None } else { Some(computed_columns) },
+            ..MaskingEffect::default()
+        };
+        let (rewritten, mask_write_backs) = match findings.rewrite {
+            Rewrite::Unchanged => (None, Vec::new()),
+            Rewrite::Text(text) => (Some(text), findings.write_backs),
         };
 
         let rewritten = match self.label_application_name_in_sql(analysis, rewritten) {
@@ -305,7 +306,8 @@ impl DecisionRequest<'_> {
             }
         };
 
-        let (decision, sqlstate) = self.apply_session_rules(&facts, answer(&facts));
+        let policy_decision = answer(&facts);
+        let (decision, sqlstate) = self.apply_session_rules(&facts, policy_decision);
         let (rewritten, qualified) = self.sql_to_send(text, analysis, rewritten);
         DecisionOutcome {
             may_leak_via_constraint: !analysis.probed_constraints(catalog, masks).is_empty(),

@@ -153,7 +153,7 @@ impl<'a> RolePlan<'a> {
             return RelationAccess::default();
         }
 
-        let of_writer: &[&str] = match relation.kind {
+        let writer_privileges: &[&str] = match relation.kind {
             K::Table | K::PartitionedTable | K::ForeignTable => &["INSERT", "UPDATE", "DELETE"],
             K::View if relation.is_harmless_view => &["SELECT", "INSERT", "UPDATE", "DELETE"],
             K::View if !relation.readable.is_empty() => &["INSERT", "UPDATE", "DELETE"],
@@ -163,25 +163,29 @@ impl<'a> RolePlan<'a> {
             K::Sequence => &["USAGE", "SELECT"],
             K::MaterializedView | K::CompositeType | K::Other => &[],
         };
-        let privileges = of_main.privileges.iter();
-        let privileges = privileges
-            .filter(|it| self.kind == LoginKind::Writer && of_writer.contains(&it.as_str()));
+        let is_writer = self.kind == LoginKind::Writer;
+        let privileges = of_main
+            .privileges
+            .iter()
+            .filter(|privilege| is_writer && writer_privileges.contains(&privilege.as_str()));
 
         // Never the whole table: a new column must not be readable before it is classified.
         let has_columns = match relation.kind {
             // Only a write names the view itself.
-            K::View => self.kind == LoginKind::Writer && !relation.is_harmless_view,
+            K::View => is_writer && !relation.is_harmless_view,
             kind => kind != K::Sequence,
         };
-        let columns =
-            relation.readable.iter().filter(|it| has_columns && of_main.can_read_column(it));
+        let columns = relation
+            .readable
+            .iter()
+            .filter(|column| has_columns && of_main.can_read_column(column));
 
         // Counting rows requires a privilege on some column, or on a table that has none.
         let needs_whole_table = has_columns && relation.has_no_columns;
-        let whole = if needs_whole_table { of_main.privileges.get("SELECT") } else { None };
+        let table_select = if needs_whole_table { of_main.privileges.get("SELECT") } else { None };
 
         RelationAccess {
-            privileges: privileges.chain(whole).cloned().collect(),
+            privileges: privileges.chain(table_select).cloned().collect(),
             columns: columns.cloned().collect(),
         }
     }
@@ -216,29 +220,34 @@ impl<'a> RolePlan<'a> {
     #[must_use]
     pub fn repair_transactions(&self) -> Vec<RelationRepair> {
         let role = quote_identifier(self.role_name());
-        let grants: String =
+        let mut repairs = Vec::new();
+
+        let schema_sql: String =
             self.schema_locks_sql().chain(self.schema_usage_grants_sql()).collect();
-        let schemas = (!grants.is_empty()).then_some(RelationRepair {
-            oid: 0,
-            sql: grants,
-            revokes: false,
-            is_dangerous: false,
-            is_new: true,
-        });
+        if !schema_sql.is_empty() {
+            repairs.push(RelationRepair {
+                oid: 0,
+                sql: schema_sql,
+                revokes: false,
+                is_dangerous: false,
+                is_new: true,
+            });
+        }
 
-        let relations = self.compare_privileges().filter(Comparison::needs_repair).map(|it| {
+        for comparison in self.compare_privileges().filter(Comparison::needs_repair) {
             // An urgent revocation takes no lock, because the role's own sessions could hold a conflicting one.
-            let lock = if it.has_dangerous_privileges() { String::new() } else { it.lock_sql() };
-            RelationRepair {
-                oid: it.relation.oid,
-                sql: format!("{lock}{}", it.repair_sql(&role)),
-                revokes: it.needs_revoke(),
-                is_dangerous: it.has_dangerous_privileges(),
-                is_new: it.granted == RelationAccess::default(),
-            }
-        });
+            let is_dangerous = comparison.has_dangerous_privileges();
+            let lock = if is_dangerous { String::new() } else { comparison.lock_sql() };
+            repairs.push(RelationRepair {
+                oid: comparison.relation.oid,
+                sql: format!("{lock}{}", comparison.repair_sql(&role)),
+                revokes: comparison.needs_revoke(),
+                is_dangerous,
+                is_new: comparison.granted == RelationAccess::default(),
+            });
+        }
 
-        schemas.into_iter().chain(relations).collect()
+        repairs
     }
 
     /// Returns one script for several roles. It runs in one transaction, and can be run again.
@@ -262,9 +271,10 @@ impl<'a> RolePlan<'a> {
             LoginKind::Restricted | LoginKind::Main => ("reads the unmasked columns", "CONNECT"),
         };
 
-        let path = crate::parse_search_path(search_path).unwrap_or_default();
-        let path = path.iter().map(|schema| quote_identifier(schema));
-        let path = Some(path.collect::<Vec<_>>().join(", ")).filter(|it| !it.is_empty());
+        let schemas = crate::parse_search_path(search_path).unwrap_or_default();
+        let quoted_schemas: Vec<_> =
+            schemas.iter().map(|schema| quote_identifier(schema)).collect();
+        let path = if schemas.is_empty() { "''".to_owned() } else { quoted_schemas.join(", ") };
 
         let mut lines = vec![
             format!(
@@ -276,27 +286,22 @@ impl<'a> RolePlan<'a> {
                 .replace("$role", &name)
                 .replace("$main", &main_name),
             format!("GRANT {privileges} ON DATABASE {in_database} TO {role};"),
-            format!(
-                "ALTER ROLE {role} IN DATABASE {in_database} SET search_path = {};",
-                path.as_deref().unwrap_or("''")
-            ),
+            format!("ALTER ROLE {role} IN DATABASE {in_database} SET search_path = {path};"),
         ];
 
         lines.extend(self.schema_usage_grants_sql());
-        lines.extend(
-            self.compare_privileges()
-                .filter(Comparison::needs_repair)
-                .map(|it| it.repair_sql(&role)),
-        );
+        for comparison in self.compare_privileges().filter(Comparison::needs_repair) {
+            lines.push(comparison.repair_sql(&role));
+        }
         lines.join("\n")
     }
 
     /// Returns everything that is wrong with the role, and the tables that its sessions cannot use.
     #[must_use]
     pub fn find_role_problems(&self) -> Vec<RoleProblem> {
-        let mut found = Vec::new();
+        let mut problems = Vec::new();
         let mut add = |kind: &str, object: &str, description: String| {
-            found.push(RoleProblem {
+            problems.push(RoleProblem {
                 kind: kind.to_owned(),
                 object: object.to_owned(),
                 description,
@@ -304,66 +309,54 @@ impl<'a> RolePlan<'a> {
         };
 
         if !self.privileges.exists() {
-            add(
-                "no_role",
-                self.name,
-                "the role does not exist, so its sessions cannot connect".into(),
-            );
-            return found;
+            let description = "the role does not exist, so its sessions cannot connect";
+            add("no_role", self.name, description.into());
+            return problems;
         }
 
         for fault in &self.privileges.faults {
-            let (what, remedy) = fault.description_and_remedy();
-            add(&fault.kind, &fault.object, format!("the role {what}; {remedy}"));
+            let (description, remedy) = fault.description_and_remedy();
+            add(&fault.kind, &fault.object, format!("the role {description}; {remedy}"));
         }
         for schema in &self.privileges.closed_schemas {
             add("not_granted", schema, "the role cannot use this schema".into());
         }
 
-        for it in self.compare_privileges() {
-            let table = format!("{}.{}", it.relation.schema, it.relation.name);
-            if self.privileges.other_rows.contains(&it.relation.oid) {
-                let (problem, remedy) = explain_row_visibility_mismatch(it.relation.kind);
+        for comparison in self.compare_privileges() {
+            let relation = &comparison.relation;
+            let table = format!("{}.{}", relation.schema, relation.name);
+            if self.privileges.other_rows.contains(&relation.oid) {
+                let (problem, remedy) = explain_row_visibility_mismatch(relation.kind);
                 add("row_security", &table, format!("{problem}; {remedy}"));
             }
 
-            for column in it.readable_masked_columns() {
-                add(
-                    "reads_masked",
-                    &format!("{table}.{column}"),
-                    "masked, but the role can read it".into(),
-                );
+            for column in comparison.readable_masked_columns() {
+                let object = format!("{table}.{column}");
+                add("reads_masked", &object, "masked, but the role can read it".into());
             }
 
-            if let Some(extra) = join_sorted_names(it.extra_privileges()) {
+            if let Some(extra) = join_sorted_names(comparison.extra_privileges()) {
                 add("excess", &table, format!("the role has {extra}, and should not"));
             }
-            if let Some(missing) = join_sorted_names(it.missing_privileges()) {
+            if let Some(missing) = join_sorted_names(comparison.missing_privileges()) {
                 add("not_granted", &table, format!("the role lacks {missing}"));
             }
-            if let Some(columns) = join_sorted_names(it.missing_columns()) {
-                add(
-                    "not_granted",
-                    &table,
-                    format!("the role cannot read the unmasked columns {columns}"),
-                );
+            if let Some(columns) = join_sorted_names(comparison.missing_columns()) {
+                let description = format!("the role cannot read the unmasked columns {columns}");
+                add("not_granted", &table, description);
             }
 
             if self.kind == LoginKind::Writer {
                 let remedy = "make it SECURITY DEFINER, and revoke EXECUTE from PUBLIC";
-                for function in &it.relation.triggers {
-                    add(
-                        "trigger",
-                        &table,
-                        format!(
-                            "writes may fail, because {function} queries a masked column; {remedy}"
-                        ),
-                    );
+                for function in &relation.triggers {
+                    let problem =
+                        format!("writes may fail, because {function} queries a masked column");
+                    add("trigger", &table, format!("{problem}; {remedy}"));
                 }
             }
         }
 
-        found
+        problems
     }
 }
 

@@ -94,13 +94,14 @@ fn compute_readable_columns(
         _ => crate::readable_columns(catalog, masks, relation).into_iter().collect(),
     };
 
-    let own = crate::relation_masks(catalog, masks, relation);
-    let ordering_indexes = crate::indexes_ordered_by_masks(catalog, masks, relation).into_iter();
+    let column_masks = crate::relation_masks(catalog, masks, relation);
+    let ordering_indexes = crate::indexes_ordered_by_masks(catalog, masks, relation)
+        .into_iter()
+        .map(|(index, column)| (index.to_owned(), column.name.clone()))
+        .collect();
 
     ReadableRelation {
-        ordering_indexes: ordering_indexes
-            .map(|(index, column)| (index.to_owned(), column.name.clone()))
-            .collect(),
+        ordering_indexes,
         oid: relation.oid,
         schema: relation.schema.clone(),
         name: relation.name.clone(),
@@ -109,7 +110,7 @@ fn compute_readable_columns(
         readable,
         is_harmless_view,
         has_no_columns: relation.columns.is_empty(),
-        is_sensitive: own.values().any(|mask| mask.tag.as_str() != UNCLASSIFIED),
+        is_sensitive: column_masks.values().any(|mask| mask.tag.as_str() != UNCLASSIFIED),
         triggers: triggers_that_read_masked(catalog, masks, relation),
     }
 }
@@ -131,36 +132,47 @@ fn triggers_that_read_masked(
     masks: &ColumnMasks,
     table: &Relation,
 ) -> BTreeSet<String> {
-    let reads_masked = |body: &str| {
-        let body = body.to_lowercase().replace('"', "");
-        let words: Vec<&str> =
-            body.split(|c: char| !(c.is_alphanumeric() || "_.".contains(c))).collect();
-        let words: Vec<&str> = words.into_iter().filter(|word| !word.is_empty()).collect();
+    let mut names = BTreeSet::new();
 
-        let last = |word: &str| word.rsplit('.').next().unwrap_or_default().to_owned();
-        let is_of_row = |word: &&&str| word.starts_with("new.") || word.starts_with("old.");
-        let columns: BTreeSet<String> =
-            words.iter().filter(|it| !is_of_row(it)).map(|it| last(it)).collect();
+    for hook in catalog.relation_hooks(table.oid).filter(|hook| hook.event == HookEvent::Trigger) {
+        let Some(function) = catalog.function_by_oid(hook.function) else { continue };
+        if function.security_definer {
+            continue;
+        }
 
-        let tables = words.windows(2).filter_map(|pair| match pair {
-            ["from" | "join" | "update", table] => Some(last(table)),
-            _ => None,
-        });
-        tables.into_iter().any(|name| {
-            let mut masked = catalog
-                .relations_named(&name)
-                .filter_map(|it| masks.masks_of_relation(&it.schema, &it.name));
-            masked.any(|masked| masked.keys().any(|column| columns.contains(column)))
-        })
-    };
+        let body = catalog.function_body(function.oid).and_then(|code| code.body.as_deref());
+        if body.is_some_and(|body| body_names_masked_column(catalog, masks, body)) {
+            names.insert(format!("{}.{}", function.schema, function.name));
+        }
+    }
 
-    let triggers =
-        catalog.relation_hooks(table.oid).filter(|hook| hook.event == HookEvent::Trigger);
-    let functions = triggers.filter_map(|hook| catalog.function_by_oid(hook.function));
-    let body = |oid| catalog.function_body(oid).and_then(|it| it.body.as_deref());
+    names
+}
 
-    functions
-        .filter(|it| !it.security_definer && body(it.oid).is_some_and(reads_masked))
-        .map(|it| format!("{}.{}", it.schema, it.name))
-        .collect()
+/// Returns true if a function's body names a table after FROM, JOIN or UPDATE, and also one of its masked columns.
+fn body_names_masked_column(catalog: &Catalog, masks: &ColumnMasks, body: &str) -> bool {
+    let body = body.to_lowercase().replace('"', "");
+    let is_separator = |c: char| !(c.is_alphanumeric() || "_.".contains(c));
+    let words: Vec<&str> = body.split(is_separator).filter(|word| !word.is_empty()).collect();
+
+    let mut columns: BTreeSet<&str> = BTreeSet::new();
+    for word in &words {
+        let is_row_field = word.starts_with("new.") || word.starts_with("old.");
+        if !is_row_field {
+            columns.insert(word.rsplit('.').next().unwrap_or_default());
+        }
+    }
+
+    for pair in words.windows(2) {
+        let ["from" | "join" | "update", qualified_table] = pair else { continue };
+        let table_name = qualified_table.rsplit('.').next().unwrap_or_default();
+        for table in catalog.relations_named(table_name) {
+            if let Some(table_masks) = masks.masks_of_relation(&table.schema, &table.name)
+                && table_masks.keys().any(|column| columns.contains(column.as_str()))
+            {
+                return true;
+            }
+        }
+    }
+    false
 }

@@ -79,25 +79,39 @@ impl LimitedRoles {
         let role = &database.limited_login(kind)?.username;
         let privileges = self.privileges.get(&kind)?;
 
-        facts.reads.iter().chain(&facts.writes).find_map(|used| {
+        for used in facts.reads.iter().chain(&facts.writes) {
+            let may_be_another_table = privileges.search_path_differs_from_main()
+                && catalog.relations_named(&used.name).nth(1).is_some();
+
             let (problem, remedy) = if privileges.other_rows.contains(&used.oid) {
-                explain_row_visibility_mismatch(catalog.relation_by_oid(used.oid).map_or(RelationKind::Table, |it| it.kind))
-            } else if privileges.search_path_differs_from_main() && catalog.relations_named(&used.name).nth(1).is_some() {
-                ("several schemas have this name, and the role lacks the main login's search path", "run `writ databases harden --apply`")
+                let relation = catalog.relation_by_oid(used.oid);
+                let relation_kind = relation.map_or(RelationKind::Table, |relation| relation.kind);
+                explain_row_visibility_mismatch(relation_kind)
+            } else if may_be_another_table {
+                (
+                    "several schemas have this name, and the role lacks the main login's search path",
+                    "run `writ databases harden --apply`",
+                )
             } else if self.excess.contains(&(kind, used.oid)) {
-                ("the role has too many privileges on it, and the edge cannot revoke them", "revoke them")
+                (
+                    "the role has too many privileges on it, and the edge cannot revoke them",
+                    "revoke them",
+                )
             } else {
-                return None;
+                continue;
             };
 
-            Some(Denial {
-                reason: format!("{}.{} cannot be used under the role {role}: {problem}", used.schema, used.name),
+            let table = format!("{}.{}", used.schema, used.name);
+            return Some(Denial {
+                reason: format!("{table} cannot be used under the role {role}: {problem}"),
                 next_step: format!(
                     "ask the table's owner to {remedy}; `writ databases harden {} --check` lists such problems",
                     database.name
                 ),
-            })
-        })
+            });
+        }
+
+        None
     }
 }
 

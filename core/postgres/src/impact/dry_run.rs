@@ -58,16 +58,14 @@ impl DryRunScope {
     /// Returns the conditions to check in the database before the dry run.
     #[must_use]
     pub fn obstacles_to_check(&self) -> Vec<DryRunObstacle> {
-        let any = |oids: &BTreeSet<u32>| {
-            format!(
-                "ANY ('{{{}}}')",
-                oids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
-            )
+        let any_of = |oids: &BTreeSet<u32>| {
+            let oids: Vec<String> = oids.iter().map(ToString::to_string).collect();
+            format!("ANY ('{{{}}}')", oids.join(","))
         };
-        let written = any(&self.written);
-        let masked = any(&self.masked);
-        let defaulted = any(&self.default_tables);
-        let fired = any(&self.trigger_functions);
+        let written = any_of(&self.written);
+        let masked = any_of(&self.masked);
+        let defaulted = any_of(&self.default_tables);
+        let fired = any_of(&self.trigger_functions);
 
         // A stored expression that calls nextval or setval.
         let advances = "::text ~ ':funcid (1574|1576|1765) '";
@@ -127,27 +125,31 @@ pub fn dry_run_scope(
         return Err(DryRunRefusal::Opaque);
     }
 
+    let is_default_keyword = |word: &String| word == "default" || word == "insert";
     let uses_defaults = facts.kinds.contains(&Kind::Insert)
-        || normalized_words(text)
-            .is_none_or(|words| words.iter().any(|it| it == "default" || it == "insert"));
-    let check = || {
+        || normalized_words(text).is_none_or(|words| words.iter().any(is_default_keyword));
+
+    let run_check = || {
         let ImpactContext { catalog, names, masks, .. } = context;
         let mut check = RollbackCheck::new(CodeContext { catalog, names, masks }, true);
         check.scope.reads.extend(facts.writes.iter().cloned());
         if uses_defaults {
-            let targets = facts
-                .writes
-                .iter()
-                .flat_map(|it| relation_and_descendants(context.catalog, it.oid));
-            check.scope.default_tables.extend(targets);
+            for write in &facts.writes {
+                check.scope.default_tables.extend(relation_and_descendants(catalog, write.oid));
+            }
         }
-        let result = check.check_statement(facts, None).map(|()| check.scope);
-        Ok((!check.is_too_deep).then_some(result))
+
+        let result = check.check_statement(facts, None);
+        if check.is_too_deep {
+            return Ok(None);
+        }
+        Ok(Some(result.map(|()| check.scope)))
     };
 
-    parse::with_enough_stack("", 0, check)
-        .map_err(|_| DryRunRefusal::TooComplex)?
-        .map_err(DryRunRefusal::UnsafeObject)
+    let Ok(result) = parse::with_enough_stack("", 0, run_check) else {
+        return Err(DryRunRefusal::TooComplex);
+    };
+    result.map_err(DryRunRefusal::UnsafeObject)
 }
 
 /// Returns true if the query only changes rows, and a rollback undoes everything that it and its triggers do (E6).
@@ -158,30 +160,38 @@ pub fn is_undone_by_rollback(
     catalog: &Catalog,
     names: &NameContext,
 ) -> bool {
-    let others = [Kind::CopyIn, Kind::Prepare, Kind::Set, Kind::Transaction];
-    let check = || {
+    // The catalog snapshot lacks the defaults and constraints of temporary tables.
+    if !names.temp_relations.is_empty() || !facts.opaque.is_empty() {
+        return false;
+    }
+
+    let other_safe_kinds = [Kind::CopyIn, Kind::Prepare, Kind::Set, Kind::Transaction];
+    let is_safe =
+        |kind: &Kind| ROLLBACK_SAFE_KINDS.contains(kind) || other_safe_kinds.contains(kind);
+    if !facts.kinds.iter().all(is_safe) {
+        return false;
+    }
+    if facts.writes.iter().any(|write| catalog.relation_by_oid(write.oid).is_none()) {
+        return false;
+    }
+
+    let run_check = || {
         let masks = &ColumnMasks::default();
         let mut check = RollbackCheck::new(CodeContext { catalog, names, masks }, false);
-        // PostgreSQL records no dependency on a built-in function, so any write may reach these.
-        let mut stored = catalog
-            .implicit_code()
-            .volatile_built_ins
-            .iter()
-            .map(|oid| catalog.function_by_oid(*oid));
-        let is_undone = stored.all(|it| it.is_some_and(|it| check.is_compiled_call_undone(it)))
-            && check.check_statement(facts, None).is_ok();
-        Ok((!check.is_too_deep).then_some(is_undone))
-    };
 
-    // The catalog snapshot lacks the defaults and constraints of temporary tables.
-    names.temp_relations.is_empty()
-        && facts.opaque.is_empty()
-        && facts
-            .kinds
-            .iter()
-            .all(|kind| ROLLBACK_SAFE_KINDS.contains(kind) || others.contains(kind))
-        && facts.writes.iter().all(|write| catalog.relation_by_oid(write.oid).is_some())
-        && parse::with_enough_stack("", 0, check).unwrap_or(false)
+        // PostgreSQL records no dependency on a built-in function, so any write may reach these.
+        let are_built_ins_undone = catalog.implicit_code().volatile_built_ins.iter().all(|oid| {
+            let function = catalog.function_by_oid(*oid);
+            function.is_some_and(|function| check.is_compiled_call_undone(function))
+        });
+        let is_undone = are_built_ins_undone && check.check_statement(facts, None).is_ok();
+
+        if check.is_too_deep {
+            return Ok(None);
+        }
+        Ok(Some(is_undone))
+    };
+    parse::with_enough_stack("", 0, run_check).unwrap_or(false)
 }
 
 /// The inputs for analyzing the code that a statement runs.
@@ -239,19 +249,26 @@ impl<'c> RollbackCheck<'c> {
         }
 
         let events = WriteEvents::from_facts(facts, catalog);
-        facts.writes.iter().try_for_each(|write| self.check_written_table(write.oid, &events))?;
+        for write in &facts.writes {
+            self.check_written_table(write.oid, &events)?;
+        }
 
         for name in &facts.functions {
-            let (schema, short) = name.split_once('.').unwrap_or_default();
-            let mut overloads =
-                catalog.functions_named(short).filter(|it| it.schema == schema).peekable();
+            let (schema, short_name) = name.split_once('.').unwrap_or_default();
+            let mut overloads = catalog
+                .functions_named(short_name)
+                .filter(|function| function.schema == schema)
+                .peekable();
             if overloads.peek().is_none() && schema != "pg_catalog" {
                 return Err(format!("Writ cannot analyze the function {}", display_name(name)));
             }
-            // `written` has checked the triggers that can fire.
-            overloads
-                .filter(|it| !catalog.implicit_code().is_trigger_function(it.oid))
-                .try_for_each(|function| self.check_function(function, row))?;
+
+            for function in overloads {
+                // `check_written_table` has checked the triggers that can fire.
+                if !catalog.implicit_code().is_trigger_function(function.oid) {
+                    self.check_function(function, row)?;
+                }
+            }
         }
 
         Ok(())
@@ -260,11 +277,10 @@ impl<'c> RollbackCheck<'c> {
     /// Checks the implicit code of a written table, and the tables that its foreign keys change.
     fn check_written_table(&mut self, oid: u32, events: &WriteEvents) -> Result<(), String> {
         let CodeContext { catalog, masks, .. } = self.context;
-        for table in relation_and_descendants(catalog, oid)
-            .into_iter()
-            .filter_map(|it| catalog.relation_by_oid(it))
-        {
-            if !self.writes.insert((table.oid, events.clone())) {
+        for member_oid in relation_and_descendants(catalog, oid) {
+            let Some(table) = catalog.relation_by_oid(member_oid) else { continue };
+            let is_new = self.writes.insert((table.oid, events.clone()));
+            if !is_new {
                 continue;
             }
 
@@ -283,36 +299,32 @@ impl<'c> RollbackCheck<'c> {
             for key in keys {
                 let Some(child) = catalog.relation_by_oid(key.relation) else { continue };
                 // An action can also violate another constraint on the key's columns.
-                let mut related = catalog.constraints(child.oid).filter(|other| {
+                let mut overlapping = catalog.constraints(child.oid).filter(|other| {
                     other.relation == child.oid
-                        && other.columns.iter().any(|it| key.columns.contains(it))
+                        && other.columns.iter().any(|number| key.columns.contains(number))
                 });
-                if self.has_masked_column(table, &key.referenced_columns)
-                    || related.any(|it| self.has_masked_column(child, &it.columns))
-                {
+                let uses_masked_data = self.has_masked_column(table, &key.referenced_columns)
+                    || overlapping.any(|other| self.has_masked_column(child, &other.columns));
+                if uses_masked_data {
+                    let child_name = display_name(&qualified_name(child));
                     return Err(masked_data_refusal_message(&format!(
-                        "a foreign key of {}",
-                        display_name(&qualified_name(child))
+                        "a foreign key of {child_name}"
                     )));
                 }
 
                 if key.has_action && key.kind == RelationConstraintKind::Foreign {
-                    let schema = child.schema.clone();
-                    let name = child.name.clone();
-                    let columns =
-                        child.columns.iter().filter(|it| key.columns.contains(&it.number));
-                    let columns = columns.map(|it| it.name.clone()).collect();
+                    let key_columns =
+                        child.columns.iter().filter(|column| key.columns.contains(&column.number));
                     self.scope.reads.insert(RelationUse {
                         oid: child.oid,
-                        schema,
-                        name,
-                        columns,
+                        schema: child.schema.clone(),
+                        name: child.name.clone(),
+                        columns: key_columns.map(|column| column.name.clone()).collect(),
                         through_view: false,
                     });
-                    self.check_written_table(
-                        child.oid,
-                        &events.with_partition_moves(table).cascade_events(),
-                    )?;
+
+                    let child_events = events.with_partition_moves(table).cascade_events();
+                    self.check_written_table(child.oid, &child_events)?;
                 }
             }
         }
@@ -338,14 +350,15 @@ impl<'c> RollbackCheck<'c> {
         }
 
         for hook in catalog.relation_hooks(oid).filter(|hook| runs(hook)) {
-            match catalog.function_by_oid(hook.function) {
-                _ if hook.event == HookEvent::Rule => return Err(format!("{} has a rule", name())),
-                Some(function) => self.check_function(
-                    function,
-                    (hook.event == HookEvent::Trigger).then_some(table),
-                )?,
-                None if hook.function == 0 => {}
-                None => return Err(format!("Writ cannot analyze a function of {}", name())),
+            if hook.event == HookEvent::Rule {
+                return Err(format!("{} has a rule", name()));
+            }
+
+            if let Some(function) = catalog.function_by_oid(hook.function) {
+                let row = if hook.event == HookEvent::Trigger { Some(table) } else { None };
+                self.check_function(function, row)?;
+            } else if hook.function != 0 {
+                return Err(format!("Writ cannot analyze a function of {}", name()));
             }
         }
         Ok(())
@@ -373,61 +386,60 @@ impl<'c> RollbackCheck<'c> {
         row: Option<&Relation>,
     ) -> Result<(), String> {
         let CodeContext { catalog, names, masks } = self.context;
-        if !self.seen.insert((function.oid, row.map_or(0, |table| table.oid))) {
+        let is_new = self.seen.insert((function.oid, row.map_or(0, |table| table.oid)));
+        if !is_new {
             return Ok(());
         }
 
-        let body = catalog.function_body(function.oid).and_then(|it| it.body.as_deref());
         let is_compiled =
             function.oid < FIRST_USER_OID || matches!(&*function.language, "c" | "internal");
         if is_compiled {
+            if self.is_compiled_call_undone(function) {
+                return Ok(());
+            }
             let name = function_display_name(function).replace("pg_catalog.", "");
-            return self
-                .is_compiled_call_undone(function)
-                .then_some(())
-                .ok_or(format!("a rollback may not undo {name}()"));
+            return Err(format!("a rollback may not undo {name}()"));
         }
 
-        let unknown =
+        let cannot_analyze =
             || format!("Writ cannot analyze the function {}", function_display_name(function));
         if self.seen.len() >= CHECKED_OBJECTS_MAX {
-            return Err(unknown());
+            return Err(cannot_analyze());
         }
-        let text = body.ok_or_else(unknown)?;
+        let body = catalog.function_body(function.oid).and_then(|code| code.body.as_deref());
+        let text = body.ok_or_else(cannot_analyze)?;
 
-        self.is_too_deep |=
-            !parse::fits_on_stack(limits::check_and_estimate_depth(text).map_err(|_| unknown())?);
-        let analyzed = (!self.is_too_deep).then(|| analyze_body(function, text, catalog, names));
-        let facts = analyzed.flatten().ok_or_else(unknown)?;
+        let depth = limits::check_and_estimate_depth(text).map_err(|_| cannot_analyze())?;
+        self.is_too_deep |= !parse::fits_on_stack(depth);
+        if self.is_too_deep {
+            return Err(cannot_analyze());
+        }
+        let facts = analyze_body(function, text, catalog, names).ok_or_else(cannot_analyze)?;
 
         // Variables look like unknown columns. Functions are checked one by one below.
-        let is_followed = |why: &OpaqueReason| match why {
+        let is_followed = |reason: &OpaqueReason| match reason {
             OpaqueReason::UntrustedFunction(name) => facts.functions.contains(name),
-            why => matches!(why, OpaqueReason::UnknownColumn(_)),
+            other => matches!(other, OpaqueReason::UnknownColumn(_)),
         };
         if !facts.opaque.iter().all(is_followed)
-            || !facts.kinds.iter().all(|it| ROLLBACK_SAFE_KINDS.contains(it))
+            || !facts.kinds.iter().all(|kind| ROLLBACK_SAFE_KINDS.contains(kind))
             || self.may_use_domain_with_user_code(text)
         {
-            return Err(unknown());
+            return Err(cannot_analyze());
         }
 
-        let masked_table = |used: &RelationUse| {
-            catalog
-                .relation_by_oid(used.oid)
-                .filter(|it| !relation_masks(catalog, masks, it).is_empty())
+        let has_masks_and_row_security = |used: &RelationUse| {
+            let Some(table) = catalog.relation_by_oid(used.oid) else { return false };
+            table.row_security && !relation_masks(catalog, masks, table).is_empty()
         };
-        let mut used = facts.reads.iter().chain(&facts.writes).filter_map(masked_table);
-        if mask::reads_masked_column(catalog, masks, &facts)
+        let may_use_masked_data = mask::reads_masked_column(catalog, masks, &facts)
             || !constraint_oracles::probed_constraints(catalog, masks, &facts).is_empty()
             || masks.leaked_bits_per_changed_row(&facts) > 0
-            || used.any(|table| table.row_security)
-            || row.is_some_and(|table| self.trigger_may_read_masked_column(table, text))
-        {
-            return Err(masked_data_refusal_message(&format!(
-                "the function {}",
-                function_display_name(function)
-            )));
+            || facts.reads.iter().chain(&facts.writes).any(has_masks_and_row_security)
+            || row.is_some_and(|table| self.trigger_may_read_masked_column(table, text));
+        if may_use_masked_data {
+            let subject = format!("the function {}", function_display_name(function));
+            return Err(masked_data_refusal_message(&subject));
         }
 
         self.check_statement(&facts, None)

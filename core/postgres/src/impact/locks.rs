@@ -49,24 +49,29 @@ pub(super) fn find_locks<'c>(
     }
 
     let find = || {
+        let tree = parse::parse(text)?;
         let mut finder = LockFinder { context, text, locks: Vec::new() };
-        for raw in &parse::parse(text)?.stmts {
-            raw.stmt
-                .iter()
-                .filter_map(|it| it.node.as_ref())
-                .for_each(|it| finder.add_statement_locks(it));
+        for statement in tree.stmts.iter().filter_map(|raw| raw.stmt.as_deref()?.node.as_ref()) {
+            finder.add_statement_locks(statement);
         }
-        let locks = finder.locks.into_iter().map(|(table, mode, rewrites)| {
-            (
-                table.oid,
-                TableLock { table: qualified_name(table), mode: mode.name().to_owned(), rewrites },
-            )
-        });
-        Ok(Some(locks.collect::<Vec<_>>()))
-    };
 
-    let found = parse::with_enough_stack(text, 0, find).unwrap_or_default().into_iter();
-    found.filter_map(|(oid, lock)| Some((context.catalog.relation_by_oid(oid)?, lock))).collect()
+        let mut locks = Vec::new();
+        for (table, mode, rewrites) in finder.locks {
+            let lock =
+                TableLock { table: qualified_name(table), mode: mode.name().to_owned(), rewrites };
+            locks.push((table.oid, lock));
+        }
+        Ok(Some(locks))
+    };
+    let locks_by_oid = parse::with_enough_stack(text, 0, find).unwrap_or_default();
+
+    let mut locks = Vec::new();
+    for (oid, lock) in locks_by_oid {
+        if let Some(relation) = context.catalog.relation_by_oid(oid) {
+            locks.push((relation, lock));
+        }
+    }
+    locks
 }
 
 struct LockFinder<'c, 't> {
@@ -101,43 +106,48 @@ impl<'c> LockFinder<'c, '_> {
 
     fn add_statement_locks(&mut self, node: &NodeEnum) {
         use NodeEnum as N;
-        let unless = |is_weak, weak, strong| if is_weak { weak } else { strong };
         let (name, mode, rewrites) = match node {
-            N::AlterTableStmt(it) => return self.add_alter_locks(it),
-            N::DropStmt(it) => {
-                return it.objects.iter().for_each(|object| self.add_drop_locks(it, object));
+            N::AlterTableStmt(alter) => return self.add_alter_locks(alter),
+            N::DropStmt(drop) => {
+                for object in &drop.objects {
+                    self.add_drop_locks(drop, object);
+                }
+                return;
             }
-            N::TruncateStmt(it) => return self.add_locks(&it.relations, AccessExclusive, false),
-            N::VacuumStmt(it) => {
-                let is_full = has_option(&it.options, "full");
-                return self.add_locks(
-                    &it.rels,
-                    unless(!is_full, ShareUpdateExclusive, AccessExclusive),
-                    is_full,
-                );
+            N::TruncateStmt(truncate) => {
+                return self.add_locks(&truncate.relations, AccessExclusive, false);
             }
-            N::IndexStmt(it) => {
-                (&it.relation, unless(it.concurrent, ShareUpdateExclusive, Share), false)
+            N::VacuumStmt(vacuum) => {
+                let is_full = has_option(&vacuum.options, "full");
+                let mode = if is_full { AccessExclusive } else { ShareUpdateExclusive };
+                return self.add_locks(&vacuum.rels, mode, is_full);
             }
-            N::ReindexStmt(it) => {
-                let is_concurrent = has_option(&it.params, "concurrently");
-                (&it.relation, unless(is_concurrent, ShareUpdateExclusive, Share), false)
+            N::IndexStmt(index) => {
+                let mode = if index.concurrent { ShareUpdateExclusive } else { Share };
+                (&index.relation, mode, false)
             }
-            N::RefreshMatViewStmt(it) => {
-                (&it.relation, unless(it.concurrent, Exclusive, AccessExclusive), !it.concurrent)
+            N::ReindexStmt(reindex) => {
+                let is_concurrent = has_option(&reindex.params, "concurrently");
+                let mode = if is_concurrent { ShareUpdateExclusive } else { Share };
+                (&reindex.relation, mode, false)
             }
-            N::CreateTrigStmt(it) => (&it.relation, ShareRowExclusive, false),
-            N::ClusterStmt(it) => (&it.relation, AccessExclusive, true),
-            N::RenameStmt(it) => (&it.relation, AccessExclusive, false),
-            N::AlterObjectSchemaStmt(it) => (&it.relation, AccessExclusive, false),
-            N::RuleStmt(it) => (&it.relation, AccessExclusive, false),
-            N::ViewStmt(it) => (&it.view, AccessExclusive, false),
-            N::CreatePolicyStmt(it) => (&it.table, AccessExclusive, false),
-            N::AlterPolicyStmt(it) => (&it.table, AccessExclusive, false),
+            N::RefreshMatViewStmt(refresh) => {
+                let mode = if refresh.concurrent { Exclusive } else { AccessExclusive };
+                (&refresh.relation, mode, !refresh.concurrent)
+            }
+            N::CreateTrigStmt(trigger) => (&trigger.relation, ShareRowExclusive, false),
+            N::ClusterStmt(cluster) => (&cluster.relation, AccessExclusive, true),
+            N::RenameStmt(rename) => (&rename.relation, AccessExclusive, false),
+            N::AlterObjectSchemaStmt(alter) => (&alter.relation, AccessExclusive, false),
+            N::RuleStmt(rule) => (&rule.relation, AccessExclusive, false),
+            N::ViewStmt(view) => (&view.view, AccessExclusive, false),
+            N::CreatePolicyStmt(policy) => (&policy.table, AccessExclusive, false),
+            N::AlterPolicyStmt(policy) => (&policy.table, AccessExclusive, false),
             _ => return,
         };
 
-        self.add_lock(self.resolve_table(name.as_ref()), mode, rewrites);
+        let table = self.resolve_table(name.as_ref());
+        self.add_lock(table, mode, rewrites);
     }
 
     fn add_locks(&mut self, tables: &[Node], mode: LockMode, rewrites: bool) {
@@ -170,25 +180,21 @@ impl<'c> LockFinder<'c, '_> {
         let table = self.resolve_table(statement.relation.as_ref());
         for command in &statement.cmds {
             let Some(NodeEnum::AlterTableCmd(command)) = &command.node else { continue };
-            let definition = command.def.as_deref().and_then(|it| it.node.as_ref());
+            let definition = command.def.as_deref().and_then(|definition| definition.node.as_ref());
             let (mode, rewrites) = match (command.subtype(), definition) {
                 (A::AtAddConstraint, Some(NodeEnum::Constraint(key))) if key.pktable.is_some() => {
-                    self.add_lock(
-                        self.resolve_table(key.pktable.as_ref()),
-                        ShareRowExclusive,
-                        false,
-                    );
+                    let referenced_table = self.resolve_table(key.pktable.as_ref());
+                    self.add_lock(referenced_table, ShareRowExclusive, false);
                     (ShareRowExclusive, false)
                 }
-                (A::AtAddColumn, Some(NodeEnum::ColumnDef(it))) => {
-                    (AccessExclusive, self.needs_backfill(it))
+                (A::AtAddColumn, Some(NodeEnum::ColumnDef(column))) => {
+                    (AccessExclusive, self.needs_backfill(column))
                 }
-                (A::AtAlterColumnType, Some(NodeEnum::ColumnDef(it))) => {
-                    let column = table.and_then(|table| table.column(&command.name));
-                    (
-                        AccessExclusive,
-                        !column.is_some_and(|from| is_string_widening(&from.type_name, it)),
-                    )
+                (A::AtAlterColumnType, Some(NodeEnum::ColumnDef(new_column))) => {
+                    let old_column = table.and_then(|table| table.column(&command.name));
+                    let is_widening = old_column
+                        .is_some_and(|old| is_string_widening(&old.type_name, new_column));
+                    (AccessExclusive, !is_widening)
                 }
                 (A::AtSetTableSpace | A::AtSetLogged | A::AtSetUnLogged, _)
                 | (A::AtSetAccessMethod | A::AtSetExpression, _) => (AccessExclusive, true),
@@ -209,34 +215,29 @@ impl<'c> LockFinder<'c, '_> {
     fn needs_backfill(&self, column: &pb::ColumnDef) -> bool {
         use pb::ConstrType as C;
         let catalog = self.context.catalog;
-        let calls_volatile = |from: i32| {
-            let rest = self.text.get(usize::try_from(from).unwrap_or(0)..).unwrap_or_default();
-            let rest = rest.split(';').next().unwrap_or_default().to_lowercase();
-            let calls = rest.split_inclusive('(').filter_map(|part| {
-                let name = part.strip_suffix('(')?.trim_end().trim_end_matches('"');
-                name.rsplit(|c: char| !c.is_alphanumeric() && c != '_').next()
-            });
-            calls
-                .flat_map(|name| catalog.functions_named(name))
-                .any(|it| it.volatility == Volatility::Volatile)
-        };
-
-        let fills = |constraint: &Node| match &constraint.node {
-            Some(NodeEnum::Constraint(it)) => match it.contype() {
-                C::ConstrIdentity | C::ConstrGenerated => true,
-                C::ConstrDefault => calls_volatile(it.location),
-                _ => false,
-            },
-            _ => false,
-        };
-
         let type_name = column_type(column).map(|(name, _)| name).unwrap_or_default();
-        let is_domain = |it: &writ_model::implicit_code::UserDomain| {
-            it.name.ends_with(&format!(".{type_name}"))
-        };
-        type_name.contains("serial")
-            || catalog.implicit_code().domains.iter().any(is_domain)
-            || column.constraints.iter().any(fills)
+        let domain_suffix = format!(".{type_name}");
+        let is_domain = catalog
+            .implicit_code()
+            .domains
+            .iter()
+            .any(|domain| domain.name.ends_with(&domain_suffix));
+        if is_domain || type_name.contains("serial") {
+            return true;
+        }
+
+        column.constraints.iter().any(|constraint| {
+            let Some(NodeEnum::Constraint(constraint)) = &constraint.node else { return false };
+            match constraint.contype() {
+                C::ConstrIdentity | C::ConstrGenerated => true,
+                C::ConstrDefault => {
+                    let start = usize::try_from(constraint.location).unwrap_or(0);
+                    let rest = self.text.get(start..).unwrap_or_default();
+                    may_call_volatile_function(catalog, rest)
+                }
+                _ => false,
+            }
+        })
     }
 }
 
@@ -256,4 +257,20 @@ fn is_string_widening(from: &str, to: &pb::ColumnDef) -> bool {
     to.raw_default.is_none()
         && matches!((base, name.as_str()), ("character varying" | "text", "varchar" | "text"))
         && length.is_none_or(|length| before.is_some_and(|before| before <= length))
+}
+
+/// Returns true if the name of a volatile function precedes a parenthesis, before the first semicolon of `sql`.
+fn may_call_volatile_function(catalog: &writ_model::Catalog, sql: &str) -> bool {
+    let statement = sql.split(';').next().unwrap_or_default().to_lowercase();
+    for part in statement.split_inclusive('(') {
+        let Some(before_parenthesis) = part.strip_suffix('(') else { continue };
+        let head = before_parenthesis.trim_end().trim_end_matches('"');
+        let name =
+            head.rsplit(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
+        if catalog.functions_named(name).any(|function| function.volatility == Volatility::Volatile)
+        {
+            return true;
+        }
+    }
+    false
 }

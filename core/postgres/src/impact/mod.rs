@@ -14,7 +14,7 @@ use writ_model::approval::impact::{
 use writ_model::facts::ValueRetention;
 use writ_model::lineage::{Derivation, ValueLineage};
 use writ_model::{
-    Catalog, ColumnMasks, ColumnRef, Relation, RelationUse, StatementFacts, StatementKind as Kind,
+    Catalog, ColumnMasks, ColumnRef, Relation, StatementFacts, StatementKind as Kind,
 };
 
 use crate::names::scope::relation_and_descendants;
@@ -90,20 +90,22 @@ impl<'c> ReachedTable<'c> {
 /// counts as its parent.
 fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec<ReachedTable<'c>> {
     let ImpactContext { catalog, names, .. } = context;
-    let has = |kinds: &[Kind]| kinds.iter().any(|kind| facts.kinds.contains(kind));
-    let removes = has(&[Kind::Delete, Kind::Merge, Kind::Truncate]);
-    let cascades = removes || has(&[Kind::Update]) || facts.rows.upserts;
-    let fires = cascades || has(&[Kind::Insert, Kind::CopyIn]);
+    let has_kind = |kinds: &[Kind]| kinds.iter().any(|kind| facts.kinds.contains(kind));
+    let removes_rows = has_kind(&[Kind::Delete, Kind::Merge, Kind::Truncate]);
+    let can_cascade = removes_rows || has_kind(&[Kind::Update]) || facts.rows.upserts;
+    let fires_triggers = can_cascade || has_kind(&[Kind::Insert, Kind::CopyIn]);
 
-    let direct = facts.writes.iter().filter_map(|write| {
-        let columns = (!removes).then_some(&write.columns);
-        Some((ReachedTable::direct(catalog.relation_by_oid(write.oid)?), columns))
-    });
-    let mut next: VecDeque<(ReachedTable<'c>, Option<&BTreeSet<String>>)> = direct.collect();
+    // Each table comes with its written columns, or with `None` if any column counts as written.
+    let mut queue: VecDeque<(ReachedTable<'c>, Option<&BTreeSet<String>>)> = VecDeque::new();
+    for write in &facts.writes {
+        let Some(table) = catalog.relation_by_oid(write.oid) else { continue };
+        let columns = if removes_rows { None } else { Some(&write.columns) };
+        queue.push_back((ReachedTable::direct(table), columns));
+    }
 
     let mut found: Vec<ReachedTable<'c>> = Vec::new();
     let mut seen = BTreeSet::new();
-    while let Some((entry, columns)) = next.pop_front() {
+    while let Some((entry, columns)) = queue.pop_front() {
         let ReachedTable { table, cause, .. } = entry;
         if found.len() > ENTRIES_MAX || !seen.insert(table.oid) {
             continue;
@@ -111,36 +113,39 @@ fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec
         found.push(entry);
 
         let is_written = |number: &i16| {
+            let Some(written) = columns else { return true };
             let column = table.columns.iter().find(|column| column.number == *number);
-            columns.is_none_or(|written| column.is_none_or(|it| written.contains(&it.name)))
+            column.is_none_or(|column| written.contains(&column.name))
         };
+        let mut enqueue = |oid: u32, cause: WriteCause| {
+            if let Some(target) = catalog.relation_by_oid(oid) {
+                queue.push_back((ReachedTable { table: target, cause, via: Some(table) }, None));
+            }
+        };
+
+        let follows_keys = can_cascade || cause != WriteCause::Direct;
         let family = relation_and_descendants(catalog, table.oid);
         seen.extend(&family);
         for oid in family {
-            let follows_keys = cascades || cause != WriteCause::Direct;
-            let keys = catalog
-                .constraints(oid)
-                .filter(|key| follows_keys && key.has_action && key.referenced == oid);
-            let keys = keys
-                .filter(|key| oid != table.oid || key.referenced_columns.iter().any(is_written));
-            let children = keys.map(|key| (key.relation, WriteCause::ForeignKey));
+            for key in catalog.constraints(oid) {
+                let acts_on_change = follows_keys && key.has_action && key.referenced == oid;
+                let is_changed = oid != table.oid || key.referenced_columns.iter().any(is_written);
+                if acts_on_change && is_changed {
+                    enqueue(key.relation, WriteCause::ForeignKey);
+                }
+            }
+            if !fires_triggers {
+                continue;
+            }
 
-            let events = if found.iter().any(|it| it.cause == WriteCause::Trigger) {
+            let events = if found.iter().any(|reached| reached.cause == WriteCause::Trigger) {
                 WriteEvents::ANY
             } else {
                 WriteEvents::from_facts(facts, catalog).events_reaching_table(oid, catalog, &seen)
             };
-            let targets = if fires {
-                relations_written_by_triggers(oid, events, catalog, names)
-            } else {
-                Vec::new()
-            };
-
-            let reached = children.chain(targets.into_iter().map(|it| (it, WriteCause::Trigger)));
-            next.extend(reached.filter_map(|(oid, cause)| {
-                let target = catalog.relation_by_oid(oid)?;
-                Some((ReachedTable { table: target, cause, via: Some(table) }, None))
-            }));
+            for target in relations_written_by_triggers(oid, events, catalog, names) {
+                enqueue(target, WriteCause::Trigger);
+            }
         }
     }
 
@@ -153,8 +158,9 @@ fn dependent_views<'c>(
     mut tables: Vec<&'c Relation>,
     catalog: &'c Catalog,
 ) -> BTreeSet<DependentView> {
-    let views = catalog.relations().iter().filter(|it| !it.is_system());
-    let views: Vec<_> = views.filter_map(|it| Some((it, it.definition.as_deref()?))).collect();
+    let user_relations = catalog.relations().iter().filter(|relation| !relation.is_system());
+    let views: Vec<_> =
+        user_relations.filter_map(|view| Some((view, view.definition.as_deref()?))).collect();
 
     let mut found = BTreeSet::new();
     let mut seen = BTreeSet::new();
@@ -168,12 +174,7 @@ fn dependent_views<'c>(
         let name = qualified_name(table);
         for (view, definition) in views.iter().filter(|(_, text)| text.contains(&table.name)) {
             let text = definition.replace('"', "");
-            let is_word = |c: char| c.is_alphanumeric() || c == '_';
-            let is_whole = |(at, _): (usize, &str)| {
-                !text.get(..at).is_some_and(|before| before.ends_with(is_word))
-                    && !text.get(at + name.len()..).is_some_and(|after| after.starts_with(is_word))
-            };
-            if view.oid != table.oid && text.match_indices(&name).any(is_whole) {
+            if view.oid != table.oid && contains_whole_name(&text, &name) {
                 found.insert(DependentView { view: qualified_name(view), reads: name.clone() });
                 tables.push(view);
             }
@@ -191,37 +192,40 @@ fn find_sensitive_data_flows(
     context: ImpactContext<'_>,
 ) -> Vec<SensitiveFlow> {
     let ImpactContext { catalog, names, masks, tag_of } = context;
-    let columns_of = |read: &RelationUse| {
-        let relation = catalog.relation_by_oid(read.oid);
-        let columns = relation.into_iter().flat_map(|it| it.columns.iter().map(move |c| (it, c)));
-        columns.filter(|(_, column)| read.columns.contains(&column.name)).collect::<Vec<_>>()
-    };
-
-    let sensitive = facts.reads.iter().flat_map(columns_of).filter_map(|(relation, column)| {
-        let schema = relation.schema.clone();
-        let name = relation.name.clone();
-        let tag = tag_of(&ColumnRef { schema, relation: name, column: column.name.clone() })?;
-        Some((relation, column, tag))
-    });
-    let sensitive: Vec<_> = sensitive.collect();
+    let mut sensitive = Vec::new();
+    for read in &facts.reads {
+        let Some(relation) = catalog.relation_by_oid(read.oid) else { continue };
+        for column in relation.columns.iter().filter(|column| read.columns.contains(&column.name)) {
+            let reference = ColumnRef {
+                schema: relation.schema.clone(),
+                relation: relation.name.clone(),
+                column: column.name.clone(),
+            };
+            if let Some(tag) = tag_of(&reference) {
+                sensitive.push((relation, column, tag));
+            }
+        }
+    }
     if sensitive.is_empty() || !facts.may_write() {
         return Vec::new();
     }
 
     let lineage = analyze(text, catalog, names).lineage(catalog, names);
     let unknown = ValueLineage { derivation: Derivation::Unknown, sources: Vec::new() };
-    let stored = lineage.assignments.iter().filter_map(|(target, value)| {
-        Some((qualified_name(catalog.relation_by_oid(target.relation)?), Some(*target), value))
-    });
-    let mut stored: Vec<_> = stored.collect();
-    if stored.is_empty()
-        && facts.rows.retention != ValueRetention::No
-        && !facts.kinds.contains(&Kind::Delete)
-    {
+    let mut stored = Vec::new();
+    for (target, value) in &lineage.assignments {
+        if let Some(table) = catalog.relation_by_oid(target.relation) {
+            stored.push((qualified_name(table), Some(*target), value));
+        }
+    }
+    let keeps_values =
+        facts.rows.retention != ValueRetention::No && !facts.kinds.contains(&Kind::Delete);
+    if stored.is_empty() && keeps_values {
         stored.extend(facts.changed_objects().map(|name| (name, None, &unknown)));
     }
 
-    let is_view = |oid| catalog.relation_by_oid(oid).is_none_or(|it| it.definition.is_some());
+    let is_view =
+        |oid| catalog.relation_by_oid(oid).is_none_or(|relation| relation.definition.is_some());
     let mut found = Vec::new();
     for (into, target, value) in stored {
         let is_unknown = value.derivation == Derivation::Unknown
@@ -229,17 +233,30 @@ fn find_sensitive_data_flows(
         for (relation, column, tag) in &sensitive {
             let source =
                 writ_model::lineage::SourceColumn { relation: relation.oid, column: column.number };
-            if target != Some(source) && (is_unknown || value.sources.contains(&source)) {
-                found.push(SensitiveFlow {
-                    column: format!("{}.{}", qualified_name(relation), column.name),
-                    tag: tag.clone(),
-                    into: into.clone(),
-                    masked: crate::relation_masks(catalog, masks, relation)
-                        .contains_key(&column.name),
-                });
+            let may_be_copied = is_unknown || value.sources.contains(&source);
+            if !may_be_copied || target == Some(source) {
+                continue;
             }
+
+            let masked = crate::relation_masks(catalog, masks, relation).contains_key(&column.name);
+            found.push(SensitiveFlow {
+                column: format!("{}.{}", qualified_name(relation), column.name),
+                tag: tag.clone(),
+                into: into.clone(),
+                masked,
+            });
         }
     }
 
     found
+}
+
+/// Returns true if `name` occurs in `text`, and not only as part of a longer word.
+fn contains_whole_name(text: &str, name: &str) -> bool {
+    let is_word = |c: char| c.is_alphanumeric() || c == '_';
+    text.match_indices(name).any(|(start, _)| {
+        let before = text.get(..start).unwrap_or_default();
+        let after = text.get(start + name.len()..).unwrap_or_default();
+        !before.ends_with(is_word) && !after.starts_with(is_word)
+    })
 }

@@ -56,10 +56,9 @@ impl NameCollector {
     /// Records that the rows of `query` are stored in `columns`, or by position if there is no such list.
     fn record_query_assignments(&mut self, query: &mut pb::SelectStmt, columns: &[Node]) {
         self.collect_sources(query);
-        [&mut query.larg, &mut query.rarg]
-            .into_iter()
-            .flatten()
-            .for_each(|it| self.record_query_assignments(it, columns));
+        for operand in [&mut query.larg, &mut query.rarg].into_iter().flatten() {
+            self.record_query_assignments(operand, columns);
+        }
 
         if let ([value], [from]) = (&mut query.target_list[..], &query.from_clause[..])
             && self.collect_sources(value).contains("*")
@@ -68,20 +67,24 @@ impl NameCollector {
         }
 
         // A loop inserts one row at a time. Longer lists are constants.
-        let rows = query.values_lists.iter_mut().filter_map(|it| {
-            if let Some(NodeEnum::List(row)) = &mut it.node { Some(&mut row.items) } else { None }
+        let first_row = query.values_lists.iter_mut().find_map(|row| match &mut row.node {
+            Some(NodeEnum::List(row)) => Some(&mut row.items),
+            _ => None,
         });
-        for (position, value) in
-            rows.take(1).chain([&mut query.target_list]).flat_map(|it| it.iter_mut().enumerate())
-        {
-            let sources = self.collect_sources(value);
-            let column = match columns.get(position).and_then(|it| it.node.as_ref()) {
+        for values in first_row.into_iter().chain([&mut query.target_list]) {
+            for (position, value) in values.iter_mut().enumerate() {
+                let sources = self.collect_sources(value);
                 // The later positions are unknown.
-                _ if sources.contains("*") => return,
-                Some(NodeEnum::ResTarget(it)) => AssignedColumn::Named(it.name.clone()),
-                _ => AssignedColumn::Position(position),
-            };
-            self.assigned.push((column, sources));
+                if sources.contains("*") {
+                    return;
+                }
+
+                let column = match columns.get(position).and_then(|column| column.node.as_ref()) {
+                    Some(NodeEnum::ResTarget(target)) => AssignedColumn::Named(target.name.clone()),
+                    _ => AssignedColumn::Position(position),
+                };
+                self.assigned.push((column, sources));
+            }
         }
     }
 
@@ -145,33 +148,43 @@ impl Visitor for NameCollector {
 
         match node.node.as_mut() {
             None => {}
-            Some(NodeEnum::ColumnRef(it)) => self.columns.extend(parse::strings(&it.fields).pop()),
-            Some(NodeEnum::ResTarget(it)) => {
-                let sources = self.collect_sources(&mut it.val);
+            Some(NodeEnum::ColumnRef(column)) => {
+                self.columns.extend(parse::strings(&column.fields).pop())
+            }
+            Some(NodeEnum::ResTarget(target)) => {
+                let sources = self.collect_sources(&mut target.val);
                 self.columns.extend(sources.clone());
-                self.aliases.push((it.name.clone(), sources));
+                self.aliases.push((target.name.clone(), sources));
             }
-            Some(NodeEnum::FuncCall(it))
-                if it.funcname.last().and_then(parse::as_string) == Some("count") => {}
-            Some(NodeEnum::FuncCall(it)) => it.args.children(self),
-            Some(NodeEnum::RangeSubselect(it)) => self
-                .visit_subquery(&mut it.subquery, it.alias.as_ref().map_or(&[], |it| &it.colnames)),
-            Some(NodeEnum::CommonTableExpr(it)) => {
-                self.visit_subquery(&mut it.ctequery, &it.aliascolnames);
-                self.named_queries.push((it.ctename.clone(), it.ctequery.clone()));
+            Some(NodeEnum::FuncCall(call)) => {
+                let name = call.funcname.last().and_then(parse::as_string);
+                if name != Some("count") {
+                    call.args.children(self);
+                }
             }
-            Some(NodeEnum::MultiAssignRef(it)) => {
-                self.collect_sources(&mut it.source);
-                let values = match it.source.take().and_then(|it| it.node) {
+            Some(NodeEnum::RangeSubselect(subselect)) => {
+                let column_names: &[Node] =
+                    subselect.alias.as_ref().map_or(&[], |alias| &alias.colnames);
+                self.visit_subquery(&mut subselect.subquery, column_names);
+            }
+            Some(NodeEnum::CommonTableExpr(cte)) => {
+                self.visit_subquery(&mut cte.ctequery, &cte.aliascolnames);
+                self.named_queries.push((cte.ctename.clone(), cte.ctequery.clone()));
+            }
+            Some(NodeEnum::MultiAssignRef(assignment)) => {
+                self.collect_sources(&mut assignment.source);
+                let source = assignment.source.take().and_then(|source| source.node);
+                let values = match source {
                     Some(NodeEnum::RowExpr(row)) => row.args,
                     Some(NodeEnum::SubLink(link)) => into_select(link.subselect).target_list,
                     _ => Vec::new(),
                 };
-                values.into_iter().nth(usize::try_from(it.colno - 1).unwrap_or(0)).children(self);
+                let position = usize::try_from(assignment.colno - 1).unwrap_or(0);
+                values.into_iter().nth(position).children(self);
             }
-            Some(NodeEnum::CaseWhen(it)) => it.result.children(self),
-            Some(NodeEnum::SelectStmt(it)) => self.select(it),
-            Some(NodeEnum::RangeVar(it)) => self.range_var(it),
+            Some(NodeEnum::CaseWhen(branch)) => branch.result.children(self),
+            Some(NodeEnum::SelectStmt(select)) => self.select(select),
+            Some(NodeEnum::RangeVar(relation)) => self.range_var(relation),
             Some(other) => drop(visit_node_children(other, self)),
         }
     }
@@ -233,36 +246,42 @@ pub(super) fn expand_aliases(
 fn statement_assignments(statement: NodeEnum) -> Vec<ColumnAssignment> {
     let mut names = NameCollector::default();
     let target = match statement {
-        NodeEnum::DoStmt(it) => return super::blocks::block_assignments(&it).unwrap_or_default(),
-        NodeEnum::UpdateStmt(mut it) => {
-            names.collect_sources(&mut it.with_clause);
-            names.collect_sources(&mut it.from_clause);
-            names.collect_sources(&mut it.relation);
-            names.record_set_list(&mut it.target_list);
-            it.relation
+        NodeEnum::DoStmt(block) => {
+            return super::blocks::block_assignments(&block).unwrap_or_default();
         }
-        NodeEnum::InsertStmt(mut it) => {
-            names.collect_sources(&mut it.with_clause);
-            names.record_query_assignments(&mut into_select(it.select_stmt), &it.cols);
-            it.relation
+        NodeEnum::UpdateStmt(mut update) => {
+            names.collect_sources(&mut update.with_clause);
+            names.collect_sources(&mut update.from_clause);
+            names.collect_sources(&mut update.relation);
+            names.record_set_list(&mut update.target_list);
+            update.relation
         }
-        NodeEnum::CreateTableAsStmt(it) => {
-            names.record_create_as(&mut into_select(it.query));
-            it.into.and_then(|it| it.rel)
+        NodeEnum::InsertStmt(mut insert) => {
+            names.collect_sources(&mut insert.with_clause);
+            let mut query = into_select(insert.select_stmt);
+            names.record_query_assignments(&mut query, &insert.cols);
+            insert.relation
         }
-        NodeEnum::SelectStmt(mut it) if it.into_clause.is_some() => {
-            names.record_create_as(&mut it);
-            it.into_clause.and_then(|it| it.rel)
+        NodeEnum::CreateTableAsStmt(create) => {
+            let mut query = into_select(create.query);
+            names.record_create_as(&mut query);
+            create.into.and_then(|into| into.rel)
         }
-        NodeEnum::RenameStmt(mut it) if it.rename_type() == pb::ObjectType::ObjectColumn => {
-            names.collect_sources(&mut it.relation);
-            names.assigned.push((AssignedColumn::Named(it.newname), [it.subname].into()));
-            it.relation
+        NodeEnum::SelectStmt(mut select) if select.into_clause.is_some() => {
+            names.record_create_as(&mut select);
+            select.into_clause.and_then(|into| into.rel)
         }
-        NodeEnum::RenameStmt(mut it) if it.rename_type() == pb::ObjectType::ObjectTable => {
-            names.collect_sources(&mut it.relation);
+        NodeEnum::RenameStmt(mut rename)
+            if rename.rename_type() == pb::ObjectType::ObjectColumn =>
+        {
+            names.collect_sources(&mut rename.relation);
+            names.assigned.push((AssignedColumn::Named(rename.newname), [rename.subname].into()));
+            rename.relation
+        }
+        NodeEnum::RenameStmt(mut rename) if rename.rename_type() == pb::ObjectType::ObjectTable => {
+            names.collect_sources(&mut rename.relation);
             names.record_star_assignment(AssignedColumn::All);
-            Some(pb::RangeVar { relname: it.newname, ..Default::default() })
+            Some(pb::RangeVar { relname: rename.newname, ..Default::default() })
         }
         _ => None,
     };
@@ -275,5 +294,5 @@ fn statement_assignments(statement: NodeEnum) -> Vec<ColumnAssignment> {
         source_tables: tables.clone(),
         source_columns: expand_aliases(&aliases, sources),
     };
-    assigned.into_iter().filter(|it| !it.1.is_empty()).map(resolved).collect()
+    assigned.into_iter().filter(|(_, sources)| !sources.is_empty()).map(resolved).collect()
 }

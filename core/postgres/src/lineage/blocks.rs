@@ -75,37 +75,25 @@ fn reconstruct_dynamic_sql(statement: &[Word<'_>]) -> Option<String> {
         split_before_any_token(statement, &[T::Using]).unwrap_or((statement, &[]));
     let (command, into) = split_before_any_token(command, &[T::Into]).unwrap_or((command, &[]));
 
-    let arguments = |list: &[Word<'_>]| -> Vec<String> {
-        let mut depth = 0;
-        let ends = |it: &Word<'_>| {
-            depth += i32::from(it.token == T::Ascii40) - i32::from(it.token == T::Ascii41);
-            depth == 0 && (it.token == T::Ascii44 || it.text == "||")
-        };
-        let value = |it: &[Word<'_>]| {
-            if let [Word { token: T::Sconst, text: constant }] = it {
-                string_value(constant).unwrap_or_default()
-            } else {
-                join_words(it)
-            }
-        };
-        list.split(ends).map(value).collect()
-    };
-
     let mut sql = match command {
         [_, function, _, list @ .., _] if identifier_name(function) == "format" => {
-            let mut values = arguments(list).into_iter();
+            let mut values = split_into_values(list).into_iter();
             let pattern = values.next()?.replace("%I", "%s").replace("%L", "%s");
-            pattern
-                .split("%s")
-                .map(|it| it.to_owned() + &values.next().unwrap_or_default())
-                .collect()
+            let mut formatted = String::new();
+            for literal in pattern.split("%s") {
+                formatted.push_str(literal);
+                formatted.push_str(&values.next().unwrap_or_default());
+            }
+            formatted
         }
-        _ => arguments(command.get(1..)?).concat(),
+        _ => split_into_values(command.get(1..)?).concat(),
     };
 
-    for (index, value) in using.get(1..).map(arguments).unwrap_or_default().iter().enumerate().rev()
-    {
-        sql = sql.replacen(&format!("${}", index + 1), &format!("({value})"), 1);
+    let parameters = using.get(1..).map(split_into_values).unwrap_or_default();
+    // Backwards, because `$1` is a prefix of `$10`.
+    for (index, value) in parameters.iter().enumerate().rev() {
+        let placeholder = format!("${}", index + 1);
+        sql = sql.replacen(&placeholder, &format!("({value})"), 1);
     }
     Some(format!("{sql} {}", join_words(into)))
 }
@@ -139,44 +127,41 @@ impl BlockFlow {
         if let Some(([_, values @ ..], into)) = split_before_any_token(returning, &[T::Into]) {
             // The table is one of these names. The others match no table.
             self.tables.extend(words.iter().map(identifier_name));
-            self.trace_query_into_variables(
-                &format!("SELECT {}", join_words(values)),
-                split_target_variables(into).0,
-            );
+            let (variables, _) = split_target_variables(into);
+            let query = format!("SELECT {}", join_words(values));
+            self.trace_query_into_variables(&query, variables);
         }
 
-        if let Some((_, into)) = split_before_any_token(words, &[T::Fetch])
-            .and_then(|it| split_before_any_token(it.1, &[T::Into]))
+        if let Some((_, fetch)) = split_before_any_token(words, &[T::Fetch])
+            && let Some((_, into)) = split_before_any_token(fetch, &[T::Into])
         {
-            self.variables
-                .extend(split_target_variables(into).0.into_iter().zip(self.fetchable.clone()));
+            let (variables, _) = split_target_variables(into);
+            self.variables.extend(variables.into_iter().zip(self.fetchable.clone()));
         }
 
-        if let Some((_, write)) =
-            split_before_any_token(words, &[T::Update, T::Insert, T::Create, T::Alter, T::With])
-        {
+        let write_keywords = [T::Update, T::Insert, T::Create, T::Alter, T::With];
+        if let Some((_, write)) = split_before_any_token(words, &write_keywords) {
             self.assignments.extend(column_assignments(&join_words(write)));
         }
 
         if let Some((left, [_, value @ ..])) = split_before_any_token(words, &[T::ColonEquals]) {
             // A declaration has its type after the name.
-            let variable = left
-                .rsplit(|it| matches!(it.token, T::Declare | T::Then | T::Else))
-                .next()
-                .and_then(<[_]>::first);
-            self.trace_query_into_variables(
-                &format!("SELECT {}", join_words(value)),
-                variable.map(identifier_name).into_iter().collect(),
-            );
+            let mut parts =
+                left.rsplit(|word| matches!(word.token, T::Declare | T::Then | T::Else));
+            let target = parts.next().unwrap_or_default();
+            let variables = target.iter().take(1).map(identifier_name).collect();
+            let query = format!("SELECT {}", join_words(value));
+            self.trace_query_into_variables(&query, variables);
         } else if let Some((before, query)) = split_before_any_token(words, &[T::Select]) {
             let (head, into) = split_before_any_token(query, &[T::Into]).unwrap_or((query, &[]));
             let (mut variables, tail) = split_target_variables(into);
-            variables.extend(
-                split_before_any_token(before, &[T::For])
-                    .into_iter()
-                    .flat_map(|it| split_target_variables(it.1).0),
-            );
-            self.trace_query_into_variables(&join_words(&[head, tail].concat()), variables);
+            if let Some((_, for_loop)) = split_before_any_token(before, &[T::For]) {
+                let (loop_variables, _) = split_target_variables(for_loop);
+                variables.extend(loop_variables);
+            }
+
+            let query = join_words(&[head, tail].concat());
+            self.trace_query_into_variables(&query, variables);
         }
     }
 }
@@ -184,28 +169,59 @@ impl BlockFlow {
 /// Returns the assignments of the statements in a block.
 pub(super) fn block_assignments(block: &DoStmt) -> Option<Vec<ColumnAssignment>> {
     let (_, body) = crate::syntax_tree::nodes::plpgsql_do_block_body(block)?;
-    let ends = |it: &Word<'_>| {
-        matches!(it.token, T::Ascii59 | T::BeginP) || it.text.eq_ignore_ascii_case("loop")
+    let words = scan_words(body)?;
+    let ends_statement = |word: &Word<'_>| {
+        matches!(word.token, T::Ascii59 | T::BeginP) || word.text.eq_ignore_ascii_case("loop")
     };
 
     let mut flow = BlockFlow::default();
-    for part in scan_words(body)?.split(ends) {
-        let dynamic = split_before_any_token(part, &[T::Execute]).and_then(|(before, it)| {
-            Some(format!("{} {}", join_words(before), reconstruct_dynamic_sql(it)?))
-        });
-        match dynamic.as_deref().and_then(scan_words) {
-            Some(inner) => inner.split(ends).for_each(|it| flow.trace_statement(it)),
-            None => flow.trace_statement(part),
+    for statement in words.split(ends_statement) {
+        if let Some((before, execute)) = split_before_any_token(statement, &[T::Execute])
+            && let Some(dynamic_sql) = reconstruct_dynamic_sql(execute)
+        {
+            let expanded = format!("{} {dynamic_sql}", join_words(before));
+            if let Some(expanded_words) = scan_words(&expanded) {
+                for inner_statement in expanded_words.split(ends_statement) {
+                    flow.trace_statement(inner_statement);
+                }
+                continue;
+            }
         }
+        flow.trace_statement(statement);
     }
 
     let BlockFlow { tables, variables, mut assignments, fetchable: _ } = flow;
     for assignment in &mut assignments {
         assignment.source_tables.extend(tables.clone());
-        assignment.source_columns =
-            expand_aliases(&variables, std::mem::take(&mut assignment.source_columns));
+        let source_columns = std::mem::take(&mut assignment.source_columns);
+        assignment.source_columns = expand_aliases(&variables, source_columns);
     }
     Some(assignments)
+}
+
+/// Splits a list at each comma and `||` outside parentheses. A string constant becomes its value.
+fn split_into_values(list: &[Word<'_>]) -> Vec<String> {
+    let mut depth = 0_i32;
+    let is_separator = |word: &Word<'_>| {
+        match word.token {
+            T::Ascii40 => depth += 1,
+            T::Ascii41 => depth -= 1,
+            _ => {}
+        }
+        depth == 0 && (word.token == T::Ascii44 || word.text == "||")
+    };
+
+    let mut values = Vec::new();
+    for item in list.split(is_separator) {
+        let value = match item {
+            [Word { token: T::Sconst, text: constant }] => {
+                string_value(constant).unwrap_or_default()
+            }
+            _ => join_words(item),
+        };
+        values.push(value);
+    }
+    values
 }
 
 #[cfg(test)]

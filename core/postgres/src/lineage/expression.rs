@@ -155,9 +155,10 @@ impl<'a> LineagePass<'a> {
                     pass.trace_optional_expr(e.lexpr.as_deref(), scope, sum);
                     pass.trace_optional_expr(e.rexpr.as_deref(), scope, sum);
                 };
-                match masked::operator_keeps_masks_visible(e) {
-                    true => operands(self, sum),
-                    false => masked::trace_predicate(self, sum, operands),
+                if masked::operator_keeps_masks_visible(e) {
+                    operands(self, sum);
+                } else {
+                    masked::trace_predicate(self, sum, operands);
                 }
             }
             NodeEnum::BoolExpr(e) => self.trace_predicate_operands(&e.args, scope, sum),
@@ -229,18 +230,23 @@ impl<'a> LineagePass<'a> {
         sum: &mut LineageAccumulator,
     ) {
         self.trace_optional_expr(link.testexpr.as_deref(), scope, sum);
-        let Some(Some(NodeEnum::SelectStmt(query))) = link.subselect.as_deref().map(|q| &q.node)
-        else {
+        let subselect = link.subselect.as_deref().and_then(|subselect| subselect.node.as_ref());
+        let Some(NodeEnum::SelectStmt(query)) = subselect else {
             sum.unknown = true;
             return;
         };
 
-        let before = self.lineage.uses.len();
-        match self.trace_select(query, Some(scope)) {
-            Some(_)
-                if self.masks.is_some()
-                    && link.sub_link_type() == pb::SubLinkType::ExistsSublink => {}
-            Some(columns) => columns.iter().for_each(|c| self.add_sources(sum, &c.value)),
+        let earlier_use_count = self.lineage.uses.len();
+        let columns = self.trace_select(query, Some(scope));
+        let ignores_columns =
+            self.masks.is_some() && link.sub_link_type() == pb::SubLinkType::ExistsSublink;
+        match columns {
+            Some(_) if ignores_columns => {}
+            Some(columns) => {
+                for column in &columns {
+                    self.add_sources(sum, &column.value);
+                }
+            }
             None => sum.unknown = true,
         }
         if self.masks.is_some() {
@@ -248,10 +254,13 @@ impl<'a> LineagePass<'a> {
         }
 
         // The columns that filter the subquery's rows also determine its value.
-        let afford = self.charge_budget(self.lineage.uses.len() - before);
-        sum.unknown |= !afford;
-        if afford && let Some(decided) = self.lineage.uses.get(before..) {
-            sum.sources.extend(decided.iter().map(|(_, source)| *source));
+        let new_use_count = self.lineage.uses.len() - earlier_use_count;
+        if !self.charge_budget(new_use_count) {
+            sum.unknown = true;
+            return;
+        }
+        if let Some(new_uses) = self.lineage.uses.get(earlier_use_count..) {
+            sum.sources.extend(new_uses.iter().map(|(_, source)| *source));
         }
     }
 
@@ -287,40 +296,40 @@ impl<'a> LineagePass<'a> {
         scope: &LineageScope<'a, '_>,
         sum: &mut LineageAccumulator,
     ) {
+        let qualifier = column.fields.iter().rev().nth(1).and_then(parse::as_string);
         let Some(name) = column.fields.last().and_then(parse::as_string) else {
             // `count(t.*)` looks at whole rows.
-            return self.trace_whole_row(
-                column.fields.iter().rev().nth(1).and_then(parse::as_string),
-                scope,
-                sum,
-            );
+            return self.trace_whole_row(qualifier, scope, sum);
         };
         if !self.charge_budget(1) {
             sum.unknown = true;
             return;
         }
 
-        let qualifier = column.fields.iter().rev().nth(1).and_then(parse::as_string);
-        let mut around = Some(scope);
-        while let Some(level) = around {
-            let mut found = false;
+        let mut next_level = Some(scope);
+        while let Some(level) = next_level {
+            let mut is_found = false;
             for item in &level.items {
-                let meant = match qualifier {
+                let is_candidate = match qualifier {
                     Some(alias) => item.alias == alias,
                     None => item.unqualified,
                 };
-                let is_column = meant && self.trace_from_item_column(item, name, sum);
-                let is_call = meant && !is_column && qualifier.is_some();
+                if !is_candidate {
+                    continue;
+                }
+
+                let is_column = self.trace_from_item_column(item, name, sum);
+                let is_call = !is_column && qualifier.is_some();
                 // `t.f` can mean `f(t)`. A row's masks stay visible in such a call.
                 if is_call && self.masks.is_none() {
                     self.trace_whole_row(qualifier, level, sum);
                 }
-                found |= is_column || is_call;
+                is_found |= is_column || is_call;
             }
-            if found {
+            if is_found {
                 return;
             }
-            around = level.outer;
+            next_level = level.outer;
         }
 
         if qualifier.is_none() {
@@ -363,34 +372,33 @@ impl<'a> LineagePass<'a> {
         name: &str,
         sum: &mut LineageAccumulator,
     ) -> bool {
-        let place = item.renames.iter().position(|r| parse::as_string(r) == Some(name));
+        let renamed_position =
+            item.renames.iter().position(|rename| parse::as_string(rename) == Some(name));
+        let renamed_count = item.renames.len();
+
         match &item.columns {
             FromItemColumns::Any => {
                 sum.unknown = true;
                 false
             }
             FromItemColumns::Derived(columns) => {
-                let found = match place {
-                    Some(at) => columns.get(at),
-                    None => columns.iter().skip(item.renames.len()).find(|c| c.name == name),
+                let column = match renamed_position {
+                    Some(position) => columns.get(position),
+                    None => columns.iter().skip(renamed_count).find(|column| column.name == name),
                 };
-                if let Some(found) = found {
-                    self.add_sources(sum, &found.value);
-                }
-                found.is_some()
+                let Some(column) = column else { return false };
+                self.add_sources(sum, &column.value);
+                true
             }
             FromItemColumns::Relation(relation) => {
-                let found = match place {
-                    Some(at) => relation.columns.get(at),
-                    None => {
-                        relation.columns.iter().skip(item.renames.len()).find(|c| c.name == name)
-                    }
+                let columns = &relation.columns;
+                let column = match renamed_position {
+                    Some(position) => columns.get(position),
+                    None => columns.iter().skip(renamed_count).find(|column| column.name == name),
                 };
-                match found {
-                    Some(found) => sum.sources.push(source_column(relation, found.number)),
-                    // System columns reveal little about a row's contents.
-                    None => return SYSTEM_COLUMNS.contains(&name),
-                }
+                // System columns reveal little about a row's contents.
+                let Some(column) = column else { return SYSTEM_COLUMNS.contains(&name) };
+                sum.sources.push(source_column(relation, column.number));
                 true
             }
         }

@@ -156,8 +156,12 @@ pub(super) fn trace_filter<'a>(
 ) {
     use pb::AExprKind as K;
     match &condition.node {
-        Some(NodeEnum::BoolExpr(all)) if all.boolop() == pb::BoolExprType::AndExpr => {
-            all.args.iter().for_each(|part| trace_filter(pass, part, scope, sum));
+        Some(NodeEnum::BoolExpr(conjunction))
+            if conjunction.boolop() == pb::BoolExprType::AndExpr =>
+        {
+            for term in &conjunction.args {
+                trace_filter(pass, term, scope, sum);
+            }
         }
         Some(NodeEnum::AExpr(compared))
             if matches!(compared.kind(), K::AexprOp | K::AexprIn | K::AexprOpAny)
@@ -167,12 +171,13 @@ pub(super) fn trace_filter<'a>(
             let mut part = LineageAccumulator::new();
             pass.trace_optional_expr(compared.lexpr.as_deref(), scope, &mut part);
             pass.trace_optional_expr(compared.rexpr.as_deref(), scope, &mut part);
-            let is_alone = part.sources.len() == 1;
+            let has_one_source = part.sources.len() == 1;
             add_sources_unless_exact(sum, part, |source| {
-                is_alone
-                    && find_masked_column(pass, source)
-                        .zip(pass.masks)
-                        .is_some_and(|((name, ..), masks)| masks.may_match_real_values(&name))
+                if !has_one_source {
+                    return false;
+                }
+                let Some((column, ..)) = find_masked_column(pass, source) else { return false };
+                pass.masks.is_some_and(|masks| masks.may_match_real_values(&column))
             });
         }
         _ => pass.trace_expr(condition, scope, sum),
@@ -261,7 +266,7 @@ pub(super) fn drop_uses_if_grouped_by_key<'a>(
     let mut values = Vec::new();
     for item in items {
         match (&item.node, output_at_position(item, columns)) {
-            (None, _) => values.extend(columns.iter().map(|it| it.value.clone())),
+            (None, _) => values.extend(columns.iter().map(|column| column.value.clone())),
             (_, Some(column)) => values.push(column.value.clone()),
             (Some(NodeEnum::ColumnRef(_)), _) => {
                 let mut part = LineageAccumulator::new();
@@ -272,24 +277,27 @@ pub(super) fn drop_uses_if_grouped_by_key<'a>(
         }
     }
 
-    let plain =
-        values.iter().filter(|it| it.derivation == Derivation::Identity).flat_map(|it| &it.sources);
-    let plain: BTreeSet<SourceColumn> =
-        plain.copied().filter(|it| find_masked_column(pass, *it).is_none()).collect();
+    let mut unmasked_columns: BTreeSet<SourceColumn> = BTreeSet::new();
+    for value in values.iter().filter(|value| value.derivation == Derivation::Identity) {
+        for &source in &value.sources {
+            if find_masked_column(pass, source).is_none() {
+                unmasked_columns.insert(source);
+            }
+        }
+    }
+
     let catalog = pass.catalog;
-    let has_key = |relation: u32| {
-        let is_grouped = |key: &RelationConstraint| {
-            key.columns
-                .iter()
-                .all(|column| plain.contains(&SourceColumn { relation, column: *column }))
-        };
-        catalog
-            .constraints(relation)
-            .any(|key| key.kind == RelationConstraintKind::Primary && is_grouped(key))
+    let is_grouped_by_key = |relation: u32| {
+        let is_grouped =
+            |&column: &i16| unmasked_columns.contains(&SourceColumn { relation, column });
+        catalog.constraints(relation).any(|key: &RelationConstraint| {
+            key.kind == RelationConstraintKind::Primary && key.columns.iter().all(is_grouped)
+        })
     };
 
-    let grouped = pass.lineage.uses.split_off(before);
-    pass.lineage.uses.extend(grouped.into_iter().filter(|(_, source)| !has_key(source.relation)));
+    let mut new_uses = pass.lineage.uses.split_off(before);
+    new_uses.retain(|(_, source)| !is_grouped_by_key(source.relation));
+    pass.lineage.uses.extend(new_uses);
 }
 
 /// Returns the names that the two sides of a natural join share. The right side starts at `middle`.
@@ -351,26 +359,35 @@ pub fn unmasked_view_columns(
     view: &Relation,
 ) -> Vec<String> {
     let names = NameContext::default();
-    let judge =
+    let pass =
         LineagePass { masks: Some(masks), ..LineagePass::new(catalog, &names, ViewExpansion::All) };
-    let is_open = |source: &SourceColumn| {
-        catalog.relation_by_oid(source.relation).is_some_and(|it| !it.is_system())
-            && find_masked_column(&judge, *source).is_none()
+    let is_unmasked = |source: &SourceColumn| {
+        catalog.relation_by_oid(source.relation).is_some_and(|relation| !relation.is_system())
+            && find_masked_column(&pass, *source).is_none()
     };
 
-    let columns = || {
-        let (columns, below) =
-            super::trace_view_definition(view.definition.as_deref()?, catalog, ViewExpansion::All)?;
-        (!below.partial && below.uses.iter().all(|(_, source)| is_open(source))).then_some(columns)
+    let trace_definition = || {
+        let definition = view.definition.as_deref()?;
+        let (columns, lineage) =
+            super::trace_view_definition(definition, catalog, ViewExpansion::All)?;
+        let uses_only_unmasked =
+            !lineage.partial && lineage.uses.iter().all(|(_, source)| is_unmasked(source));
+        uses_only_unmasked.then_some(columns)
     };
+    let traced_columns: Vec<TracedColumn> =
+        parse::on_large_stack(trace_definition).ok().flatten().unwrap_or_default();
+    let view_masks = mask::effective_column_masks(catalog, masks, view, false);
 
-    let own = mask::effective_column_masks(catalog, masks, view, false);
-    let traced =
-        view.columns.iter().zip(parse::on_large_stack(columns).ok().flatten().unwrap_or_default());
-    let is_shown = |(column, traced): &(&Column, TracedColumn)| {
+    let is_shown = |column: &Column, traced: &TracedColumn| {
         traced.value.derivation == Derivation::Identity
-            && traced.value.sources.iter().all(is_open)
-            && !own.contains_key(&column.name)
+            && traced.value.sources.iter().all(is_unmasked)
+            && !view_masks.contains_key(&column.name)
     };
-    traced.filter(is_shown).map(|(column, _)| column.name.clone()).collect()
+    let mut shown = Vec::new();
+    for (column, traced) in view.columns.iter().zip(&traced_columns) {
+        if is_shown(column, traced) {
+            shown.push(column.name.clone());
+        }
+    }
+    shown
 }

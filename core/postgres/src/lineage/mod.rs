@@ -262,12 +262,13 @@ impl<'a> LineagePass<'a> {
 
         let before = self.lineage.uses.len();
         for item in &select.distinct_clause {
-            match &item.node {
+            if item.node.is_some() {
+                self.trace_sort_or_group_key(IndirectUse::Group, item, &scope, &columns);
+            } else {
                 // Plain DISTINCT compares all output columns.
-                None => columns
-                    .iter()
-                    .for_each(|c| self.record_indirect_value_uses(IndirectUse::Group, &c.value)),
-                Some(_) => self.trace_sort_or_group_key(IndirectUse::Group, item, &scope, &columns),
+                for column in &columns {
+                    self.record_indirect_value_uses(IndirectUse::Group, &column.value);
+                }
             }
         }
         masked::drop_uses_if_grouped_by_key(
@@ -321,31 +322,38 @@ impl<'a> LineagePass<'a> {
                     Some(output) if self.masks.is_some() => std::slice::from_ref(output),
                     _ => columns,
                 };
-                columns.iter().for_each(|c| self.record_indirect_value_uses(place, &c.value));
+                for column in columns {
+                    self.record_indirect_value_uses(place, &column.value);
+                }
             }
-            Some(NodeEnum::ColumnRef(column)) => {
-                let name = match column.fields.as_slice() {
+            Some(NodeEnum::ColumnRef(reference)) => {
+                let name = match reference.fields.as_slice() {
                     [name] => parse::as_string(name),
                     _ => None,
                 };
-                for column in columns.iter().filter(|c| Some(c.name.as_str()) == name) {
+                let mut names_output = false;
+                for column in columns.iter().filter(|column| Some(column.name.as_str()) == name) {
                     self.record_indirect_value_uses(place, &column.value);
+                    names_output = true;
                 }
 
-                let known = columns.iter().any(|c| Some(c.name.as_str()) == name);
                 let mut sum = LineageAccumulator::new();
                 self.trace_expr(node, scope, &mut sum);
-                sum.unknown &= !known;
+                if names_output {
+                    sum.unknown = false;
+                }
                 self.record_indirect_uses(place, sum);
             }
-            Some(NodeEnum::GroupingSet(set)) => set
-                .content
-                .iter()
-                .for_each(|it| self.trace_sort_or_group_key(place, it, scope, columns)),
-            Some(NodeEnum::RowExpr(row)) => row
-                .args
-                .iter()
-                .for_each(|it| self.trace_sort_or_group_key(place, it, scope, columns)),
+            Some(NodeEnum::GroupingSet(set)) => {
+                for key in &set.content {
+                    self.trace_sort_or_group_key(place, key, scope, columns);
+                }
+            }
+            Some(NodeEnum::RowExpr(row)) => {
+                for key in &row.args {
+                    self.trace_sort_or_group_key(place, key, scope, columns);
+                }
+            }
             _ => self.trace_indirect_use(place, Some(node), scope),
         }
     }
@@ -372,23 +380,22 @@ impl<'a> LineagePass<'a> {
         let right = right?;
         self.lineage.is_positional = true;
 
-        let compares = !select.all || select.op() != pb::SetOperation::SetopUnion;
-        let columns: Vec<TracedColumn> = left
-            .into_iter()
-            .zip(right)
-            .map(|(a, b)| {
-                let same = a.value.derivation == b.value.derivation;
-                let identity = same && a.value.derivation == Derivation::Identity;
-                let mut sum = LineageAccumulator::new();
-                self.add_sources(&mut sum, &a.value);
-                self.add_sources(&mut sum, &b.value);
-                TracedColumn { name: a.name, value: sum.into_lineage(identity) }
-            })
-            .collect();
-        if compares {
-            columns
-                .iter()
-                .for_each(|c| self.record_indirect_value_uses(IndirectUse::Group, &c.value));
+        let mut columns: Vec<TracedColumn> = Vec::with_capacity(left.len());
+        for (left, right) in left.into_iter().zip(right) {
+            let is_identity = left.value.derivation == Derivation::Identity
+                && right.value.derivation == Derivation::Identity;
+            let mut sum = LineageAccumulator::new();
+            self.add_sources(&mut sum, &left.value);
+            self.add_sources(&mut sum, &right.value);
+            columns.push(TracedColumn { name: left.name, value: sum.into_lineage(is_identity) });
+        }
+
+        // Every operation except UNION ALL compares whole rows.
+        let compares_rows = !select.all || select.op() != pb::SetOperation::SetopUnion;
+        if compares_rows {
+            for column in &columns {
+                self.record_indirect_value_uses(IndirectUse::Group, &column.value);
+            }
         }
         Some(columns)
     }
@@ -425,21 +432,20 @@ impl<'a> LineagePass<'a> {
             if clause.recursive {
                 // A recursive reference has columns that are not known yet.
                 scope.ctes.push((&cte.ctename, None));
-                let first = masked::trace_non_recursive_term(self, cte, scope);
-                scope
-                    .ctes
-                    .push((&cte.ctename, first.map(|it| rename_columns(it, &cte.aliascolnames))));
+                let first_term = masked::trace_non_recursive_term(self, cte, scope);
+                let columns = first_term.map(|columns| rename_columns(columns, &cte.aliascolnames));
+                scope.ctes.push((&cte.ctename, columns));
             }
 
-            let columns = match cte.ctequery.as_deref().map(|q| &q.node) {
-                Some(Some(NodeEnum::SelectStmt(query))) => self.trace_select(query, Some(scope)),
-                _ => {
-                    self.lineage.partial = true;
-                    masked::trace_cte_write(self, cte.ctequery.as_deref(), scope)
-                }
+            let statement = cte.ctequery.as_deref().and_then(|query| query.node.as_ref());
+            let columns = if let Some(NodeEnum::SelectStmt(query)) = statement {
+                self.trace_select(query, Some(scope))
+            } else {
+                self.lineage.partial = true;
+                masked::trace_cte_write(self, cte.ctequery.as_deref(), scope)
             };
             self.lineage.is_positional |= !cte.aliascolnames.is_empty();
-            let columns = columns.map(|c| rename_columns(c, &cte.aliascolnames));
+            let columns = columns.map(|columns| rename_columns(columns, &cte.aliascolnames));
             scope.ctes.push((&cte.ctename, columns));
         }
     }
@@ -451,18 +457,14 @@ impl<'a> LineagePass<'a> {
                 scope.items.push(item);
             }
             Some(NodeEnum::RangeSubselect(subselect)) => {
-                let columns = match subselect.subquery.as_deref().map(|q| &q.node) {
-                    Some(Some(NodeEnum::SelectStmt(query))) => {
-                        self.trace_select(query, Some(scope))
-                    }
+                let subquery = subselect.subquery.as_deref().and_then(|query| query.node.as_ref());
+                let traced = match subquery {
+                    Some(NodeEnum::SelectStmt(query)) => self.trace_select(query, Some(scope)),
                     _ => None,
                 };
-                self.lineage.partial |= columns.is_none();
-                push_from_item(
-                    scope,
-                    subselect.alias.as_ref(),
-                    columns.map_or(FromItemColumns::Any, FromItemColumns::Derived),
-                );
+                self.lineage.partial |= traced.is_none();
+                let columns = traced.map_or(FromItemColumns::Any, FromItemColumns::Derived);
+                push_from_item(scope, subselect.alias.as_ref(), columns);
             }
             Some(NodeEnum::JoinExpr(join)) => self.trace_join(join, scope),
             Some(NodeEnum::RangeTableSample(sample)) => {
@@ -482,27 +484,28 @@ impl<'a> LineagePass<'a> {
             }
         }
 
-        self.lineage.is_positional |= scope.items.last().is_some_and(|it| !it.renames.is_empty());
+        self.lineage.is_positional |=
+            scope.items.last().is_some_and(|item| !item.renames.is_empty());
     }
 
     fn trace_join(&mut self, join: &'a pb::JoinExpr, scope: &mut LineageScope<'a, '_>) {
         let start = scope.items.len();
-        join.larg.iter().for_each(|side| self.trace_from_item(side, scope));
+        if let Some(left) = &join.larg {
+            self.trace_from_item(left, scope);
+        }
         let middle = scope.items.len();
-        join.rarg.iter().for_each(|side| self.trace_from_item(side, scope));
+        if let Some(right) = &join.rarg {
+            self.trace_from_item(right, scope);
+        }
         self.trace_indirect_use(IndirectUse::Join, join.quals.as_deref(), scope);
 
-        let natural = if join.is_natural {
+        let natural_names = if join.is_natural {
             masked::natural_join_columns(&scope.items, start, middle)
         } else {
             Vec::new()
         };
-        for name in join
-            .using_clause
-            .iter()
-            .filter_map(parse::as_string)
-            .chain(natural.iter().map(String::as_str))
-        {
+        let using_names = join.using_clause.iter().filter_map(parse::as_string);
+        for name in using_names.chain(natural_names.iter().map(String::as_str)) {
             let mut sum = LineageAccumulator::new();
             for item in scope.items.iter().skip(start) {
                 self.trace_from_item_column(item, name, &mut sum);
@@ -511,23 +514,27 @@ impl<'a> LineagePass<'a> {
         }
 
         // Aliases over a whole join and its unseen columns are not followed.
-        if join.is_natural || join.alias.is_some() || join.join_using_alias.is_some() {
-            self.lineage.partial = true;
-            let mut columns = Vec::new();
-            if self.masks.is_some() {
-                for item in scope.items.iter().skip(start) {
-                    expression::push_from_item_columns(item, &mut columns);
-                }
+        let alias = join.alias.as_ref().or(join.join_using_alias.as_ref());
+        if !join.is_natural && alias.is_none() {
+            return;
+        }
+        self.lineage.partial = true;
+
+        let mut columns = Vec::new();
+        if self.masks.is_some() {
+            for item in scope.items.iter().skip(start) {
+                expression::push_from_item_columns(item, &mut columns);
             }
-            let is_known = !columns.is_empty() && self.charge_budget(columns_budget_cost(&columns));
-            scope.items.truncate(if join.alias.is_some() { start } else { usize::MAX });
-            if join.alias.is_some() || join.join_using_alias.is_some() {
-                push_from_item(
-                    scope,
-                    join.alias.as_ref().or(join.join_using_alias.as_ref()),
-                    if is_known { FromItemColumns::Derived(columns) } else { FromItemColumns::Any },
-                );
-            }
+        }
+        let is_known = !columns.is_empty() && self.charge_budget(columns_budget_cost(&columns));
+
+        if join.alias.is_some() {
+            scope.items.truncate(start);
+        }
+        if alias.is_some() {
+            let columns =
+                if is_known { FromItemColumns::Derived(columns) } else { FromItemColumns::Any };
+            push_from_item(scope, alias, columns);
         }
     }
 
@@ -553,38 +560,33 @@ impl<'a> LineagePass<'a> {
     }
 
     fn relation_columns(&mut self, relation: &pb::RangeVar) -> FromItemColumns<'a> {
-        let ResolvedRelation::Relation(found) =
-            self.names.resolve_relation_name(self.catalog, &relation.schemaname, &relation.relname)
-        else {
-            return FromItemColumns::Any;
-        };
+        let resolved =
+            self.names.resolve_relation_name(self.catalog, &relation.schemaname, &relation.relname);
+        let ResolvedRelation::Relation(found) = resolved else { return FromItemColumns::Any };
 
-        let follows = match self.expansion {
+        let is_expanded = match self.expansion {
             ViewExpansion::Nothing => false,
             ViewExpansion::Views => found.kind == writ_model::RelationKind::View,
             ViewExpansion::All => true,
         };
         let definition = match found.definition.as_deref() {
-            Some(definition) if follows => definition,
+            Some(definition) if is_expanded => definition,
             _ => return FromItemColumns::Relation(found),
         };
 
         if self.depth >= QUERY_DEPTH_MAX || !self.charge_budget(definition.len()) {
             return FromItemColumns::Any;
         }
-        match self.trace_nested_view(definition) {
-            Some((columns, below)) => {
-                self.lineage.uses.extend(below.uses);
-                self.lineage.partial |= below.partial;
-                let named = found.columns.iter().zip(columns);
-                FromItemColumns::Derived(
-                    named
-                        .map(|(c, below)| TracedColumn { name: c.name.clone(), ..below })
-                        .collect(),
-                )
-            }
-            None => FromItemColumns::Any,
-        }
+        let Some((traced_columns, view_lineage)) = self.trace_nested_view(definition) else {
+            return FromItemColumns::Any;
+        };
+        self.lineage.uses.extend(view_lineage.uses);
+        self.lineage.partial |= view_lineage.partial;
+
+        let pairs = found.columns.iter().zip(traced_columns);
+        let columns =
+            pairs.map(|(column, traced)| TracedColumn { name: column.name.clone(), ..traced });
+        FromItemColumns::Derived(columns.collect())
     }
 }
 

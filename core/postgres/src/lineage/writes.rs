@@ -57,10 +57,9 @@ impl<'a> LineagePass<'a> {
                 &delete.returning_clause
             }
             Some(NodeEnum::MergeStmt(merge)) => {
-                merge
-                    .source_relation
-                    .iter()
-                    .for_each(|source| self.trace_from_item(source, &mut scope));
+                if let Some(source) = &merge.source_relation {
+                    self.trace_from_item(source, &mut scope);
+                }
                 self.trace_indirect_use(IndirectUse::Join, merge.join_condition.as_deref(), &scope);
                 for clause in &merge.merge_when_clauses {
                     if let Some(NodeEnum::MergeWhenClause(clause)) = &clause.node {
@@ -73,8 +72,9 @@ impl<'a> LineagePass<'a> {
             _ => &None,
         };
 
-        let columns = self.trace_select_list(&returning.as_ref()?.exprs, &scope);
-        self.lineage.outputs = columns.iter().map(|it| it.value.clone()).collect();
+        let returning = returning.as_ref()?;
+        let columns = self.trace_select_list(&returning.exprs, &scope);
+        self.lineage.outputs = columns.iter().map(|column| column.value.clone()).collect();
         Some(columns)
     }
 
@@ -84,8 +84,9 @@ impl<'a> LineagePass<'a> {
         target: Option<&Relation>,
         scope: &mut LineageScope<'a, '_>,
     ) {
-        let values = match insert.select_stmt.as_deref().map(|n| &n.node) {
-            Some(Some(NodeEnum::SelectStmt(select))) => {
+        let source = insert.select_stmt.as_deref().and_then(|source| source.node.as_ref());
+        let values = match source {
+            Some(NodeEnum::SelectStmt(select)) => {
                 // The source does not see the target.
                 let outer = LineageScope {
                     items: Vec::new(),
@@ -101,19 +102,19 @@ impl<'a> LineagePass<'a> {
         };
 
         if let Some(target) = target {
-            let named = insert.cols.iter().filter_map(|c| match &c.node {
+            let named_numbers = insert.cols.iter().filter_map(|column| match &column.node {
                 Some(NodeEnum::ResTarget(column)) => Some(column_number(target, &column.name)),
                 _ => None,
             });
             let numbers: Vec<Option<i16>> = if insert.cols.is_empty() {
-                target.columns.iter().map(|c| Some(c.number)).collect()
+                target.columns.iter().map(|column| Some(column.number)).collect()
             } else {
-                named.collect()
+                named_numbers.collect()
             };
-            for (column, value) in numbers.into_iter().zip(values) {
-                let Some(column) = column else { continue };
-                let place = SourceColumn { relation: target.oid, column };
-                self.lineage.assignments.push((place, value.value));
+            for (number, traced) in numbers.into_iter().zip(values) {
+                let Some(column) = number else { continue };
+                let assigned_column = SourceColumn { relation: target.oid, column };
+                self.lineage.assignments.push((assigned_column, traced.value));
             }
         }
 

@@ -209,26 +209,29 @@ fn integer_bounds(base: &str) -> Option<(i64, i64)> {
 /// Masks a number by changing it by at most `percent` percent.
 pub(crate) fn noise_mask_sql(column: &MaskInput<'_>, percent: u8) -> Option<String> {
     let MaskInput { type_name, value, base, .. } = column;
-    let hmac = hmac_sql(HmacPurpose::Noise, &canonical_bytes_sql(column)?);
+    let bytes = canonical_bytes_sql(column)?;
+    let hmac = hmac_sql(HmacPurpose::Noise, &bytes);
 
     // From 1 - percent to 1 + percent.
-    let spread = (NOISE_STEPS * 2 + 1).to_string();
-    let chosen = op(&op(&hmac_to_bigint_sql(&hmac), "%", &spread), "-", &NOISE_STEPS.to_string());
-    let part = op(&format!("{chosen}::pg_catalog.numeric"), "*", &percent.to_string());
-    let factor = op("1", "+", &op(&part, "/", &format!("{NOISE_STEPS}00")));
+    let step_count = (NOISE_STEPS * 2 + 1).to_string();
+    let step = op(&hmac_to_bigint_sql(&hmac), "%", &step_count);
+    let signed_step = op(&step, "-", &NOISE_STEPS.to_string());
+    let scaled_step = op(&format!("{signed_step}::pg_catalog.numeric"), "*", &percent.to_string());
+    let deviation = op(&scaled_step, "/", &format!("{NOISE_STEPS}00"));
+    let factor = op("1", "+", &deviation);
     let changed = op(&format!("({value})::pg_catalog.numeric"), "*", &factor);
 
-    let within = |changed: &str, least: &str, most: &str| {
+    let clamp = |changed: &str, least: &str, most: &str| {
         format!(
             "CASE WHEN {value} IS NULL THEN NULL::{type_name} ELSE (GREATEST(LEAST({changed}, {most}), \
              {least}))::{type_name} END"
         )
     };
-    let in_bounds = |wide: &str, min: &str, some: &str| {
-        let size = format!("pg_catalog.abs({wide})");
+    let redact_if_out_of_bounds = |input: &str, min: &str, noisy: &str| {
+        let size = format!("pg_catalog.abs({input})");
         format!(
-            "CASE WHEN {value} IS NULL THEN NULL::{type_name} WHEN {} OR ({} AND {}) THEN {some} ELSE {} END",
-            op(wide, "=", "0"),
+            "CASE WHEN {value} IS NULL THEN NULL::{type_name} WHEN {} OR ({} AND {}) THEN {noisy} ELSE {} END",
+            op(input, "=", "0"),
             op(&size, "<", NOISE_INPUT_MAX),
             op(&size, ">", min),
             column.redacted_sql()
@@ -236,21 +239,25 @@ pub(crate) fn noise_mask_sql(column: &MaskInput<'_>, percent: u8) -> Option<Stri
     };
 
     if let Some((least, most)) = integer_bounds(base) {
-        let [least, most] = [least, most].map(|n| format!("'{n}'::pg_catalog.numeric"));
-        return Some(within(&format!("pg_catalog.round({changed}, 0)"), &least, &most));
+        let least = format!("'{least}'::pg_catalog.numeric");
+        let most = format!("'{most}'::pg_catalog.numeric");
+        let rounded = format!("pg_catalog.round({changed}, 0)");
+        return Some(clamp(&rounded, &least, &most));
     }
+
     match *base {
-        "numeric" => Some(match numeric_bounds(type_name) {
-            Some((least, most)) => within(&changed, &least, &most),
-            None => {
-                let rounded = format!("pg_catalog.round({changed}, pg_catalog.scale({value}))");
-                in_bounds(value, "0", &rounded)
+        "numeric" => {
+            if let Some((least, most)) = numeric_bounds(type_name) {
+                return Some(clamp(&changed, &least, &most));
             }
-        }),
+            let rounded = format!("pg_catalog.round({changed}, pg_catalog.scale({value}))");
+            Some(redact_if_out_of_bounds(value, "0", &rounded))
+        }
         "real" | "double precision" => {
-            let wide = format!("({value})::pg_catalog.float8");
-            let changed = op(&wide, "*", &format!("{factor}::pg_catalog.float8"));
-            Some(in_bounds(&wide, NOISE_INPUT_MIN, &format!("{changed}::{type_name}")))
+            let input = format!("({value})::pg_catalog.float8");
+            let product = op(&input, "*", &format!("{factor}::pg_catalog.float8"));
+            let noisy = format!("{product}::{type_name}");
+            Some(redact_if_out_of_bounds(&input, NOISE_INPUT_MIN, &noisy))
         }
         _ => None,
     }

@@ -24,18 +24,20 @@ pub(crate) fn effective_column_masks(
     relation: &Relation,
     only: bool,
 ) -> BTreeMap<String, ColumnMask> {
-    let mut found = BTreeMap::new();
+    let mut found: BTreeMap<String, ColumnMask> = BTreeMap::new();
     for member in relatives_sharing_rows(catalog, relation, only) {
-        for (column, mask) in
-            masks.masks_of_relation(&member.schema, &member.name).into_iter().flatten()
-        {
+        let Some(member_masks) = masks.masks_of_relation(&member.schema, &member.name) else {
+            continue;
+        };
+        for (column, mask) in member_masks {
             if relation.column(column).is_none() {
                 continue;
             }
-            let together = |other: &mut ColumnMask| {
-                other.kind = other.kind.clone().combine(mask.kind.clone());
-            };
-            found.entry(column.clone()).and_modify(together).or_insert_with(|| mask.clone());
+            if let Some(earlier) = found.get_mut(column) {
+                earlier.kind = earlier.kind.clone().combine(mask.kind.clone());
+            } else {
+                found.insert(column.clone(), mask.clone());
+            }
         }
     }
 
@@ -134,41 +136,39 @@ impl MaskedSource<'_> {
     fn subselect_sql(&self) -> String {
         let relation = self.relation;
         let table = qualified_name(relation);
-        let keys = system_catalogs::order_hiding_sort_keys(&relation.schema, &relation.name);
+        let sort_keys = system_catalogs::order_hiding_sort_keys(&relation.schema, &relation.name);
+        let is_selected =
+            |column: &&Column| self.selected.is_none_or(|names| names.contains(&column.name));
 
-        let shown = |column: &Column| {
+        let mut items: Vec<String> = Vec::new();
+        for column in relation.columns.iter().filter(is_selected) {
             let name = quote_ident(&column.name);
-            let Some(mask) = self.masked.get(&column.name) else { return name };
-            let value = if !keys.is_empty() && !column.not_null {
+            let Some(mask) = self.masked.get(&column.name) else {
+                items.push(name);
+                continue;
+            };
+
+            let value = if !sort_keys.is_empty() && !column.not_null {
                 // Even the presence of a statistic depends on the data, so show NULL.
-                constant_mask_sql(
-                    column,
-                    &ColumnMask { kind: MaskKind::Null, ..mask.clone() },
-                    &table,
-                )
+                let null_mask = ColumnMask { kind: MaskKind::Null, ..mask.clone() };
+                constant_mask_sql(column, &null_mask, &table)
             } else if self.computed.contains(&column.name) {
                 mask_sql(relation, column, mask, &name)
             } else {
                 constant_mask_sql(column, mask, &table)
             };
-            format!("{value} AS {name}")
-        };
-
-        let places = self.system_columns.iter().map(|place| (*place).to_owned());
-        let is_selected = |it: &&Column| self.selected.is_none_or(|names| names.contains(&it.name));
-        let columns: Vec<String> =
-            relation.columns.iter().filter(is_selected).map(shown).chain(places).collect();
+            items.push(format!("{value} AS {name}"));
+        }
+        items.extend(self.system_columns.iter().map(|name| (*name).to_owned()));
 
         let only = if self.only { "ONLY " } else { "" };
-        let is_unread =
-            |it: &Column| self.masked.contains_key(&it.name) && !self.computed.contains(&it.name);
+        let is_unread = |column: &Column| {
+            self.masked.contains_key(&column.name) && !self.computed.contains(&column.name)
+        };
         let condition =
             if relation.columns.iter().all(is_unread) { always_true_where(relation) } else { "" };
-        format!(
-            "SELECT {} FROM {only}{table}{condition}{}",
-            columns.join(", "),
-            statistics_order_by(relation, keys)
-        )
+        let order_by = statistics_order_by(relation, sort_keys);
+        format!("SELECT {} FROM {only}{table}{condition}{order_by}", items.join(", "))
     }
 }
 

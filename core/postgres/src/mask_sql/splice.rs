@@ -62,8 +62,11 @@ pub(crate) fn apply(
         let (start, end) = splice.relation_name_byte_range(&tokens)?;
         let statement = pb::RawStmt { stmt: Some(Box::new(splice.query)), ..Default::default() };
         let query = pb::ParseResult { version: tree.version, stmts: vec![statement] };
-        spliced.push_str(text.get(copied..start)?);
-        spliced.push_str(&format!("({})", writ_postgres_tree::print(&query).ok()?));
+        let preceding_text = text.get(copied..start)?;
+        let subquery = writ_postgres_tree::print(&query).ok()?;
+
+        spliced.push_str(preceding_text);
+        spliced.push_str(&format!("({subquery})"));
         if let Some(alias) = splice.alias {
             spliced.push_str(&format!(" {}", quote_ident(&alias)));
         }
@@ -71,5 +74,6 @@ pub(crate) fn apply(
     }
     spliced.push_str(text.get(copied..)?);
 
-    parse::are_trees_equal(tree.clone(), parse::parse(&spliced).ok()?).then_some(spliced)
+    let spliced_tree = parse::parse(&spliced).ok()?;
+    parse::are_trees_equal(tree.clone(), spliced_tree).then_some(spliced)
 }

@@ -18,40 +18,36 @@ pub(crate) fn placeholder_number(n: usize) -> i32 {
 /// Returns true if an expression is safe to evaluate twice: it consists of constants, parameters
 /// and column references, and calls no function.
 pub(crate) fn is_safe_to_evaluate_twice(value: &Node) -> bool {
-    let all = |nodes: &[Node]| nodes.iter().all(is_safe_to_evaluate_twice);
+    let are_safe = |nodes: &[Node]| nodes.iter().all(is_safe_to_evaluate_twice);
+    let is_safe = |node: &Option<Box<Node>>| node.as_deref().is_some_and(is_safe_to_evaluate_twice);
+    let is_safe_or_absent =
+        |node: &Option<Box<Node>>| node.as_deref().is_none_or(is_safe_to_evaluate_twice);
 
     match &value.node {
         Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_) | NodeEnum::ColumnRef(_)) => true,
-        Some(NodeEnum::TypeCast(cast)) => {
-            cast.arg.as_deref().is_some_and(is_safe_to_evaluate_twice)
-        }
-        Some(NodeEnum::CollateClause(collated)) => {
-            collated.arg.as_deref().is_some_and(is_safe_to_evaluate_twice)
-        }
-        Some(NodeEnum::CoalesceExpr(first)) => all(&first.args),
+        Some(NodeEnum::TypeCast(cast)) => is_safe(&cast.arg),
+        Some(NodeEnum::CollateClause(collated)) => is_safe(&collated.arg),
+        Some(NodeEnum::CoalesceExpr(coalesce)) => are_safe(&coalesce.args),
         // The bulk update of ORMs: CASE WHEN id = 1 THEN … WHEN id = 2 THEN … END.
         Some(NodeEnum::CaseExpr(case)) => {
-            let parts = [&case.arg, &case.defresult];
-            parts.into_iter().flatten().all(|part| is_safe_to_evaluate_twice(part))
-                && all(&case.args)
+            is_safe_or_absent(&case.arg)
+                && is_safe_or_absent(&case.defresult)
+                && are_safe(&case.args)
         }
-        Some(NodeEnum::CaseWhen(when)) => [&when.expr, &when.result]
-            .into_iter()
-            .flatten()
-            .all(|part| is_safe_to_evaluate_twice(part)),
-        Some(NodeEnum::AExpr(compared)) => [&compared.lexpr, &compared.rexpr]
-            .into_iter()
-            .flatten()
-            .all(|part| is_safe_to_evaluate_twice(part)),
-        Some(NodeEnum::BoolExpr(parts)) => all(&parts.args),
-        Some(NodeEnum::NullTest(test)) => {
-            test.arg.as_deref().is_some_and(is_safe_to_evaluate_twice)
+        Some(NodeEnum::CaseWhen(when)) => {
+            is_safe_or_absent(&when.expr) && is_safe_or_absent(&when.result)
         }
-        Some(NodeEnum::List(list)) => all(&list.items),
-        Some(NodeEnum::AArrayExpr(array)) => all(&array.elements),
-        Some(NodeEnum::SubLink(_)) => row_constructor_values(value).is_some_and(
-            |row| matches!(row.as_slice(), [value] if is_safe_to_evaluate_twice(value)),
-        ),
+        Some(NodeEnum::AExpr(compared)) => {
+            is_safe_or_absent(&compared.lexpr) && is_safe_or_absent(&compared.rexpr)
+        }
+        Some(NodeEnum::BoolExpr(parts)) => are_safe(&parts.args),
+        Some(NodeEnum::NullTest(test)) => is_safe(&test.arg),
+        Some(NodeEnum::List(list)) => are_safe(&list.items),
+        Some(NodeEnum::AArrayExpr(array)) => are_safe(&array.elements),
+        Some(NodeEnum::SubLink(_)) => {
+            let Some(row) = row_constructor_values(value) else { return false };
+            matches!(row.as_slice(), [value] if is_safe_to_evaluate_twice(value))
+        }
         _ => false,
     }
 }

@@ -46,27 +46,33 @@ pub(crate) fn removes_masked_unique_values(
     facts: &StatementFacts,
 ) -> bool {
     let deletes = facts.kinds.contains(&Kind::Delete);
-    let changes = deletes || [Kind::Update, Kind::Merge].iter().any(|k| facts.kinds.contains(k));
-    let answers = |kind| {
-        matches!(
-            kind,
-            RelationConstraintKind::Primary
-                | RelationConstraintKind::Unique
-                | RelationConstraintKind::Exclusion
-        )
-    };
+    let updates = facts.kinds.contains(&Kind::Update) || facts.kinds.contains(&Kind::Merge);
+    let can_remove_values = deletes || updates;
+    if !can_remove_values || masks.is_empty() {
+        return false;
+    }
 
-    changes
-        && !masks.is_empty()
-        && facts.writes.iter().any(|write| {
-            catalog.constraints(write.oid).any(|key| {
-                let own = column_names(catalog, key.relation, &key.columns);
-                key.relation == write.oid
-                    && answers(key.kind)
-                    && (deletes || own.iter().any(|column| write.columns.contains(*column)))
-                    && is_any_column_masked(catalog, masks, key.relation, &own)
-            })
-        })
+    for write in &facts.writes {
+        for key in catalog.constraints(write.oid) {
+            let rejects_duplicates = matches!(
+                key.kind,
+                RelationConstraintKind::Primary
+                    | RelationConstraintKind::Unique
+                    | RelationConstraintKind::Exclusion
+            );
+            if key.relation != write.oid || !rejects_duplicates {
+                continue;
+            }
+
+            let key_columns = column_names(catalog, key.relation, &key.columns);
+            let removes_value =
+                deletes || key_columns.iter().any(|column| write.columns.contains(*column));
+            if removes_value && is_any_column_masked(catalog, masks, key.relation, &key_columns) {
+                return true;
+            }
+        }
+    }
+    false
 }
 
 fn write_probes_constraint(
@@ -76,34 +82,40 @@ fn write_probes_constraint(
     write: &RelationUse,
     key: &RelationConstraint,
 ) -> bool {
-    let has = |kinds: &[Kind]| kinds.iter().any(|k| facts.kinds.contains(k));
-    let changes = has(&[Kind::Update, Kind::Merge]);
-    let stores = changes || has(&[Kind::Insert, Kind::CopyIn]);
-    let owns = key.relation == write.oid;
-    let own = column_names(catalog, key.relation, &key.columns);
-    let other = || column_names(catalog, key.referenced, &key.referenced_columns);
-    let given = |columns: &[&str]| columns.iter().any(|c| write.columns.contains(*c));
+    let has_kind = |kinds: &[Kind]| kinds.iter().any(|kind| facts.kinds.contains(kind));
+    let updates = has_kind(&[Kind::Update, Kind::Merge]);
+    let stores = updates || has_kind(&[Kind::Insert, Kind::CopyIn]);
+
+    let is_written = |column: &&str| write.columns.contains(*column);
+    let key_columns = column_names(catalog, key.relation, &key.columns);
+    let writes_key = key_columns.iter().any(is_written);
 
     match key.kind {
         RelationConstraintKind::Primary
         | RelationConstraintKind::Unique
         | RelationConstraintKind::Exclusion => {
-            stores && given(&own) && is_any_column_masked(catalog, masks, key.relation, &own)
+            stores && writes_key && is_any_column_masked(catalog, masks, key.relation, &key_columns)
         }
         RelationConstraintKind::Check => {
-            let left: Vec<&str> =
-                own.iter().filter(|c| !write.columns.contains(**c)).copied().collect();
-            changes && given(&own) && is_any_column_masked(catalog, masks, key.relation, &left)
+            let unwritten: Vec<&str> =
+                key_columns.iter().copied().filter(|column| !is_written(column)).collect();
+            updates && writes_key && is_any_column_masked(catalog, masks, key.relation, &unwritten)
         }
         // Only DDL can probe through this, not writes.
         RelationConstraintKind::DefaultPartition => false,
         RelationConstraintKind::Foreign => {
-            let other = other();
-            let points = owns && stores && given(&own);
-            let goes =
-                key.referenced == write.oid && (has(&[Kind::Delete]) || (changes && given(&other)));
-            (points && is_any_column_masked(catalog, masks, key.referenced, &other))
-                || (goes && is_any_column_masked(catalog, masks, key.relation, &own))
+            let parent_columns = column_names(catalog, key.referenced, &key.referenced_columns);
+            let adds_reference = key.relation == write.oid && stores && writes_key;
+            if adds_reference
+                && is_any_column_masked(catalog, masks, key.referenced, &parent_columns)
+            {
+                return true;
+            }
+
+            let changes_parent_key = updates && parent_columns.iter().any(is_written);
+            let removes_parent =
+                key.referenced == write.oid && (has_kind(&[Kind::Delete]) || changes_parent_key);
+            removes_parent && is_any_column_masked(catalog, masks, key.relation, &key_columns)
         }
     }
 }

@@ -149,41 +149,44 @@ impl MaskRewriter<'_> {
     ) -> Option<EqualityFilter> {
         use pb::AExprKind as K;
         let Some(NodeEnum::AExpr(compared)) = &part.node else { return None };
-        let names = parse::strings(&compared.name);
-        if !matches!(
-            names.iter().map(String::as_str).collect::<Vec<_>>()[..],
-            ["="] | ["pg_catalog", "="]
-        ) {
+        let operator = parse::strings(&compared.name);
+        if operator != ["="] && operator != ["pg_catalog", "="] {
             return None;
         }
 
         let left = compared.lexpr.as_deref()?;
         let right = compared.rexpr.as_deref()?;
-        let turned = compared.kind() == K::AexprOp && is_const_or_param(left);
-        let (column, value) = if turned { (right, left) } else { (left, right) };
+        let is_value_first = compared.kind() == K::AexprOp && is_const_or_param(left);
+        let (column, value) = if is_value_first { (right, left) } else { (left, right) };
         let (entry, name, comparable) = self.resolve_matchable_masked_column(column, resolver)?;
         let alias = entry.alias.clone();
 
         // A subselect has only one relation, but a write's condition can see others too.
         let qualifier = entry.target.then_some(alias.as_str());
-        let equal = |value: &Node| {
-            let one = comparable
-                .can_hold_value(value)
-                .then(|| cast_to_builtin(value, comparable.as_type))?;
-            Some(build_equality(K::AexprOp, qualifier, &name, one))
+        let equality_with = |value: &Node| {
+            if !comparable.can_hold_value(value) {
+                return None;
+            }
+            let cast_value = cast_to_builtin(value, comparable.as_type);
+            Some(build_equality(K::AexprOp, qualifier, &name, cast_value))
         };
 
         let condition = match (compared.kind(), &value.node) {
-            (K::AexprOp, _) => equal(value)?,
-            // An array parameter could hold every possible value, which would amount to a range
-            // query.
-            (K::AexprOpAny, _) if max_array_elements(value)? <= IN_LIST_VALUES_MAX => {
-                let all = cast_to_builtin(value, &format!("{}[]", comparable.as_type));
-                build_equality(K::AexprOpAny, qualifier, &name, all)
+            (K::AexprOp, _) => equality_with(value)?,
+            (K::AexprOpAny, _) => {
+                // An array parameter could hold every possible value, which would amount to a range
+                // query.
+                let element_count = max_array_elements(value)?;
+                if element_count > IN_LIST_VALUES_MAX {
+                    return None;
+                }
+                let array = cast_to_builtin(value, &format!("{}[]", comparable.as_type));
+                build_equality(K::AexprOpAny, qualifier, &name, array)
             }
             (K::AexprIn, Some(NodeEnum::List(list))) if list.items.len() <= IN_LIST_VALUES_MAX => {
-                let each: Option<Vec<Node>> = list.items.iter().map(equal).collect();
-                join_conditions(pb::BoolExprType::OrExpr, each?)?
+                let equalities =
+                    list.items.iter().map(equality_with).collect::<Option<Vec<Node>>>()?;
+                join_conditions(pb::BoolExprType::OrExpr, equalities)?
             }
             _ => return None,
         };
@@ -199,34 +202,37 @@ impl MaskRewriter<'_> {
         resolver: &'r NameResolver<'_>,
     ) -> Option<(&'r RangeEntry, String, &'static ComparableType)> {
         let Some(NodeEnum::ColumnRef(column)) = &node.node else { return None };
-        let fields: Option<Vec<&str>> = column.fields.iter().map(parse::as_string).collect();
-        let entries = &resolver.levels.last()?.entries;
-        let (entry, name) = match fields?[..] {
-            [name] => {
-                let mut hits = entries
-                    .iter()
-                    .filter(|e| e.unqualified && e.look_up_column(name) != ColumnLookup::None);
-                let only = hits.next()?;
-                hits.next().is_none().then_some((only, name))?
-            }
-            [table, name] => {
-                let mut named = entries.iter().filter(|e| e.alias == table);
-                let only = named.next()?;
-                named.next().is_none().then_some((only, name))?
-            }
+        let fields = column.fields.iter().map(parse::as_string).collect::<Option<Vec<&str>>>()?;
+        let (qualifier, name) = match fields[..] {
+            [name] => (None, name),
+            [table, name] => (Some(table), name),
             _ => return None,
         };
 
-        let ColumnLookup::Column(real) = entry.look_up_column(name) else { return None };
+        let level = resolver.levels.last()?;
+        let mut candidates = level.entries.iter().filter(|entry| match qualifier {
+            Some(table) => entry.alias == table,
+            None => entry.unqualified && entry.look_up_column(name) != ColumnLookup::None,
+        });
+        let entry = candidates.next()?;
+        let is_ambiguous = candidates.next().is_some();
+        if is_ambiguous {
+            return None;
+        }
+
+        let ColumnLookup::Column(real_name) = entry.look_up_column(name) else { return None };
         if !entry.replaced && !entry.target {
             return None;
         }
 
         let RangeSource::Relation { schema, name, only, .. } = &entry.source else { return None };
         let relation = resolver.catalog.relation(schema, name)?;
-        let comparable = find_comparable_type(&relation.column(&real)?.type_name)?;
-        self.may_match_masked_column(relation, &real, *only, resolver)
-            .then_some((entry, real, comparable))
+        let real_column = relation.column(&real_name)?;
+        let comparable = find_comparable_type(&real_column.type_name)?;
+        if !self.may_match_masked_column(relation, &real_name, *only, resolver) {
+            return None;
+        }
+        Some((entry, real_name, comparable))
     }
 
     fn may_match_masked_column(
@@ -237,22 +243,28 @@ impl MaskRewriter<'_> {
         resolver: &NameResolver<'_>,
     ) -> bool {
         let Some(masks) = self.masks else { return false };
-        let sanctioned = |member: &&Relation| {
-            let masked = masks
-                .masks_of_relation(&member.schema, &member.name)
-                .is_some_and(|columns| columns.contains_key(column));
+        if relation.definition.is_some() {
+            return false;
+        }
+        let effective_masks = mask::effective_column_masks(resolver.catalog, masks, relation, only);
+        if !effective_masks.contains_key(column) {
+            return false;
+        }
+
+        // Every relative that masks the column must allow the match.
+        for member in relatives_sharing_rows(resolver.catalog, relation, only) {
+            let member_masks = masks.masks_of_relation(&member.schema, &member.name);
+            let is_masked = member_masks.is_some_and(|columns| columns.contains_key(column));
             let reference = ColumnRef {
                 schema: member.schema.clone(),
                 relation: member.name.clone(),
                 column: column.to_owned(),
             };
-            !masked || masks.may_match_real_values(&reference)
-        };
-
-        relation.definition.is_none()
-            && mask::effective_column_masks(resolver.catalog, masks, relation, only)
-                .contains_key(column)
-            && relatives_sharing_rows(resolver.catalog, relation, only).iter().all(sanctioned)
+            if is_masked && !masks.may_match_real_values(&reference) {
+                return false;
+            }
+        }
+        true
     }
 }
 

@@ -35,37 +35,35 @@ impl MaskRewriter<'_> {
         }
 
         let Some(level) = resolver.levels.last().cloned() else { return };
-        let mut looked_through = 0;
-        for entry in level.entries.iter().filter(|e| e.replaced) {
-            let lists =
-                select.group_clause.len() * (entry.lookup_cost() + select.target_list.len() / 8);
-            if !resolver.charge_budget(lists + std::mem::take(&mut looked_through), collector, self)
-            {
+        let mut previous_search_cost = 0;
+        for entry in level.entries.iter().filter(|entry| entry.replaced) {
+            let cost_per_item = entry.lookup_cost() + select.target_list.len() / 8;
+            let cost = select.group_clause.len() * cost_per_item + previous_search_cost;
+            previous_search_cost = 0;
+            if !resolver.charge_budget(cost, collector, self) {
                 return;
             }
 
             let Some(relation) = resolver.entry_table(entry) else { continue };
+            let column_of_item = |item: &Node| {
+                let expression = resolve_group_by_item(item, select, &level.entries)?;
+                referenced_column(entry, expression)
+            };
             let items = select.group_clause.iter().flat_map(flatten_group_by_item);
-            let grouped: BTreeSet<String> = items
-                .filter_map(|item| {
-                    referenced_column(entry, resolve_group_by_item(item, select, &level.entries)?)
-                })
-                .collect();
+            let grouped: BTreeSet<String> = items.filter_map(column_of_item).collect();
 
             // A column inside a grouping set has to stay NULL in the rows of the other sets.
-            let is_own = |item: &Node| {
-                resolve_group_by_item(item, select, &level.entries)
-                    .is_some_and(|by| referenced_column(entry, by).is_some())
-            };
-            let in_sets = select.group_clause.iter().any(|item| is_in_grouping_set(item, &is_own));
-            if in_sets || !self.groups_by_primary_key(entry, relation, &grouped, resolver) {
+            let is_entry_column = |item: &Node| column_of_item(item).is_some();
+            let is_in_set =
+                select.group_clause.iter().any(|item| is_in_grouping_set(item, &is_entry_column));
+            if is_in_set || !self.groups_by_primary_key(entry, relation, &grouped, resolver) {
                 continue;
             }
 
             let mut used =
                 UsedColumnFinder { entry, columns: BTreeSet::new(), whole_row: false, nodes: 0 };
             used.visit_output_clauses(select);
-            looked_through = used.nodes * entry.lookup_cost();
+            previous_search_cost = used.nodes * entry.lookup_cost();
             if used.whole_row && relation.columns.iter().all(is_groupable) {
                 used.columns.extend(relation.columns.iter().map(|column| column.name.clone()));
                 let node = mask::parse_expression(&format!("{}.*", quote_ident(&entry.alias)));
@@ -84,8 +82,9 @@ impl MaskRewriter<'_> {
                 }
             }
 
-            let places = entry.system_columns.iter().filter(|place| used.columns.contains(**place));
-            select.group_clause.extend(places.map(|place| column_ref_node(&entry.alias, place)));
+            for name in entry.system_columns.iter().filter(|name| used.columns.contains(**name)) {
+                select.group_clause.push(column_ref_node(&entry.alias, name));
+            }
         }
     }
 
@@ -161,21 +160,25 @@ fn resolve_group_by_item<'n>(
     });
 
     match &item.node {
-        Some(NodeEnum::AConst(pb::AConst { val: Some(pb::a_const::Val::Ival(n)), .. })) => {
+        Some(NodeEnum::AConst(pb::AConst {
+            val: Some(pb::a_const::Val::Ival(number)), ..
+        })) => {
+            let position = usize::try_from(number.ival).ok()?;
+            let index = position.checked_sub(1)?;
             // A star has an unknown number of columns.
-            let mut single =
-                outputs.map(|(_, value)| value).take_while(|value| is_non_star_item(value));
-            single.nth(usize::try_from(n.ival).ok()?.checked_sub(1)?)
+            let values = outputs.map(|(_, value)| value);
+            values.take_while(|value| is_non_star_item(value)).nth(index)
         }
-        Some(NodeEnum::ColumnRef(column)) => match parse::strings(&column.fields).as_slice() {
+        Some(NodeEnum::ColumnRef(column)) => {
+            let fields = parse::strings(&column.fields);
+            let [name] = fields.as_slice() else { return Some(item) };
             // An input column takes precedence over an output column of the same name.
-            [name]
-                if entries.iter().all(|entry| entry.look_up_column(name) == ColumnLookup::None) =>
-            {
-                outputs.find(|(alias, _)| *alias == name).map(|(_, value)| value)
+            if entries.iter().any(|entry| entry.look_up_column(name) != ColumnLookup::None) {
+                return Some(item);
             }
-            _ => Some(item),
-        },
+            let (_, value) = outputs.find(|(alias, _)| *alias == name)?;
+            Some(value)
+        }
         _ => None,
     }
 }

@@ -24,14 +24,13 @@ impl NameResolver<'_> {
         code: &CodeTracker,
     ) -> bool {
         let facts = self.view_definition_facts(view, code);
-        let definition = view.definition.as_deref();
-        let lineage = definition
-            .and_then(|d| lineage::trace_view_definition(d, self.catalog, ViewExpansion::All));
-        let (Some((columns, below)), true) = (lineage, facts.opaque.is_empty()) else {
+        let Some(definition) = view.definition.as_deref() else { return true };
+        let traced = lineage::trace_view_definition(definition, self.catalog, ViewExpansion::All);
+        let Some((outputs, trace)) = traced else { return true };
+        if !facts.opaque.is_empty() || trace.partial || outputs.len() != view.columns.len() {
             return true;
-        };
+        }
 
-        let own = mask::effective_column_masks(self.catalog, masks, view, false);
         let is_masked = |source: &SourceColumn| {
             let Some(relation) = self.catalog.relation_by_oid(source.relation) else {
                 return true;
@@ -42,38 +41,36 @@ impl NameResolver<'_> {
                 .iter()
                 .any(|c| c.number == source.column && masked.contains_key(&c.name))
         };
-
-        if below.partial || columns.len() != view.columns.len() {
-            return true;
-        }
-        if below.uses.iter().any(|(_, source)| is_masked(source)) {
+        if trace.uses.iter().any(|(_, source)| is_masked(source)) {
             return true;
         }
 
+        let view_masks = mask::effective_column_masks(self.catalog, masks, view, false);
         let mut followed = BTreeSet::new();
-        for (column, made) in view.columns.iter().zip(&columns) {
-            let unknown = made.value.derivation == writ_model::lineage::Derivation::Unknown;
-            let hidden = own.contains_key(&column.name);
-            if !hidden && (unknown || made.value.sources.iter().any(is_masked)) {
+        for (column, output) in view.columns.iter().zip(&outputs) {
+            let is_unknown = output.value.derivation == writ_model::lineage::Derivation::Unknown;
+            let is_shown = !view_masks.contains_key(&column.name);
+            if is_shown && (is_unknown || output.value.sources.iter().any(is_masked)) {
                 return true;
             }
-            followed.extend(made.value.sources.iter().copied());
+            followed.extend(output.value.sources.iter().copied());
         }
 
         // Reads that the lineage does not show, such as those in a function body.
-        facts.reads.iter().any(|read| {
-            let Some(relation) = self.catalog.relation_by_oid(read.oid) else {
-                return false;
-            };
+        for read in &facts.reads {
+            let Some(relation) = self.catalog.relation_by_oid(read.oid) else { continue };
             if relation.kind == RelationKind::MaterializedView {
                 // Its base relations are followed.
-                return false;
+                continue;
             }
-            let read = relation.columns.iter().filter(|c| read.columns.contains(&c.name));
-            read.map(|c| SourceColumn { relation: relation.oid, column: c.number }).any(|source| {
-                is_masked(&source) && !followed.contains(&source) && relation.oid != view.oid
-            })
-        })
+            for column in relation.columns.iter().filter(|c| read.columns.contains(&c.name)) {
+                let source = SourceColumn { relation: relation.oid, column: column.number };
+                if is_masked(&source) && !followed.contains(&source) && relation.oid != view.oid {
+                    return true;
+                }
+            }
+        }
+        false
     }
 
     /// Returns the further relations that function bodies may have read when a materialized view

@@ -123,26 +123,23 @@ pub(crate) fn record_matview_filter_columns(
     clause: &ClauseContext,
 ) {
     let catalog = resolver.catalog;
-    let traced = || {
-        lineage::trace_view_definition(
-            view.definition.as_deref()?,
-            catalog,
-            lineage::ViewExpansion::All,
-        )
-    };
-    let Ok(Some((_, below))) = parse::on_large_stack(traced) else {
-        return collector.record_reorder_of_any_table();
+    let traced = parse::on_large_stack(|| {
+        let definition = view.definition.as_deref()?;
+        lineage::trace_view_definition(definition, catalog, lineage::ViewExpansion::All)
+    });
+    let Ok(Some((_, trace))) = traced else {
+        collector.record_reorder_of_any_table();
+        return;
     };
 
-    for (_, source) in below
-        .uses
-        .iter()
-        .filter(|(place, _)| matches!(place, IndirectUse::Filter | IndirectUse::Join))
-    {
-        if let Some(relation) = catalog.relation_by_oid(source.relation) {
-            let columns = relation.columns.iter().filter(|it| it.number == source.column);
-            collector.record_compared_columns(relation, columns.map(|it| it.name.clone()), clause);
+    for (usage, source) in &trace.uses {
+        if !matches!(usage, IndirectUse::Filter | IndirectUse::Join) {
+            continue;
         }
+        let Some(relation) = catalog.relation_by_oid(source.relation) else { continue };
+        let columns = relation.columns.iter().filter(|column| column.number == source.column);
+        let names = columns.map(|column| column.name.clone());
+        collector.record_compared_columns(relation, names, clause);
     }
 }
 

@@ -110,47 +110,47 @@ impl MaskRewriter<'_> {
             return;
         }
 
-        let merged = select.from_clause.iter().any(has_merged_join_columns);
-        let mut list = Vec::new();
+        let has_merged_columns = select.from_clause.iter().any(has_merged_join_columns);
+        let mut expanded = Vec::new();
         for target in std::mem::take(&mut select.target_list) {
-            let qualifier = star_qualifier(&target);
-            let can_expand =
-                qualifier.is_some() && resolver.charge_budget_for_lookup(collector, self);
-            let covered = match qualifier {
-                Some(None) if can_expand => {
-                    entries.iter().filter(|e| e.unqualified).cloned().collect()
-                }
-                Some(Some(alias)) if can_expand => {
-                    entries.iter().filter(|e| e.alias == alias).cloned().collect()
-                }
-                _ => Vec::new(),
+            let Some(qualifier) = star_qualifier(&target) else {
+                expanded.push(target);
+                continue;
             };
-            if covered.iter().all(|entry: &Rc<RangeEntry>| entry.system_columns.is_empty()) {
-                list.push(target);
+            if !resolver.charge_budget_for_lookup(collector, self) {
+                expanded.push(target);
                 continue;
             }
 
-            if !resolver.charge_budget(
-                covered.iter().map(|entry| entry.column_count() * EMITTED_COLUMN_COST).sum(),
-                collector,
-                self,
-            ) {
-                list.push(target);
+            let covered: Vec<&Rc<RangeEntry>> = match qualifier {
+                Some(alias) => entries.iter().filter(|entry| entry.alias == alias).collect(),
+                None => entries.iter().filter(|entry| entry.unqualified).collect(),
+            };
+            if covered.iter().all(|entry| entry.system_columns.is_empty()) {
+                expanded.push(target);
+                continue;
+            }
+
+            let cost = covered.iter().map(|entry| entry.column_count() * EMITTED_COLUMN_COST).sum();
+            if !resolver.charge_budget(cost, collector, self) {
+                expanded.push(target);
                 continue;
             }
 
             let columns: Option<Vec<Vec<Node>>> =
                 covered.iter().map(|entry| entry_output_columns(entry)).collect();
             match columns {
-                Some(columns) if !merged => list.extend(columns.into_iter().flatten()),
+                Some(columns) if !has_merged_columns => {
+                    expanded.extend(columns.into_iter().flatten())
+                }
                 _ => {
                     self.refuse_rewrite("system columns cannot be combined with `*` over this join; list the columns instead");
-                    list.push(target);
+                    expanded.push(target);
                 }
             }
         }
 
-        select.target_list = list;
+        select.target_list = expanded;
     }
 }
 

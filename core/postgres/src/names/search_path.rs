@@ -211,35 +211,39 @@ pub fn parse_search_path(value: &str) -> Option<Vec<String>> {
     let mut schemas = Vec::new();
     let mut rest = value.trim_start();
     while !rest.is_empty() {
-        let (schema, behind) = match rest.strip_prefix('"') {
-            Some(quoted) => {
-                let mut ends = quoted.match_indices('"').map(|(at, _)| at);
-                let mut end = ends.next()?;
-                // Two quotes stand for one.
-                while quoted.get(end + 1..)?.starts_with('"') {
-                    ends.next()?;
-                    end = ends.next()?;
-                }
-                (quoted.get(..end)?.replace("\"\"", "\""), quoted.get(end + 1..)?)
-            }
-            None => {
-                let end = rest.find(',').unwrap_or(rest.len());
-                (rest.get(..end)?.trim_end().to_lowercase(), rest.get(end..)?)
-            }
-        };
+        let (schema, after_schema) = split_first_schema(rest)?;
         if !schema.is_empty() {
             schemas.push(schema);
         }
 
-        let behind = behind.trim_start();
-        rest = match behind.strip_prefix(',') {
-            Some(next) => next.trim_start(),
-            None if behind.is_empty() => behind,
-            None => return None,
-        };
+        let after_schema = after_schema.trim_start();
+        if after_schema.is_empty() {
+            break;
+        }
+        rest = after_schema.strip_prefix(',')?.trim_start();
     }
 
     Some(schemas)
+}
+
+/// Splits a search path into its first schema and the text after it.
+fn split_first_schema(path: &str) -> Option<(String, &str)> {
+    let Some(quoted) = path.strip_prefix('"') else {
+        let end = path.find(',').unwrap_or(path.len());
+        let (name, rest) = path.split_at_checked(end)?;
+        return Some((name.trim_end().to_lowercase(), rest));
+    };
+
+    let mut quotes = quoted.match_indices('"').map(|(at, _)| at);
+    let mut end = quotes.next()?;
+    // Two quotes stand for one.
+    while quoted.get(end + 1..)?.starts_with('"') {
+        quotes.next()?;
+        end = quotes.next()?;
+    }
+    let name = quoted.get(..end)?.replace("\"\"", "\"");
+    let rest = quoted.get(end + 1..)?;
+    Some((name, rest))
 }
 
 #[cfg(test)]

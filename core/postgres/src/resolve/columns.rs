@@ -71,34 +71,34 @@ impl Analyzer<'_> {
 
         let fields = parse::strings(&column.fields);
         let Some((last, qualifier)) = fields.split_last() else { return };
-        let star = column.fields.last().is_some_and(|n| parse::as_string(n).is_none());
-        match qualifier {
-            [] if star => self.record_star_reads(),
-            [] => self.resolve_unqualified_column(column, last),
-            [.., table] => {
-                let schema = qualifier.len().checked_sub(2).and_then(|at| qualifier.get(at));
-                let entries = self
-                    .resolver
-                    .find_entries_and_mark_correlated(schema.map(String::as_str), table);
-                let Some(nearest) = entries.candidates.first() else {
-                    return self
-                        .collector
-                        .mark_opaque(OpaqueReason::UnknownColumn(fields.join(".")));
-                };
-                self.resolve_qualified_column(&entries, (!star).then_some(last), &fields);
-
-                // A subselect has no schema: the qualifier that named one must go.
-                if nearest.replaced && qualifier.len() > 1 {
-                    if self.resolver.find_entries(None, table).0.all().count()
-                        != entries.all().count()
-                    {
-                        self.rewriter.refuse_rewrite(format!(
-                            "table name {table} is ambiguous; give one of the tables an alias"
-                        ));
-                    }
-                    column.fields.drain(..qualifier.len() - 1);
-                }
+        let is_star = column.fields.last().is_some_and(|field| parse::as_string(field).is_none());
+        let Some((table, before_table)) = qualifier.split_last() else {
+            if is_star {
+                self.record_star_reads();
+            } else {
+                self.resolve_unqualified_column(column, last);
             }
+            return;
+        };
+
+        let schema = before_table.last().map(String::as_str);
+        let entries = self.resolver.find_entries_and_mark_correlated(schema, table);
+        let Some(nearest) = entries.candidates.first() else {
+            self.collector.mark_opaque(OpaqueReason::UnknownColumn(fields.join(".")));
+            return;
+        };
+        let name = if is_star { None } else { Some(last.as_str()) };
+        self.resolve_qualified_column(&entries, name, &fields);
+
+        // A subselect has no schema: the qualifier that named one must go.
+        if nearest.replaced && schema.is_some() {
+            let namesakes = self.resolver.find_entries(None, table).0;
+            if namesakes.all().count() != entries.all().count() {
+                self.rewriter.refuse_rewrite(format!(
+                    "table name {table} is ambiguous; give one of the tables an alias"
+                ));
+            }
+            column.fields.drain(..before_table.len());
         }
     }
 
@@ -124,52 +124,53 @@ impl Analyzer<'_> {
             self.resolver.levels.iter().filter(|l| l.has_variables).flat_map(|l| &l.entries);
         let is_variable = |entry| variables.clone().any(|variable| Rc::ptr_eq(variable, entry));
         let may_call = !entries.all().all(is_variable);
-        let is_function = name.is_some_and(|name| {
-            may_call
-                && !all_entries_have_column(entries, name)
-                && self.record_dot_notation_call(name)
-        });
+        let is_function = match name {
+            Some(name) if may_call && !all_entries_have_column(entries, name) => {
+                self.record_dot_notation_call(name)
+            }
+            _ => false,
+        };
 
-        let is_trusted = |entry: &&Rc<RangeEntry>| !entry.target || nearest.replaced;
-        let shadowed = entries.shadowed.iter();
-        let counted: Vec<&Rc<RangeEntry>> = shadowed
-            .filter(|e| {
-                self.resolver.reads_all_scopes || (self.rewriter.masks.is_some() && !is_trusted(e))
-            })
-            .collect();
-        for (at, entry) in entries.candidates.iter().chain(counted).enumerate() {
-            match name.map(|name| entry.look_up_column(name)) {
-                None => self.record_whole_row_read(entry),
-                Some(ColumnLookup::Column(column)) => {
-                    self.record_column_read(entry, &column, (at == 0).then_some(written));
+        let mut read_entries: Vec<&Rc<RangeEntry>> = entries.candidates.iter().collect();
+        for entry in &entries.shadowed {
+            let exposes_target = self.rewriter.masks.is_some() && entry.target && !nearest.replaced;
+            if self.resolver.reads_all_scopes || exposes_target {
+                read_entries.push(entry);
+            }
+        }
+
+        let Some(name) = name else {
+            for entry in read_entries {
+                self.record_whole_row_read(entry);
+            }
+            return;
+        };
+
+        for (index, entry) in read_entries.into_iter().enumerate() {
+            let is_nearest = index == 0;
+            match entry.look_up_column(name) {
+                ColumnLookup::Column(column) => {
+                    self.record_column_read(entry, &column, is_nearest.then_some(written));
                 }
-                Some(ColumnLookup::Maybe | ColumnLookup::Derived) => {}
-                Some(ColumnLookup::System(column))
+                ColumnLookup::Maybe | ColumnLookup::Derived => {}
+                ColumnLookup::System(column)
                     if !is_function && !self.resolver.is_type_name(&column) =>
                 {
                     let Self { resolver, collector, rewriter, clause, .. } = self;
                     resolver.resolve_system_column(
-                        entry,
-                        &column,
-                        at == 0,
-                        collector,
-                        rewriter,
-                        clause,
+                        entry, &column, is_nearest, collector, rewriter, clause,
                     );
                 }
                 // A function of the whole row, or a cast of it.
-                Some(ColumnLookup::System(_) | ColumnLookup::None) => {
-                    self.record_entry_read(entry, None)
-                }
+                ColumnLookup::System(_) | ColumnLookup::None => self.record_entry_read(entry, None),
             }
         }
 
-        let lacks = |name: &&str| {
-            entries.candidates.iter().all(|entry| entry.look_up_column(name) == ColumnLookup::None)
-        };
-        if !is_function && let Some(name) = name.filter(lacks) {
-            self.collector
-                .mark_opaque(OpaqueReason::UnknownColumn(format!("{}.{name}", nearest.alias)));
+        let lacks_column =
+            |entry: &Rc<RangeEntry>| entry.look_up_column(name) == ColumnLookup::None;
+        if !is_function && entries.candidates.iter().all(lacks_column) {
+            let qualified_name = format!("{}.{name}", nearest.alias);
+            self.collector.mark_opaque(OpaqueReason::UnknownColumn(qualified_name));
         }
     }
 
@@ -219,39 +220,40 @@ impl Analyzer<'_> {
             collector.mark_opaque(OpaqueReason::UnknownColumn(name.to_owned()));
         }
 
+        let exposes_row =
+            |entry: &Rc<RangeEntry>| resolver.is_masked_write_target(entry, None, rewriter);
+        let exposes_column =
+            |entry: &Rc<RangeEntry>| resolver.is_masked_write_target(entry, Some(name), rewriter);
         let exposes_target = rewriter.masks.is_some()
-            && (rows
-                .shadowed
-                .iter()
-                .any(|entry| resolver.is_masked_write_target(entry, None, rewriter))
-                || columns
-                    .entries
-                    .shadowed
-                    .iter()
-                    .any(|e| resolver.is_masked_write_target(e, Some(name), rewriter)));
-        let counts_shadowed = self.resolver.reads_all_scopes
-            || (exposes_target && !self.bind_to_inner_entry(reference, &columns, name));
+            && (rows.shadowed.iter().any(exposes_row)
+                || columns.entries.shadowed.iter().any(exposes_column));
+        let mut reads_shadowed = self.resolver.reads_all_scopes;
+        if !reads_shadowed && exposes_target {
+            let is_bound = self.bind_to_inner_entry(reference, &columns, name);
+            reads_shadowed = !is_bound;
+        }
 
-        let counted = |matches: &EntryMatches| -> Vec<Rc<RangeEntry>> {
-            if counts_shadowed {
-                matches.candidates.iter().chain(&matches.shadowed).cloned().collect()
-            } else {
-                matches.candidates.clone()
-            }
-        };
-        for (at, entry) in counted(&columns.entries).iter().enumerate() {
+        let mut column_entries = columns.entries.candidates;
+        let mut row_entries = rows.candidates;
+        if reads_shadowed {
+            column_entries.extend(columns.entries.shadowed);
+            row_entries.extend(rows.shadowed);
+        }
+
+        for (index, entry) in column_entries.iter().enumerate() {
+            let is_nearest = index == 0;
             match entry.look_up_column(name) {
                 ColumnLookup::Column(column) => {
                     self.record_column_read(
                         entry,
                         &column,
-                        (at == 0).then_some(&[name.to_owned()]),
+                        is_nearest.then_some(&[name.to_owned()]),
                     );
                 }
                 ColumnLookup::System(column) => self.resolver.resolve_system_column(
                     entry,
                     &column,
-                    at == 0,
+                    is_nearest,
                     &mut self.collector,
                     &mut self.rewriter,
                     &self.clause,
@@ -260,8 +262,8 @@ impl Analyzer<'_> {
             }
         }
 
-        for entry in counted(&rows) {
-            self.record_whole_row_read(&entry);
+        for entry in &row_entries {
+            self.record_whole_row_read(entry);
         }
     }
 
@@ -375,16 +377,16 @@ impl NameResolver<'_> {
         {
             collector.record_read(relation, &[], *only, self, clause);
         }
+        if !is_nearest {
+            return;
+        }
 
-        match entry.oid {
-            _ if !is_nearest => {}
-            Some(oid) if column == "tableoid" => rewriter.replacement = mask::oid_constant(oid),
-            _ if entry.system_columns.contains(&column) => {}
-            _ if entry.replaced => {
-                rewriter
-                    .refuse_rewrite(format!("{column}: a masked relation has no system columns"));
-            }
-            _ => {}
+        if let Some(oid) = entry.oid
+            && column == "tableoid"
+        {
+            rewriter.replacement = mask::oid_constant(oid);
+        } else if entry.replaced && !entry.system_columns.contains(&column) {
+            rewriter.refuse_rewrite(format!("{column}: a masked relation has no system columns"));
         }
     }
 

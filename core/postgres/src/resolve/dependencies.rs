@@ -214,8 +214,8 @@ impl<'c> DependencySearch<'c> {
     /// Adds a relation, its implicit code, and the relations that change with it.
     fn add_relation(&mut self, oid: u32) {
         let catalog = self.catalog;
-        let mut next = vec![oid];
-        while let Some(oid) = next.pop() {
+        let mut pending = vec![oid];
+        while let Some(oid) = pending.pop() {
             if oid < FIRST_USER_OID {
                 continue;
             }
@@ -225,16 +225,21 @@ impl<'c> DependencySearch<'c> {
             }
 
             self.collect_words(relation.definition.as_deref().unwrap_or_default());
-            // The server's own types are printed without a schema.
-            let types = relation.columns.iter().map(|column| column.type_name.as_str());
-            types.filter(|name| name.contains('.')).for_each(|name| self.collect_words(name));
-            catalog.relation_hooks(oid).for_each(|hook| self.add_function(hook.function));
+            for column in &relation.columns {
+                // The server's own types are printed without a schema.
+                if column.type_name.contains('.') {
+                    self.collect_words(&column.type_name);
+                }
+            }
+            for hook in catalog.relation_hooks(oid) {
+                self.add_function(hook.function);
+            }
 
-            next.extend(catalog.child_relation_oids(oid));
-            next.extend(catalog.column_dependencies(oid).map(|dependence| dependence.source));
-            let acting =
+            pending.extend(catalog.child_relation_oids(oid));
+            pending.extend(catalog.column_dependencies(oid).map(|dependence| dependence.source));
+            let keys_with_actions =
                 catalog.constraints(oid).filter(|key| key.has_action && key.referenced == oid);
-            next.extend(acting.map(|key| key.relation));
+            pending.extend(keys_with_actions.map(|key| key.relation));
         }
     }
 

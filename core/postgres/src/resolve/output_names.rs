@@ -99,16 +99,18 @@ impl Analyzer<'_> {
                 continue;
             }
 
-            match unqualified_name(item) {
-                Some(_)
-                    if !self
-                        .resolver
-                        .charge_budget_for_lookup(&mut self.collector, &mut self.rewriter) => {}
-                Some(name) if self.resolver.is_input_column(name) => item.children(self),
-                Some(name)
-                    if outputs.contains(name) && !self.resolver.may_be_input_column(name) => {}
-                Some(_) => self.with_output_columns_in_scope(|walk| walk.node(item)),
-                None => item.children(self),
+            let Some(name) = unqualified_name(item) else {
+                item.children(self);
+                continue;
+            };
+            if !self.resolver.charge_budget_for_lookup(&mut self.collector, &mut self.rewriter) {
+                continue;
+            }
+
+            if self.resolver.is_input_column(name) {
+                item.children(self);
+            } else if !outputs.contains(name) || self.resolver.may_be_input_column(name) {
+                self.with_output_columns_in_scope(|walk| walk.node(item));
             }
         }
     }

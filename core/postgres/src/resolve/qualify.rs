@@ -45,28 +45,31 @@ fn token_ranges(text: &str) -> Vec<Range<usize>> {
 /// tokens of `text`, with qualifiers added.
 #[must_use]
 pub fn original_error_position(text: &str, sent: &str, position: usize) -> Option<usize> {
-    let (byte, _) = sent.char_indices().nth(position.checked_sub(1)?)?;
+    let char_index = position.checked_sub(1)?;
+    let (error_byte, _) = sent.char_indices().nth(char_index)?;
     let written = token_ranges(text);
     let forwarded = token_ranges(sent);
-    let word = |of: &'_ str, token: Option<&Range<usize>>| {
-        token.and_then(|it| of.get(it.clone())).map(str::to_owned)
-    };
 
-    let mut next = 0;
+    let mut sent_index = 0;
     for (index, token) in written.iter().enumerate() {
-        let is_dot = |word: Option<String>| word.as_deref() == Some(".");
-        let is_written = word(text, Some(token)) == word(sent, forwarded.get(next))
-            && is_dot(word(text, written.get(index + 1)));
-        if is_dot(word(sent, forwarded.get(next + 1))) && !is_written {
-            next += 2;
+        // Skip a qualifier and its dot, unless the client wrote them.
+        let is_qualifier = nth_token_text(sent, &forwarded, sent_index + 1) == Some(".");
+        let is_written = nth_token_text(text, &written, index)
+            == nth_token_text(sent, &forwarded, sent_index)
+            && nth_token_text(text, &written, index + 1) == Some(".");
+        if is_qualifier && !is_written {
+            sent_index += 2;
         }
 
-        let own = forwarded.get(next)?;
-        if byte < own.end {
-            let inside = if own.len() == token.len() { byte.saturating_sub(own.start) } else { 0 };
-            return Some(text.get(..token.start + inside)?.chars().count() + 1);
+        let sent_token = forwarded.get(sent_index)?;
+        if error_byte < sent_token.end {
+            let is_same_length = sent_token.len() == token.len();
+            let offset =
+                if is_same_length { error_byte.saturating_sub(sent_token.start) } else { 0 };
+            let before_error = text.get(..token.start + offset)?;
+            return Some(before_error.chars().count() + 1);
         }
-        next += 1;
+        sent_index += 1;
     }
     None
 }
@@ -288,34 +291,46 @@ impl PendingQualifiers {
         tree: &pb::ParseResult,
     ) -> Result<SchemaQualifiers, OpaqueReason> {
         let unplaced = |what: &str| OpaqueReason::UnknownNode(what.to_owned());
-        let mut places = self.names;
+        let mut qualifiers = self.names;
 
         let tokens = if self.by_list_index.is_empty() { Vec::new() } else { token_ranges(text) };
-        let mut scanned = 0;
-        let mut names = Vec::new();
-        for ((statement, name), schema) in self.by_list_index {
-            if statement != scanned {
+        let mut scanned_statement = 0;
+        let mut name_offsets = Vec::new();
+        for ((statement, name_index), schema) in self.by_list_index {
+            if statement != scanned_statement {
                 let raw = usize::try_from(statement).ok().and_then(|n| tree.stmts.get(n - 1));
-                let start = raw.and_then(|raw| usize::try_from(raw.stmt_location).ok());
-                let first = tokens.partition_point(|token| Some(token.start) < start);
-                names = drop_or_comment_name_offsets(text, tokens.get(first..).unwrap_or_default());
-                scanned = statement;
+                let start =
+                    raw.and_then(|raw| usize::try_from(raw.stmt_location).ok()).unwrap_or(0);
+                let first_token = tokens.partition_point(|token| token.start < start);
+                let statement_tokens = tokens.get(first_token..).unwrap_or_default();
+                name_offsets = drop_or_comment_name_offsets(text, statement_tokens);
+                scanned_statement = statement;
             }
-            places.insert(*names.get(name).ok_or_else(|| unplaced("this list of names"))?, schema);
+            let Some(&offset) = name_offsets.get(name_index) else {
+                return Err(unplaced("this list of names"));
+            };
+            qualifiers.insert(offset, schema);
         }
 
-        for ((constant, offset), schema) in self.in_blocks {
+        for ((constant_start, offset), schema) in self.in_blocks {
             // Only between dollar quotes is the value the same as its text.
-            let tag = text.get(constant..).and_then(|it| it.strip_prefix('$')?.find('$'));
-            let tag = match tag {
-                Some(tag) if !schema.contains('$') => tag,
+            let constant = text.get(constant_start..).unwrap_or_default();
+            let tag_length = match constant.strip_prefix('$').and_then(|rest| rest.find('$')) {
+                Some(length) if !schema.contains('$') => length,
                 _ => return Err(unplaced("an unqualified name in a DO block without $$")),
             };
-            places.insert(constant + tag + 2 + offset, schema);
+            let body_start = constant_start + tag_length + "$$".len();
+            qualifiers.insert(body_start + offset, schema);
         }
 
-        Ok(places)
+        Ok(qualifiers)
     }
+}
+
+/// Returns the text of token number `index`.
+fn nth_token_text<'t>(text: &'t str, tokens: &[Range<usize>], index: usize) -> Option<&'t str> {
+    let range = tokens.get(index)?;
+    text.get(range.clone())
 }
 
 #[cfg(test)]

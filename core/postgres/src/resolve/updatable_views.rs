@@ -62,31 +62,29 @@ impl Analyzer<'_> {
         &mut self,
         relation: &Relation,
     ) -> BTreeMap<String, ColumnMask> {
-        let Self { resolver, rewriter, .. } = self;
+        let Self { resolver, rewriter, script, collector, clause, .. } = self;
         let Some(masks) = rewriter.masks else { return BTreeMap::new() };
-        let mut found = mask::effective_column_masks(resolver.catalog, masks, relation, false);
-
-        let goes_on = relation.kind == RelationKind::View && resolver.view_depth < VIEW_DEPTH_MAX;
-        if let Some(below) = goes_on
-            .then(|| {
-                self.resolver.find_view_base(
-                    relation,
-                    &mut self.script,
-                    &mut self.collector,
-                    &self.clause,
-                )
-            })
-            .flatten()
-        {
-            self.resolver.view_depth += 1;
-            let masked = self.write_target_masks(&below.base);
-            self.resolver.view_depth -= 1;
-            let made_of = below.columns.iter().map(|base| masked.get(base.as_ref()?));
-            let named = relation.columns.iter().zip(made_of);
-            found.extend(named.filter_map(|(c, mask)| Some((c.name.clone(), mask?.clone()))));
+        let mut target_masks =
+            mask::effective_column_masks(resolver.catalog, masks, relation, false);
+        if relation.kind != RelationKind::View || resolver.view_depth >= VIEW_DEPTH_MAX {
+            return target_masks;
         }
+        let Some(view_base) = resolver.find_view_base(relation, script, collector, clause) else {
+            return target_masks;
+        };
 
-        found
+        self.resolver.view_depth += 1;
+        let base_masks = self.write_target_masks(&view_base.base);
+        self.resolver.view_depth -= 1;
+
+        for (column, base_name) in relation.columns.iter().zip(&view_base.columns) {
+            if let Some(base_name) = base_name
+                && let Some(mask) = base_masks.get(base_name)
+            {
+                target_masks.insert(column.name.clone(), mask.clone());
+            }
+        }
+        target_masks
     }
 
     /// Returns true if a write to a view may read `columns`. They must be unmasked base columns,

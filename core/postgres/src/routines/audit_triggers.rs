@@ -47,29 +47,29 @@ impl<'t> TriggerBodyScan<'_, 't> {
     /// Returns the columns written by the body's INSERT, UPDATE and MERGE statements, and by the
     /// functions that it calls.
     pub(crate) fn written_columns(&self) -> Vec<StoredColumns<'t>> {
-        let mut found = Vec::new();
+        let mut writes = Vec::new();
         for statement in self.tokens.split(|token| token == ";") {
-            let is =
+            let token_is =
                 |at: usize, wanted: &str| statement.get(at).is_some_and(|token| token == wanted);
-            let mut called = BTreeSet::new();
-            for at in 0..statement.len() {
-                if is(at, "insert") && is(at + 1, "into") {
-                    self.add_insert_writes(statement, at + 2, &mut found);
-                } else if is(at, "merge") && is(at + 1, "into") {
-                    self.add_merge_writes(statement, at + 2, &mut found);
-                } else if is(at, "update") {
-                    self.add_update_writes(statement, at + 1, &mut found);
-                } else if is(at + 1, "(") {
-                    called.extend(statement.get(at));
+            let mut called_functions = BTreeSet::new();
+            for (at, token) in statement.iter().enumerate() {
+                if token == "insert" && token_is(at + 1, "into") {
+                    self.add_insert_writes(statement, at + 2, &mut writes);
+                } else if token == "merge" && token_is(at + 1, "into") {
+                    self.add_merge_writes(statement, at + 2, &mut writes);
+                } else if token == "update" {
+                    self.add_update_writes(statement, at + 1, &mut writes);
+                } else if token_is(at + 1, "(") {
+                    called_functions.insert(token);
                 }
             }
 
-            called
-                .into_iter()
-                .for_each(|name| self.add_called_function_writes(name, statement, &mut found));
+            for name in called_functions {
+                self.add_called_function_writes(name, statement, &mut writes);
+            }
         }
 
-        found
+        writes
     }
 
     /// Adds the writes of the user-defined function `name`, which may derive from any of its
@@ -169,46 +169,50 @@ impl<'t> TriggerBodyScan<'_, 't> {
         at: usize,
         found: &mut Vec<StoredColumns<'t>>,
     ) {
-        let (relations, behind) = self.resolve_relations_at_token(statement, at);
-        let (named, behind) = match parse_paren_list(statement, behind) {
-            Some((named, behind)) => (Some(named), behind),
-            None => (None, behind),
+        let (relations, after_name) = self.resolve_relations_at_token(statement, at);
+        let (column_list, source_start) = match parse_paren_list(statement, after_name) {
+            Some((column_list, after_list)) => (Some(column_list), after_list),
+            None => (None, after_name),
         };
 
         // Dynamic SQL has its values elsewhere in the statement.
-        let is_text = statement.iter().any(|token| token == "execute");
-        let is_row = statement.get(behind).is_some_and(|token| token == "values") && !is_text;
-        let row = is_row.then(|| parse_paren_list(statement, behind + 1)).flatten();
-        let rest = statement.get(behind..).unwrap_or_default();
-        let conflict = rest.windows(2).position(|two| two == ["do", "update"]);
+        let is_dynamic = statement.iter().any(|token| token == "execute");
+        let has_values = statement.get(source_start).is_some_and(|token| token == "values");
+        let row = if has_values && !is_dynamic {
+            parse_paren_list(statement, source_start + 1)
+        } else {
+            None
+        };
+        let rest = statement.get(source_start..).unwrap_or_default();
+        let conflict_update = rest.windows(2).position(|pair| pair == ["do", "update"]);
 
         for relation in relations {
-            let names: Vec<String> = match &named {
-                Some(named) if !is_text => named.iter().map(|name| name.concat()).collect(),
+            let names: Vec<String> = match &column_list {
+                Some(listed) if !is_dynamic => listed.iter().map(|name| name.concat()).collect(),
                 _ => relation.columns.iter().map(|column| column.name.to_lowercase()).collect(),
             };
-            match &row {
-                Some((row, _))
-                    if row.len() <= names.len() && !row.iter().any(|value| is_row_star(value)) =>
-                {
-                    found.extend(names.iter().zip(row).map(|(name, made_of)| StoredColumns {
-                        columns: columns_matching(relation, |column| column == name),
-                        source_tokens: made_of,
-                        by_name: false,
-                    }));
+
+            if let Some((values, _)) = &row
+                && values.len() <= names.len()
+                && !values.iter().any(|value| is_row_star(value))
+            {
+                for (name, value) in names.iter().zip(values) {
+                    let columns = columns_matching(relation, |column| column == name);
+                    found.push(StoredColumns { columns, source_tokens: value, by_name: false });
                 }
-                _ => found.push(StoredColumns {
-                    columns: columns_matching(relation, |column| {
-                        names.iter().any(|name| name == column)
-                    }),
-                    source_tokens: statement,
-                    by_name: true,
-                }),
+            } else {
+                let columns =
+                    columns_matching(relation, |column| names.iter().any(|name| name == column));
+                found.push(StoredColumns { columns, source_tokens: statement, by_name: true });
             }
 
-            if let Some(conflict) = conflict {
-                let set = rest.get(conflict + 2..).unwrap_or_default();
-                found.extend(set_clause_columns(relation, set, is_text.then_some(statement)));
+            if let Some(position) = conflict_update {
+                let set_clause = rest.get(position + 2..).unwrap_or_default();
+                found.extend(set_clause_columns(
+                    relation,
+                    set_clause,
+                    is_dynamic.then_some(statement),
+                ));
             }
         }
     }

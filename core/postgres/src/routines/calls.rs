@@ -41,52 +41,50 @@ impl Analyzer<'_> {
             self.code.implicit_uses.calls.insert(call.location);
         }
 
-        let name = parse::strings(&call.funcname);
-        let value = match (name.as_slice(), call.args.as_slice()) {
-            ([_], [value]) => Some(value),
+        let name_parts = parse::strings(&call.funcname);
+        let only_argument = match (name_parts.as_slice(), call.args.as_slice()) {
+            ([_], [argument]) => Some(argument),
             _ => None,
         };
-        self.record_call(&name, value);
-        if let [name] = name.as_slice() {
-            qualify::qualify_function(
-                &mut self.resolver,
-                name,
-                call.location,
-                &self.script,
-                &self.clause,
-            )
-            .into_iter()
-            .for_each(|oid| self.record_user_function_call(oid));
+        self.record_call(&name_parts, only_argument);
+        if let [name] = name_parts.as_slice() {
+            let Self { resolver, script, clause, .. } = self;
+            let still_reachable =
+                qualify::qualify_function(resolver, name, call.location, script, clause);
+            for oid in still_reachable {
+                self.record_user_function_call(oid);
+            }
         }
 
         let Self { resolver, script, collector, rewriter, clause, .. } = self;
-        if clause.in_body && name.last().is_some_and(|it| it == "nextval" || it == "currval") {
-            let sequence =
-                call.args.first().and_then(parse::string_constant).filter(|it| !it.contains('.'));
-            let sequence = sequence.map(named_relations::normalize_identifier);
-            if let Some(shadowed) = sequence.filter(|it| resolver.names.temp_relations.contains(it))
-            {
-                collector.record_stale_name(&shadowed);
+        let name = name_parts.last().map_or("", String::as_str);
+        if clause.in_body
+            && matches!(name, "nextval" | "currval")
+            && let Some(sequence) = call.args.first().and_then(parse::string_constant)
+            && !sequence.contains('.')
+        {
+            let sequence = named_relations::normalize_identifier(sequence);
+            if resolver.names.temp_relations.contains(&sequence) {
+                collector.record_stale_name(&sequence);
             }
         }
 
         // Constant arguments take one lock, however many rows there are.
         if !call.args.iter().all(is_const_or_param) {
-            collector.check_advisory_lock(name.last().map_or("", String::as_str), resolver, clause);
+            collector.check_advisory_lock(name, resolver, clause);
         }
-        let kept =
-            name.last().is_some_and(|name| persisted_reads::call_persists_data(name, &call.args));
-        collector.record_persisted_rows(kept, clause);
+        let persists_data = persisted_reads::call_persists_data(name, &call.args);
+        collector.record_persisted_rows(persists_data, clause);
 
-        if name.last().is_some_and(|n| n == "set_config") {
+        if name == "set_config" {
             collector.analyze_set_config(&call.args, resolver, script, clause);
         }
-        if name.last().is_some_and(|n| n == "current_setting") {
+        if name == "current_setting" {
             collector.analyze_current_setting_call(&mut call.args, resolver, rewriter, clause);
         }
 
         call.children(self);
-        if name.last().is_some_and(|name| is_populate_record_function(name)) {
+        if is_populate_record_function(name) {
             self.resolver.cast_to_row_type(call.args.first_mut());
         }
     }
@@ -239,55 +237,51 @@ impl FactCollector {
         script: &mut ScriptEffects,
         clause: &ClauseContext,
     ) {
-        let named = args.iter().any(|a| matches!(a.node, Some(NodeEnum::NamedArgExpr(_))));
-        let written = args.first().and_then(settings::constant_setting_name);
+        let has_named_args =
+            args.iter().any(|arg| matches!(arg.node, Some(NodeEnum::NamedArgExpr(_))));
+        let constant_name = args.first().and_then(settings::constant_setting_name);
 
         // A cast could turn the value into another name. Only a top-level parameter is one of Bind.
-        let parameter = match args.first().and_then(|it| it.node.as_ref()) {
-            Some(NodeEnum::ParamRef(it))
-                if !named && !clause.in_body && !resolver.is_inside_view() =>
-            {
-                usize::try_from(it.number - 1).ok()
+        let is_top_level = !clause.in_body && !resolver.is_inside_view();
+        let parameter_index = match args.first().and_then(|arg| arg.node.as_ref()) {
+            Some(NodeEnum::ParamRef(parameter)) if is_top_level && !has_named_args => {
+                usize::try_from(parameter.number - 1).ok()
             }
             _ => None,
         };
-        let bound = match (parameter, &resolver.names.hints.parameters) {
-            (Some(_), ParameterValues::Unbound) => {
-                self.facts.settings.insert(UNBOUND_SETTING.to_owned());
-                return self.add_kind(StatementKind::Set, clause);
-            }
+
+        let parameters = &resolver.names.hints.parameters;
+        if parameter_index.is_some() && matches!(parameters, ParameterValues::Unbound) {
+            self.facts.settings.insert(UNBOUND_SETTING.to_owned());
+            self.add_kind(StatementKind::Set, clause);
+            return;
+        }
+        let bound_name = match (parameter_index, parameters) {
             (Some(index), ParameterValues::Bound(values)) => values.get(index).cloned().flatten(),
             _ => None,
         };
 
-        match written.or(bound) {
-            Some(setting) if !named => {
-                if guardrails::is_read_only_mode_setting(&setting) {
-                    self.add_session_effect(SessionEffect::ReadWrite);
-                }
-                self.record_setting_change(&setting, script, clause);
-                self.refuse_unsupported_encoding(
-                    &setting,
-                    args.get(1).and_then(parse::string_constant),
-                );
+        if !has_named_args && let Some(setting) = constant_name.or(bound_name) {
+            if guardrails::is_read_only_mode_setting(&setting) {
+                self.add_session_effect(SessionEffect::ReadWrite);
             }
-            // A newer catalog would not help, so this is not a reason about the session.
-            None if parameter.is_some() => {
-                self.rare_sql.insert(RareSql::ComputedSettingName);
-                self.invalidate_name_resolution(script);
-                self.mark_opaque(OpaqueReason::UnknownNode(
-                    "set_config with a parameter that is no setting's name, or beside a table,"
-                        .into(),
-                ));
-            }
-            _ => {
-                self.rare_sql.insert(RareSql::ComputedSettingName);
-                self.invalidate_name_resolution(script);
-                self.mark_opaque(OpaqueReason::Session(
-                    "set_config with a setting name that is not a constant".into(),
-                ));
-            }
+            self.record_setting_change(&setting, script, clause);
+            let value = args.get(1).and_then(parse::string_constant);
+            self.refuse_unsupported_encoding(&setting, value);
+            return;
         }
+
+        self.rare_sql.insert(RareSql::ComputedSettingName);
+        self.invalidate_name_resolution(script);
+        let reason = if parameter_index.is_some() {
+            // A newer catalog would not help, so this is not a reason about the session.
+            OpaqueReason::UnknownNode(
+                "set_config with a parameter that is no setting's name, or beside a table,".into(),
+            )
+        } else {
+            OpaqueReason::Session("set_config with a setting name that is not a constant".into())
+        };
+        self.mark_opaque(reason);
     }
 
     /// Records that a setting changes.

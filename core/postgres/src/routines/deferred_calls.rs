@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use writ_model::{Catalog, ColumnMasks, Function, OpaqueReason, StatementFacts};
 
-use crate::analyzer::Analyzer;
+use crate::analyzer::{Analyzer, CodeTracker, NameResolver, ScriptEffects};
 use crate::mask_sql::mask;
 use crate::names::search_path::NameContext;
 use crate::routines::plpgsql;
@@ -21,52 +21,71 @@ pub fn are_functions_still_safe(
     names: &NameContext,
     masks: &ColumnMasks,
 ) -> bool {
-    let opened: Vec<&str> = facts.opaque.iter().map(OpaqueReason::detail).collect();
-    let called =
-        |name: &&String| !name.starts_with("pg_catalog.") && !opened.contains(&name.as_str());
-    let called: BTreeSet<&String> = facts.functions.iter().filter(called).collect();
+    let opaque_names: Vec<&str> = facts.opaque.iter().map(OpaqueReason::detail).collect();
+    let needs_check =
+        |name: &&String| !name.starts_with("pg_catalog.") && !opaque_names.contains(&name.as_str());
+    let called: BTreeSet<&String> = facts.functions.iter().filter(needs_check).collect();
 
-    let judged = parse::with_enough_stack("", 0, || {
+    let verdict = parse::with_enough_stack("", 0, || {
         let mut walk = Analyzer::new(catalog, names, None);
-        let mut known = BTreeSet::new();
-        let of_facts = |f: &&Function| called.contains(&format!("{}.{}", f.schema, f.name));
-        for function in catalog.functions().iter().filter(of_facts) {
-            let body = catalog.function_body(function.oid);
-            let found = match body.filter(|body| body.trigger).and_then(|b| b.body.as_deref()) {
-                Some(text) if function.language == "plpgsql" => {
-                    let vague = trigger_may_use_whole_row(text);
-                    if vague {
-                        None
-                    } else {
-                        walk.code.trigger_body_facts(
-                            None,
-                            text,
-                            names,
-                            &mut walk.resolver,
-                            &walk.script,
-                        )
-                    }
-                }
-                _ => walk.code.function_facts_if_read_only(
-                    function.oid,
-                    &mut walk.resolver,
-                    &walk.script,
-                ),
-            };
-
-            if found.is_none_or(|found| mask::reads_masked_column(catalog, masks, &found)) {
-                return Ok((!walk.resolver.too_deep).then_some(false));
-            }
-            known.insert(format!("{}.{}", function.schema, function.name));
+        let is_safe = walk.code.are_all_functions_safe(
+            &called,
+            names,
+            masks,
+            &mut walk.resolver,
+            &walk.script,
+        );
+        if walk.resolver.too_deep {
+            return Ok(None);
         }
-
-        Ok((!walk.resolver.too_deep).then_some(known.len() == called.len()))
+        Ok(Some(is_safe))
     });
 
-    judged.unwrap_or(false)
+    verdict.unwrap_or(false)
 }
 
 fn trigger_may_use_whole_row(trigger_body: &str) -> bool {
     let parsed = plpgsql::parse(trigger_body, None);
     parsed.is_none_or(|body| body.fragments.iter().any(plpgsql::uses_new_or_old_as_whole_row))
+}
+
+impl CodeTracker {
+    /// Returns true if every function in `called` exists, and only computes and reads unmasked data.
+    fn are_all_functions_safe(
+        &mut self,
+        called: &BTreeSet<&String>,
+        names: &NameContext,
+        masks: &ColumnMasks,
+        resolver: &mut NameResolver<'_>,
+        script: &ScriptEffects,
+    ) -> bool {
+        let catalog = resolver.catalog;
+        let qualified_name = |function: &Function| format!("{}.{}", function.schema, function.name);
+
+        let mut checked = BTreeSet::new();
+        for function in catalog.functions() {
+            let name = qualified_name(function);
+            if !called.contains(&name) {
+                continue;
+            }
+
+            let trigger_body = catalog.function_body(function.oid).filter(|body| body.trigger);
+            let facts = match trigger_body.and_then(|body| body.body.as_deref()) {
+                Some(text) if function.language == "plpgsql" => {
+                    if trigger_may_use_whole_row(text) {
+                        return false;
+                    }
+                    self.trigger_body_facts(None, text, names, resolver, script)
+                }
+                _ => self.function_facts_if_read_only(function.oid, resolver, script),
+            };
+            let Some(facts) = facts else { return false };
+            if mask::reads_masked_column(catalog, masks, &facts) {
+                return false;
+            }
+            checked.insert(name);
+        }
+
+        checked.len() == called.len()
+    }
 }

@@ -110,17 +110,8 @@ fn add_trigger_sources(
 ) {
     let Some(relation) = catalog.relation_by_oid(hook.relation) else { return };
     let Some(function) = catalog.function_by_oid(hook.function) else { return };
-
-    let at = |number: i16| SourceColumn { relation: relation.oid, column: number };
     if function.name.starts_with("tsvector_update_trigger") {
-        // The column, the configuration, and what is indexed.
-        let number = |name: &String| relation.column(name).map(|c| at(c.number));
-        let (Some(column), Some(sources)) =
-            (hook.arguments.first().and_then(number), hook.arguments.get(2..))
-        else {
-            return;
-        };
-        found.extend(sources.iter().filter_map(number).map(|from| DerivedColumn { column, from }));
+        add_tsvector_trigger_sources(relation, &hook.arguments, found);
         return;
     }
 
@@ -133,37 +124,45 @@ fn add_trigger_sources(
 
     let tokens = tokenize(text);
     let variables = declare_section_words(&tokens);
-    let all = mentioned_columns(catalog, relation, &tokens, &tokens);
-    let sources_of = |source_tokens: &[String]| match uses_variables(&variables, source_tokens) {
-        true => all.clone(),
-        false => mentioned_columns(catalog, relation, source_tokens, source_tokens),
+    let columns_in_body = mentioned_columns(catalog, relation, &tokens, &tokens);
+    let sources_of = |source_tokens: &[String]| {
+        if uses_variables(&variables, source_tokens) {
+            columns_in_body.clone()
+        } else {
+            mentioned_columns(catalog, relation, source_tokens, source_tokens)
+        }
     };
 
     let arguments = hook.arguments.as_slice();
     let cache = &FunctionWriteCache::default();
-    let code =
+    let scan =
         TriggerBodyScan { catalog, trigger_table: relation, arguments, tokens: &tokens, cache };
-    for StoredColumns { columns, source_tokens, by_name } in code.written_columns() {
+    for StoredColumns { columns, source_tokens, by_name } in scan.written_columns() {
         // Keep only the trigger's own relation: another named relation may be the audit table
         // itself.
         let mut sources = sources_of(source_tokens);
         sources.retain(|from| from.relation == relation.oid);
-        for column in columns.iter().filter(|column| column.relation != relation.oid) {
+        for &column in columns.iter().filter(|column| column.relation != relation.oid) {
             let namesake =
-                if by_name { same_named_column(catalog, *column, relation) } else { None };
-            let is_source = |from: &&SourceColumn| namesake.is_none_or(|only| **from == only);
-            let pairs = sources.iter().filter(is_source);
-            found.extend(pairs.map(|from| DerivedColumn { column: *column, from: *from }));
+                if by_name { same_named_column(catalog, column, relation) } else { None };
+            for &from in &sources {
+                if namesake.is_none_or(|namesake| from == namesake) {
+                    found.insert(DerivedColumn { column, from });
+                }
+            }
         }
     }
 
     for TriggerAssignment { target, tokens: source_tokens } in assignments_to_new(&tokens) {
         let sources = sources_of(source_tokens);
-        let targets =
-            relation.columns.iter().filter(|c| target.is_none_or(|t| t == c.name.to_lowercase()));
-        for column in targets.map(|c| at(c.number)) {
-            let pairs = sources.iter().filter(|from| **from != column);
-            found.extend(pairs.map(|from| DerivedColumn { column, from: *from }));
+        for assigned in &relation.columns {
+            if target.is_some_and(|name| name != assigned.name.to_lowercase()) {
+                continue;
+            }
+            let column = SourceColumn { relation: relation.oid, column: assigned.number };
+            for &from in sources.iter().filter(|from| **from != column) {
+                found.insert(DerivedColumn { column, from });
+            }
         }
     }
 }
@@ -240,32 +239,31 @@ struct TriggerAssignment<'a> {
 
 /// Returns the statements that assign to NEW or to one of its columns.
 fn assignments_to_new(tokens: &[String]) -> Vec<TriggerAssignment<'_>> {
-    let mut found = Vec::new();
-    for statement in tokens.split(|t| t == ";") {
-        let is = |at: usize, wanted: &str| statement.get(at).is_some_and(|t| t == wanted);
+    let mut assignments = Vec::new();
+    for statement in tokens.split(|token| token == ";") {
+        let token_at = |at: usize| statement.get(at).map(String::as_str);
         for at in 0..statement.len() {
-            if !is(at, "new") {
+            if token_at(at) != Some("new") {
                 continue;
             }
 
-            let field =
-                if is(at + 1, ".") { statement.get(at + 2).map(String::as_str) } else { None };
-            let after = if field.is_some() { at + 3 } else { at + 1 };
-            let starts =
-                at == 0 || ["begin", "then", "else", "loop"].iter().any(|word| is(at - 1, word));
-            let assigned = is(after, ":=") || (starts && is(after, "="));
-            let into = is_into_target(statement, at);
+            let field = if token_at(at + 1) == Some(".") { token_at(at + 2) } else { None };
+            let operator_at = if field.is_some() { at + 3 } else { at + 1 };
+            let operator = token_at(operator_at);
+            // Elsewhere, `=` is a comparison.
+            let starts_statement =
+                at == 0 || matches!(token_at(at - 1), Some("begin" | "then" | "else" | "loop"));
 
-            if assigned {
-                let tokens = statement.get(after + 1..).unwrap_or_default();
-                found.push(TriggerAssignment { target: field, tokens });
-            } else if into {
-                found.push(TriggerAssignment { target: field, tokens: statement });
+            if operator == Some(":=") || (starts_statement && operator == Some("=")) {
+                let value = statement.get(operator_at + 1..).unwrap_or_default();
+                assignments.push(TriggerAssignment { target: field, tokens: value });
+            } else if is_into_target(statement, at) {
+                assignments.push(TriggerAssignment { target: field, tokens: statement });
             }
         }
     }
 
-    found
+    assignments
 }
 
 /// Returns true if the token at `at` is a target of an INTO clause that receives a query's result.
@@ -306,6 +304,21 @@ pub(crate) fn tokenize(text: &str) -> Vec<String> {
         }
     }
     found
+}
+
+/// Adds the sources of the column that a `tsvector_update_trigger` fills.
+fn add_tsvector_trigger_sources(
+    relation: &Relation,
+    arguments: &[String],
+    found: &mut BTreeSet<DerivedColumn>,
+) {
+    let [target, _configuration, indexed @ ..] = arguments else { return };
+    let Some(target) = relation.column(target) else { return };
+    let column = SourceColumn { relation: relation.oid, column: target.number };
+    for source in indexed.iter().filter_map(|name| relation.column(name)) {
+        let from = SourceColumn { relation: relation.oid, column: source.number };
+        found.insert(DerivedColumn { column, from });
+    }
 }
 
 #[cfg(test)]

@@ -106,8 +106,8 @@ impl CodeTracker {
             return None;
         }
 
-        if let Some(known) = self.bodies.facts_by_oid.get(&oid) {
-            return known.clone();
+        if let Some(cached) = self.bodies.facts_by_oid.get(&oid) {
+            return cached.clone();
         }
         if self.bodies.in_progress.contains(&oid) {
             // A recursive call adds nothing to its cycle. Overloads of one name often call each
@@ -117,36 +117,38 @@ impl CodeTracker {
         }
 
         // A compiled function calls nothing, so it does not count towards the limits.
-        let steps = usize::from(!resolver.is_compiled(oid));
-        if steps > 0
-            && (self.bodies.depth >= BODY_DEPTH_MAX || self.bodies.analyzed_count >= BODIES_MAX)
-        {
+        let cost = usize::from(!resolver.is_compiled(oid));
+        let is_at_limit =
+            self.bodies.depth >= BODY_DEPTH_MAX || self.bodies.analyzed_count >= BODIES_MAX;
+        if cost > 0 && is_at_limit {
             return None;
         }
 
         self.bodies.in_progress.insert(oid);
-        let resting = self.bodies.provisional.len();
-        self.bodies.depth += steps;
-        self.bodies.analyzed_count += steps;
+        let cycle_start = self.bodies.provisional.len();
+        self.bodies.depth += cost;
+        self.bodies.analyzed_count += cost;
         let allowed = compiled_functions::trusted_dynamic_sql_callees(resolver.catalog, oid);
-        let allowed = std::mem::replace(&mut self.bodies.allowed, allowed);
+        let allowed_for_caller = std::mem::replace(&mut self.bodies.allowed, allowed);
 
-        let found = self.analyze_function(oid, resolver, script);
-        self.bodies.allowed = allowed;
-        self.bodies.depth -= steps;
+        let facts = self.analyze_function(oid, resolver, script);
+
+        self.bodies.allowed = allowed_for_caller;
+        self.bodies.depth -= cost;
         self.bodies.in_progress.remove(&oid);
         self.bodies.recursive.remove(&oid);
 
-        self.bodies.facts_by_oid.insert(oid, found.clone());
+        self.bodies.facts_by_oid.insert(oid, facts.clone());
         if self.bodies.recursive.is_empty() {
             // All functions of a cycle get the facts of the first one.
-            for member in self.bodies.provisional.split_off(resting) {
-                self.bodies.facts_by_oid.insert(member, found.clone());
+            let cycle = self.bodies.provisional.split_off(cycle_start);
+            for member in cycle {
+                self.bodies.facts_by_oid.insert(member, facts.clone());
             }
         } else {
             self.bodies.provisional.push(oid);
         }
-        found
+        facts
     }
 
     fn analyze_function(
@@ -157,64 +159,52 @@ impl CodeTracker {
     ) -> Option<Rc<StatementFacts>> {
         let catalog = resolver.catalog;
         let function = catalog.function_by_oid(oid)?;
-        let nothing = || Some(Rc::new(StatementFacts::default()));
         if oid < FIRST_USER_OID {
-            return builtin_functions::only_computes_or_reads(function).then(nothing)?;
+            return builtin_functions::only_computes_or_reads(function).then(Rc::default);
         }
 
         let body = catalog.function_body(oid)?;
         let source = body.body.as_deref();
-        let defaults = match &body.defaults {
-            Some(list) => Some(self.analyze_sql_body(
-                function,
-                body,
-                &format!("SELECT {list}"),
-                true,
-                resolver,
-                script,
-            )?),
-            None => None,
-        };
+        let mut default_facts = None;
+        if let Some(defaults) = &body.defaults {
+            let query = format!("SELECT {defaults}");
+            let facts = self.analyze_sql_body(function, body, &query, true, resolver, script)?;
+            default_facts = Some(facts);
+        }
 
         let facts = match function.language.as_str() {
             _ if !body.support.is_empty() => {
-                self.combined_function_facts(&body.support, resolver, script)
+                self.combined_function_facts(&body.support, resolver, script)?
             }
-            "internal" => source
-                .filter(|name| {
-                    let of_server = |known: &&Function| known.oid < FIRST_USER_OID;
-                    catalog
-                        .functions_named(name)
-                        .filter(of_server)
-                        .all(builtin_functions::only_computes_or_reads)
-                })
-                .and_then(|_| nothing()),
-            "c" => compiled_functions::is_pure_computation(function, body).then(nothing)?,
+            "internal" => {
+                let name = source?;
+                let mut builtins = catalog.functions_named(name).filter(|f| f.oid < FIRST_USER_OID);
+                if !builtins.all(builtin_functions::only_computes_or_reads) {
+                    return None;
+                }
+                Rc::default()
+            }
+            "c" if compiled_functions::is_pure_computation(function, body) => Rc::default(),
             "sql" if body.parsed => {
-                let text = format!("CREATE FUNCTION f() RETURNS int LANGUAGE sql {}", source?);
-                self.analyze_sql_body(function, body, &text, true, resolver, script)
+                let source = source?;
+                let text = format!("CREATE FUNCTION f() RETURNS int LANGUAGE sql {source}");
+                self.analyze_sql_body(function, body, &text, true, resolver, script)?
             }
-            "sql" => self.analyze_sql_body(function, body, source?, false, resolver, script),
+            "sql" => self.analyze_sql_body(function, body, source?, false, resolver, script)?,
             // A trigger's function is called by triggers alone.
             "plpgsql" if !body.trigger => {
                 let names = self.function_name_context(function, body, false, resolver)?;
-                let own = vec![RangeEntry::derived(&function.name)];
-                self.plpgsql_body_facts(
-                    source?,
-                    Some(&body.arguments),
-                    &own,
-                    &names,
-                    resolver,
-                    script,
-                )
+                let entries = [RangeEntry::derived(&function.name)];
+                let arguments = Some(body.arguments.as_slice());
+                self.plpgsql_body_facts(source?, arguments, &entries, &names, resolver, script)?
             }
-            _ => None,
-        }?;
+            _ => return None,
+        };
 
-        Some(match defaults {
-            Some(more) => Rc::new(merge_reads_and_calls(&facts, &more)),
-            None => facts,
-        })
+        match default_facts {
+            Some(default_facts) => Some(Rc::new(merge_reads_and_calls(&facts, &default_facts))),
+            None => Some(facts),
+        }
     }
 
     fn combined_function_facts(
@@ -275,45 +265,51 @@ impl CodeTracker {
         resolver: &mut NameResolver<'_>,
         script: &ScriptEffects,
     ) -> Option<Rc<StatementFacts>> {
-        let mut below = Analyzer::new(resolver.catalog, names, None);
-        below.script.names_changed = script.names_changed && !resolved;
-        below.clause.in_body = true;
-        below.resolver.reads_all_scopes = true;
+        let mut analyzer = Analyzer::new(resolver.catalog, names, None);
+        analyzer.script.names_changed = script.names_changed && !resolved;
+        analyzer.clause.in_body = true;
+        analyzer.resolver.reads_all_scopes = true;
         let allowed = self.bodies.allowed.clone();
-        std::mem::swap(&mut below.code.bodies, &mut self.bodies);
+        std::mem::swap(&mut analyzer.code.bodies, &mut self.bodies);
 
         // Callees resolve names with this body's search path. A body resolved at creation has no
         // path of its own.
-        let own_path = !resolved || !names.search_path.is_empty();
-        let before = (own_path && below.code.bodies.session.as_ref() != Some(names)).then(|| {
-            let session = below.code.bodies.session.replace(names.clone());
-            let resting = std::mem::take(&mut below.code.bodies.provisional);
-            (std::mem::take(&mut below.code.bodies.facts_by_oid), resting, session)
-        });
-
-        let plain = work(&mut below);
-        below.record_implicit_code();
-
-        if let Some((known, resting, session)) = before {
-            below.code.bodies.facts_by_oid = known;
-            below.code.bodies.session = session;
-            below.code.bodies.provisional = resting;
+        let has_own_path = !resolved || !names.search_path.is_empty();
+        let bodies = &mut analyzer.code.bodies;
+        let mut caller_state = None;
+        if has_own_path && bodies.session.as_ref() != Some(names) {
+            let session = bodies.session.replace(names.clone());
+            let provisional = std::mem::take(&mut bodies.provisional);
+            let facts_by_oid = std::mem::take(&mut bodies.facts_by_oid);
+            caller_state = Some((session, provisional, facts_by_oid));
         }
-        std::mem::swap(&mut below.code.bodies, &mut self.bodies);
-        resolver.too_deep |= below.resolver.too_deep;
 
-        let mut facts = below.collector.into_facts();
-        facts.opaque.retain(|why| match why {
+        let has_only_queries = work(&mut analyzer);
+        analyzer.record_implicit_code();
+
+        if let Some((session, provisional, facts_by_oid)) = caller_state {
+            analyzer.code.bodies.session = session;
+            analyzer.code.bodies.provisional = provisional;
+            analyzer.code.bodies.facts_by_oid = facts_by_oid;
+        }
+        std::mem::swap(&mut analyzer.code.bodies, &mut self.bodies);
+        resolver.too_deep |= analyzer.resolver.too_deep;
+
+        let mut facts = analyzer.collector.into_facts();
+        facts.opaque.retain(|reason| match reason {
             OpaqueReason::UntrustedFunction(name) => !allowed.contains(name),
             _ => true,
         });
 
-        let computes = facts.opaque.is_empty()
+        let only_reads = facts.opaque.is_empty()
             && facts.writes.is_empty()
             && facts.session.is_empty()
             && facts.defines.is_empty()
-            && facts.kinds.iter().all(|k| *k == StatementKind::Select);
-        (plain && computes).then(|| Rc::new(facts))
+            && facts.kinds.iter().all(|kind| *kind == StatementKind::Select);
+        if !has_only_queries || !only_reads {
+            return None;
+        }
+        Some(Rc::new(facts))
     }
 
     /// Returns the name resolution state inside a function: the caller's, with the function's own

@@ -287,72 +287,74 @@ impl Analyzer<'_> {
     pub(super) fn record_casts_and_domain_checks(&mut self) {
         let Self { resolver, script, collector, code, .. } = self;
         let catalog = resolver.catalog;
-        let behind = catalog.implicit_code();
-        let writes = [Kind::Insert, Kind::Update, Kind::Merge, Kind::CopyIn, Kind::Unknown];
-        let writes = writes.iter().any(|kind| collector.facts.kinds.contains(kind));
-        if writes {
+        let implicit_code = catalog.implicit_code();
+        let write_kinds = [Kind::Insert, Kind::Update, Kind::Merge, Kind::CopyIn, Kind::Unknown];
+        let is_write = write_kinds.iter().any(|kind| collector.facts.kinds.contains(kind));
+        if is_write {
             code.implicit_uses.types.append(&mut code.implicit_uses.new_column_types);
         }
         // A new relation may have columns of any type that was read.
-        let fills_new = writes && script.has_ddl;
+        let may_fill_new_relation = is_write && script.has_ddl;
         code.add_domain_base_types(resolver);
 
         // A harmless function that reads relations counts too: its reads are the statement's (E3).
-        let harmful = |walk: &mut Analyzer<'_>, oid: u32| {
-            walk.code
-                .function_facts_if_read_only(oid, &mut walk.resolver, &walk.script)
-                .is_none_or(|facts| !facts.reads.is_empty())
+        let mut must_record = |oid: u32| {
+            let facts = code.function_facts_if_read_only(oid, resolver, script);
+            facts.is_none_or(|facts| !facts.reads.is_empty())
         };
-
         let mut casts = Vec::new();
-        for cast in &behind.casts {
-            if harmful(self, cast.function) {
+        for cast in &implicit_code.casts {
+            if must_record(cast.function) {
                 casts.push(cast);
             }
         }
         let mut domains = Vec::new();
-        for domain in &behind.domains {
-            if domain.functions.iter().any(|f| harmful(self, *f)) {
+        for domain in &implicit_code.domains {
+            if domain.functions.iter().any(|oid| must_record(*oid)) {
                 domains.push(domain);
             }
         }
-
-        let Self { resolver, collector, code, .. } = self;
         if casts.is_empty() && domains.is_empty() {
             return;
         }
 
-        let mut written: Vec<u32> =
-            collector.written_columns().into_iter().map(|it| it.oid).collect();
+        let mut written_oids: Vec<u32> =
+            collector.written_columns().into_iter().map(|written| written.oid).collect();
         // A value of a relation's row type can be made without the relation.
-        let rows =
+        let row_types =
             catalog.relations().iter().filter(|r| code.implicit_uses.types.contains(&r.name));
-        written.extend(rows.map(|r| r.oid));
-        let mut used = collector.read_oids();
-        used.extend(&written);
-        let used = resolver.column_and_component_types(&used);
-        let made = resolver.column_and_component_types(&written);
+        written_oids.extend(row_types.map(|relation| relation.oid));
+        let mut used_oids = collector.read_oids();
+        used_oids.extend(&written_oids);
+        let used_types = resolver.column_and_component_types(&used_oids);
+        let written_types = resolver.column_and_component_types(&written_oids);
 
-        let involved = |walk: &Analyzer<'_>, name: &str| {
-            // The server's own types are printed without a schema.
-            let (_, last) = split_type_name(name);
-            !name.contains('.')
-                || used.contains_key(name)
-                || walk.code.implicit_uses.types.contains(&last)
-        };
         for cast in casts {
-            if involved(self, &cast.source) && involved(self, &cast.target) {
+            let is_involved = |type_name: &str| {
+                let (_, unqualified) = split_type_name(type_name);
+                // The server's own types are printed without a schema.
+                !type_name.contains('.')
+                    || used_types.contains_key(type_name)
+                    || self.code.implicit_uses.types.contains(&unqualified)
+            };
+            if is_involved(&cast.source) && is_involved(&cast.target) {
                 self.record_user_function_call(cast.function);
             }
         }
 
         for domain in domains {
-            let (_, last) = split_type_name(&domain.name);
+            let (_, unqualified) = split_type_name(&domain.name);
             let uses = &self.code.implicit_uses;
-            let inside = |inside: &bool| *inside || uses.has_coercion || fills_new;
-            let read = used.get(&domain.name).is_some_and(inside);
-            if read || made.contains_key(&domain.name) || uses.types.contains(&last) {
-                domain.functions.iter().for_each(|f| self.record_user_function_call(*f));
+            let may_convert = uses.has_coercion || may_fill_new_relation;
+            let is_read =
+                used_types.get(&domain.name).is_some_and(|is_nested| *is_nested || may_convert);
+            if is_read
+                || written_types.contains_key(&domain.name)
+                || uses.types.contains(&unqualified)
+            {
+                for oid in &domain.functions {
+                    self.record_user_function_call(*oid);
+                }
             }
         }
     }
@@ -484,38 +486,44 @@ impl NameResolver<'_> {
     /// Returns the column types of `relations` and their component types. The flag is true if the
     /// type is nested in another value.
     fn column_and_component_types(&self, relations: &[u32]) -> BTreeMap<String, bool> {
-        let mut found = BTreeMap::new();
-        let mut next = Vec::new();
-        let mut rows = Vec::new();
-        let relations = relations.iter().filter_map(|oid| self.catalog.relation_by_oid(*oid));
-        for relation in relations {
-            next.extend(relation.columns.iter().map(|c| (c.type_name.clone(), false)));
-            rows.push((format!("{}.{}", relation.schema, relation.name), true));
+        let mut types = BTreeMap::new();
+        let mut pending = Vec::new();
+        let mut row_types = Vec::new();
+        for oid in relations {
+            let Some(relation) = self.catalog.relation_by_oid(*oid) else { continue };
+            pending.extend(relation.columns.iter().map(|c| (c.type_name.clone(), false)));
+            row_types.push(format!("{}.{}", relation.schema, relation.name));
         }
 
-        while let Some((name, inside)) = next.pop() {
-            if !name.contains('.') {
+        while let Some((type_name, is_nested)) = pending.pop() {
+            // The server's own types are printed without a schema.
+            if !type_name.contains('.') {
                 continue;
             }
-            let inside = inside || name.ends_with(']');
-            let name = name.split(['[', '(']).next().unwrap_or_default().to_owned();
-            if found.get(&name).is_some_and(|known| *known || !inside) {
+            let is_array = type_name.ends_with(']');
+            let is_nested = is_nested || is_array;
+            let base_name = type_name.split(['[', '(']).next().unwrap_or_default().to_owned();
+            let is_recorded =
+                types.get(&base_name).is_some_and(|was_nested| *was_nested || !is_nested);
+            if is_recorded {
                 continue;
             }
 
-            let (schema, last) = split_type_name(&name);
-            if let Some(row) = self.catalog.relation(&schema, &last) {
-                next.extend(row.columns.iter().map(|c| (c.type_name.clone(), true)));
+            let (schema, unqualified) = split_type_name(&base_name);
+            if let Some(composite) = self.catalog.relation(&schema, &unqualified) {
+                pending.extend(composite.columns.iter().map(|c| (c.type_name.clone(), true)));
             }
             let domains = &self.catalog.implicit_code().domains;
-            if let Some(domain) = domains.iter().find(|d| d.name == name) {
-                next.push((domain.base.clone(), inside));
+            if let Some(domain) = domains.iter().find(|domain| domain.name == base_name) {
+                pending.push((domain.base.clone(), is_nested));
             }
-            found.insert(name, inside);
+            types.insert(base_name, is_nested);
         }
 
-        found.extend(rows);
-        found
+        for row_type in row_types {
+            types.insert(row_type, true);
+        }
+        types
     }
 }
 

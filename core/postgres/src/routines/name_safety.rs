@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use writ_model::Relation;
 use writ_model::catalog::FIRST_USER_OID;
-use writ_model::implicit_code::UserOperator;
-use writ_model::{Function, Relation};
 
 use crate::analyzer::{NameResolver, ScriptEffects};
 
@@ -39,28 +38,31 @@ impl NameResolver<'_> {
             return false;
         }
 
-        let catalog = self.catalog;
-        let Some(text) = catalog.function_body(function).and_then(|body| body.body.as_deref())
-        else {
-            return false;
-        };
+        let Some(body) = self.catalog.function_body(function) else { return false };
+        let Some(text) = body.body.as_deref() else { return false };
 
         let text = text.to_lowercase();
-        let letter = |c: char| c.is_alphanumeric() || c == '_';
-        let words: Vec<&str> = text.split(|c| !letter(c)).filter(|word| !word.is_empty()).collect();
-        let makes = |pair: &[&str]| {
+        let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
+        let words: Vec<&str> = text.split(is_separator).filter(|word| !word.is_empty()).collect();
+        let has_temp_keyword = words.windows(2).any(|pair| {
             matches!(
                 pair,
                 ["create" | "replace" | "local" | "global" | "into", "temp" | "temporary"]
             )
-        };
+        });
+        if has_temp_keyword || words.iter().any(|word| word.starts_with("pg_temp")) {
+            return true;
+        }
 
-        words.windows(2).any(makes)
-            || words.iter().any(|word| word.starts_with("pg_temp"))
-            || words.into_iter().any(|word| {
-                let mut named = catalog.functions_named(word);
-                named.any(|function| self.function_may_create_temp_table(function.oid, seen))
-            })
+        // Any word may be the name of a function that the body calls.
+        for word in words {
+            for callee in self.catalog.functions_named(word) {
+                if self.function_may_create_temp_table(callee.oid, seen) {
+                    return true;
+                }
+            }
+        }
+        false
     }
 
     /// Returns true if no object in the schemas of the search path shares its name with an object
@@ -69,31 +71,43 @@ impl NameResolver<'_> {
         let catalog = self.catalog;
         let path: Vec<&str> =
             self.names.effective_path().filter(|s| !s.starts_with("pg_temp")).collect();
-        let is_here = |schema: &String| schema != "pg_catalog" && path.contains(&schema.as_str());
-        let own = |f: &&Function| {
-            catalog.function_body(f.oid).is_none_or(|body| body.extension.is_none())
-        };
+        if path.first() != Some(&"pg_catalog") {
+            return false;
+        }
+
+        let is_on_path = |schema: &str| schema != "pg_catalog" && path.contains(&schema);
+        let is_from_extension =
+            |oid: u32| catalog.function_body(oid).is_some_and(|body| body.extension.is_some());
+
+        for relation in catalog.relations() {
+            if is_on_path(&relation.schema) && catalog.relations_named(&relation.name).count() != 1
+            {
+                return false;
+            }
+        }
+        for function in catalog.functions() {
+            if is_on_path(&function.schema)
+                && !is_from_extension(function.oid)
+                && catalog.functions_named(&function.name).count() != 1
+            {
+                return false;
+            }
+        }
 
         // An extension's operators are for its own types, and resolve the same way with the default
         // path.
-        let of_extension = |operator: &UserOperator| {
-            let body = catalog.function_body(operator.function);
-            self.names.is_on_default_path(&operator.schema)
-                && body.is_some_and(|body| body.extension.is_some())
-        };
+        for operator in &catalog.implicit_code().operators {
+            if !is_on_path(&operator.schema) {
+                continue;
+            }
+            if !self.names.is_on_default_path(&operator.schema)
+                || !is_from_extension(operator.function)
+            {
+                return false;
+            }
+        }
 
-        let mut relations = catalog.relations().iter().filter(|r| is_here(&r.schema));
-        let mut functions = catalog.functions().iter().filter(|f| is_here(&f.schema)).filter(own);
-        path.first() == Some(&"pg_catalog")
-            && relations.all(|r| catalog.relations_named(&r.name).count() == 1)
-            && functions.all(|f| catalog.functions_named(&f.name).count() == 1)
-            && catalog
-                .implicit_code()
-                .operators
-                .iter()
-                .filter(|o| is_here(&o.schema))
-                .all(of_extension)
-            && !self.path_omits_builtin_overrides(&path)
+        !self.path_omits_builtin_overrides(&path)
     }
 
     /// Returns true if the search path omits a default schema that overrides built-in behaviour:

@@ -44,57 +44,62 @@ pub(crate) fn find_code_referencing_relations(
     catalog: &Catalog,
     relations: &BTreeSet<String>,
 ) -> BTreeSet<String> {
-    let mut found = BTreeSet::new();
+    let mut descriptions = BTreeSet::new();
     if relations.is_empty() {
-        return found;
+        return descriptions;
     }
 
-    let mut report = |code: String, name: &str| found.insert(format!("{code}, which names {name}"));
-    let stored = catalog.implicit_code();
-    let folded: Vec<(String, &String)> =
+    let mut report =
+        |code: String, name: &str| descriptions.insert(format!("{code}, which names {name}"));
+    let implicit_code = catalog.implicit_code();
+    let folded_names: Vec<(String, &String)> =
         relations.iter().map(|name| (name.to_ascii_lowercase(), name)).collect();
-    for body in &stored.functions {
-        let (Some(function), Some(text)) = (catalog.function_by_oid(body.oid), &body.body) else {
-            continue;
-        };
+    for body in &implicit_code.functions {
+        let Some(function) = catalog.function_by_oid(body.oid) else { continue };
+        let Some(text) = &body.body else { continue };
 
-        let lower = text.to_ascii_lowercase();
-        // A quote is doubled in the text, and a Unicode escape can spell any name.
-        let may_occur =
-            |name: &str| lower.contains(name) || name.contains(['"', '\'']) || lower.contains("u&");
-        let mut candidates = folded.iter().filter(|(name, _)| may_occur(name)).peekable();
-        if function.language == "internal" || candidates.peek().is_none() {
+        let folded_text = text.to_ascii_lowercase();
+        let mut candidates = Vec::new();
+        for (folded, name) in &folded_names {
+            // A quote is doubled in the text, and a Unicode escape can spell any name.
+            if folded_text.contains(folded.as_str())
+                || folded.contains(['"', '\''])
+                || folded_text.contains("u&")
+            {
+                candidates.push(*name);
+            }
+        }
+        if function.language == "internal" || candidates.is_empty() {
             continue;
         }
 
         let is_sql = matches!(function.language.as_str(), "sql" | "plpgsql");
-        let named = if is_sql { possible_relation_names(text, STRING_DEPTH_MAX) } else { None };
-        for (_, name) in
-            candidates.filter(|(_, it)| named.as_ref().is_none_or(|all| all.contains(*it)))
-        {
+        if is_sql && let Some(identifiers) = possible_relation_names(text, STRING_DEPTH_MAX) {
+            candidates.retain(|name| identifiers.contains(*name));
+        }
+        for name in candidates {
             report(format!("function {}.{}", function.schema, function.name), name);
         }
     }
 
-    let name_of = |oid: u32| catalog.relation_by_oid(oid).map_or("", |it| it.name.as_str());
-    for hook in &stored.hooks {
-        for name in hook
-            .arguments
-            .iter()
-            .flat_map(|it| candidate_names(it))
-            .filter(|it| relations.contains(it))
-        {
-            report(format!("a trigger on {}", name_of(hook.relation)), &name);
+    let name_of =
+        |oid: u32| catalog.relation_by_oid(oid).map_or("", |relation| relation.name.as_str());
+    for hook in &implicit_code.hooks {
+        for name in hook.arguments.iter().flat_map(|argument| candidate_names(argument)) {
+            if relations.contains(&name) {
+                report(format!("a trigger on {}", name_of(hook.relation)), &name);
+            }
         }
     }
 
-    for read in stored.dependencies.iter().filter(|it| it.column == 0 && it.source != it.relation) {
-        if relations.contains(name_of(read.source)) {
+    for read in &implicit_code.dependencies {
+        let is_policy_read = read.column == 0 && read.source != read.relation;
+        if is_policy_read && relations.contains(name_of(read.source)) {
             report(format!("a policy on {}", name_of(read.relation)), name_of(read.source));
         }
     }
 
-    found
+    descriptions
 }
 
 /// Returns the names that a whole string can stand for, as in `nextval('app.ids')` or `format('%I', 'Log')`.
@@ -143,51 +148,42 @@ fn decode_unicode_literal(written: &str) -> Option<String> {
 /// Returns the identifiers of `text` that may be relations, or `None` if it cannot be scanned.
 fn possible_relation_names(text: &str, string_depth: usize) -> Option<BTreeSet<String>> {
     let mut tokens = pg_query::scan_tokens(text).ok()?;
-    tokens.retain(|it| !matches!(it.token(), Token::SqlComment | Token::CComment));
-    let written = |token: &ScanToken| {
-        text.get(usize::try_from(token.start).ok()?..usize::try_from(token.end).ok()?)
-    };
-    let words: Vec<&str> = tokens.iter().map(written).collect::<Option<_>>()?;
+    tokens.retain(|token| !matches!(token.token(), Token::SqlComment | Token::CComment));
+    let words: Vec<&str> =
+        tokens.iter().map(|token| scanned_word(text, token)).collect::<Option<_>>()?;
 
-    let mut found = BTreeSet::new();
+    let mut names = BTreeSet::new();
     let mut position = ListPosition::default();
     for (at, (token, word)) in tokens.iter().zip(&words).enumerate() {
-        let rest = words.get(at + 1..).unwrap_or_default();
+        let before = words.get(..at).unwrap_or_default();
+        let after = words.get(at + 1..).unwrap_or_default();
         match token.token() {
             Token::Uescape => return None,
-            Token::Uident => drop(found.insert(decode_unicode_literal(word)?)),
-            kind @ (Token::Sconst | Token::Usconst) => {
-                let value = if kind == Token::Sconst {
-                    string_value(word)
-                } else {
-                    decode_unicode_literal(word)?
-                };
-                // A part of a statement may end inside quotes.
-                let inner = string_depth
-                    .checked_sub(1)
-                    .and_then(|depth| possible_relation_names(&value, depth));
-                let is_separator = |it: char| !it.is_alphanumeric() && it != '_';
-                found.extend(inner.unwrap_or_else(|| {
-                    value.split(is_separator).flat_map(candidate_names).collect()
-                }));
-                found.extend(candidate_names(&value));
+            Token::Uident => {
+                let name = decode_unicode_literal(word)?;
+                names.insert(name);
+            }
+            Token::Sconst => add_names_in_string(&string_value(word), string_depth, &mut names),
+            Token::Usconst => {
+                let value = decode_unicode_literal(word)?;
+                add_names_in_string(&value, string_depth, &mut names);
             }
             // `orders%ROWTYPE` and `orders.id%TYPE`.
-            _ if position.expects_name || matches!(rest, ["%", ..] | [".", _, "%", ..]) => {
-                found.insert(normalize_identifier(word));
+            _ if position.expects_name || matches!(after, ["%", ..] | [".", _, "%", ..]) => {
+                names.insert(normalize_identifier(word));
             }
             // A relation is also a type: `r orders;` and `x::orders`.
-            Token::Ident if is_type_name_expected(words.get(..at).unwrap_or_default()) => {
-                found.insert(normalize_identifier(word));
+            Token::Ident if is_type_name_expected(before) => {
+                names.insert(normalize_identifier(word));
             }
             _ => {}
         }
 
-        let previous = at.checked_sub(1).and_then(|at| words.get(at)).copied().unwrap_or_default();
-        position.advance(&previous.to_ascii_lowercase(), &word.to_ascii_lowercase(), rest.first());
+        let previous = before.last().copied().unwrap_or_default();
+        position.advance(&previous.to_ascii_lowercase(), &word.to_ascii_lowercase(), after.first());
     }
 
-    Some(found)
+    Some(names)
 }
 
 /// Returns true if a type's name follows the words `before`, in a cast or a declaration.
@@ -241,6 +237,27 @@ impl ListPosition {
             _ => {}
         }
     }
+}
+
+/// Returns the part of `text` that a token covers.
+fn scanned_word<'t>(text: &'t str, token: &ScanToken) -> Option<&'t str> {
+    let start = usize::try_from(token.start).ok()?;
+    let end = usize::try_from(token.end).ok()?;
+    text.get(start..end)
+}
+
+/// Adds the possible relation names in the value of a string constant.
+fn add_names_in_string(value: &str, string_depth: usize, names: &mut BTreeSet<String>) {
+    if string_depth > 0
+        && let Some(inner_names) = possible_relation_names(value, string_depth - 1)
+    {
+        names.extend(inner_names);
+    } else {
+        // A part of a statement may end inside quotes.
+        let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
+        names.extend(value.split(is_separator).flat_map(candidate_names));
+    }
+    names.extend(candidate_names(value));
 }
 
 #[cfg(test)]

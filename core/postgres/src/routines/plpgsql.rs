@@ -76,9 +76,10 @@ pub(crate) struct PlpgsqlBody {
 /// Parses a body. `arguments` holds the argument names, or is `None` for a trigger function.
 pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlBody> {
     limits::check_and_estimate_depth(text).ok()?;
-    let opens =
-        |word: &&str| BLOCK_OPENING_KEYWORDS.iter().any(|known| word.eq_ignore_ascii_case(known));
-    if split_words(text).filter(opens).count() > BLOCKS_MAX {
+    let opens_block = |word: &&str| {
+        BLOCK_OPENING_KEYWORDS.iter().any(|keyword| word.eq_ignore_ascii_case(keyword))
+    };
+    if split_words(text).filter(opens_block).count() > BLOCKS_MAX {
         return None;
     }
 
@@ -87,38 +88,18 @@ pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlB
         return None;
     }
 
-    // The return type determines which RETURN forms parse, and an argument's type which assignments
-    // do.
-    let forms: Vec<(String, &str)> = match arguments {
-        None => vec![(TRIGGER_VARIABLES.to_owned(), "record")],
-        Some(names) => {
-            let given = |type_name: &str| {
-                let named = names.iter().filter(|name| !name.is_empty());
-                let named: BTreeSet<String> =
-                    named.map(|name| crate::mask_sql::mask::quote_ident(name)).collect();
-                let typed: Vec<String> = named.iter().map(|n| format!("{n} {type_name}")).collect();
-                typed.join(", ")
-            };
-            let returned = ["record", "SETOF record", "void"];
-            let of_type = |t| returned.map(|r| (given(t), r));
-            ["text", "record"].into_iter().flat_map(of_type).collect()
-        }
-    };
-
-    let declared = variable_initializers(text)?;
+    let initializers = variable_initializers(text)?;
     let tag = (0..).map(|n| format!("$w{n}$")).find(|tag| !text.contains(tag.as_str()))?;
-    forms.iter().find_map(|(given, returns)| {
-        let create = format!(
-            "CREATE FUNCTION f({given}) RETURNS {returns} LANGUAGE plpgsql AS {tag}{text}{tag}"
-        );
-        let parsed = pg_query::parse_plpgsql(&create).ok()?;
-        let mut body = body_from_json(&parsed)?;
-        if !refcursors::uses_only_own_cursors(&parsed) {
-            return None;
+    for signature in candidate_signatures(arguments) {
+        let create = format!("CREATE FUNCTION {signature} LANGUAGE plpgsql AS {tag}{text}{tag}");
+        let Ok(parsed) = pg_query::parse_plpgsql(&create) else { continue };
+        let Some(mut body) = body_from_json(&parsed) else { continue };
+        if refcursors::uses_only_own_cursors(&parsed) {
+            body.fragments.extend(initializers);
+            return Some(body);
         }
-        body.fragments.extend(declared.iter().cloned());
-        Some(body)
-    })
+    }
+    None
 }
 
 /// Returns whether a body has `ALIAS FOR`, or cannot be scanned.
@@ -143,49 +124,50 @@ fn split_words(text: &str) -> impl Iterator<Item = &str> {
 /// The parser's output omits them for records, so all are read from the source. If something else
 /// is mistaken for a declaration, it is either analysed twice or makes the body unknown (E2).
 fn variable_initializers(text: &str) -> Option<Vec<SqlFragment>> {
-    let scanned = pg_query::scan(text).ok()?;
-    let is_comment = |t: Token| matches!(t, Token::SqlComment | Token::CComment);
-    let words: Vec<(Token, usize, &str)> = scanned
-        .tokens
-        .iter()
-        .filter(|token| !is_comment(token.token()))
-        .map(|token| {
-            let start = usize::try_from(token.start).ok()?;
-            let end = usize::try_from(token.end).ok()?;
-            Some((token.token(), end, text.get(start..end)?))
-        })
-        .collect::<Option<_>>()?;
-
-    let is = |word: &str, known: &str| word.eq_ignore_ascii_case(known);
-    let sets = |(token, _, _): &&(Token, usize, &str)| {
-        matches!(token, Token::ColonEquals | Token::Ascii61 | Token::Default)
+    let words = scan_words(text)?;
+    let is_assignment = |word: &&ScannedWord<'_>| {
+        matches!(word.token, Token::ColonEquals | Token::Ascii61 | Token::Default)
     };
 
-    let mut found = Vec::new();
-    let mut declares = false;
+    let mut initializers = Vec::new();
+    let mut is_in_declare_section = false;
     // A semicolon ends a declaration wherever it stands.
-    for part in words.split(|(_, _, word)| *word == ";") {
-        let word = |at: usize| part.get(at).map_or("", |(_, _, word)| *word);
-        declares &= !is(word(0), "begin");
+    for part in words.split(|word| word.text == ";") {
+        let word_is = |at: usize, keyword: &str| {
+            part.get(at).is_some_and(|word| word.text.eq_ignore_ascii_case(keyword))
+        };
+        if word_is(0, "begin") {
+            is_in_declare_section = false;
+        }
 
+        let mut declaration_starts = Vec::new();
+        if is_in_declare_section && !word_is(0, "declare") {
+            declaration_starts.push(0);
+        }
         // A column may be called DECLARE, so check what follows every occurrence.
-        let behind = (0..part.len()).filter(|at| is(word(*at), "declare")).map(|at| at + 1);
-        let behind: Vec<usize> = behind.collect();
-        let continues = declares && !is(word(0), "declare");
-        for from in continues.then_some(0).into_iter().chain(behind.iter().copied()) {
-            let is_cursor = is(word(from + 1), "cursor")
-                || is(word(from + 1), "scroll") && is(word(from + 2), "cursor")
-                || is(word(from + 1), "no") && is(word(from + 2), "scroll");
-            let value = part.get(from..)?.iter().find(sets);
-            if !is_cursor && let (Some((_, start, _)), Some((_, end, _))) = (value, part.last()) {
-                found.push(SqlFragment::Value(text.get(*start..*end)?.to_owned()));
+        for at in 0..part.len() {
+            if word_is(at, "declare") {
+                declaration_starts.push(at + 1);
+                is_in_declare_section |= !word_is(at + 1, "begin");
             }
         }
 
-        declares |= behind.iter().any(|at| !is(word(*at), "begin"));
+        for start in declaration_starts {
+            let is_cursor = word_is(start + 1, "cursor")
+                || (word_is(start + 1, "scroll") && word_is(start + 2, "cursor"))
+                || (word_is(start + 1, "no") && word_is(start + 2, "scroll"));
+            let declaration = part.get(start..)?;
+            if !is_cursor
+                && let Some(operator) = declaration.iter().find(is_assignment)
+                && let Some(last) = part.last()
+            {
+                let value = text.get(operator.end..last.end)?;
+                initializers.push(SqlFragment::Value(value.to_owned()));
+            }
+        }
     }
 
-    Some(found)
+    Some(initializers)
 }
 
 fn body_from_json(parsed: &Json) -> Option<PlpgsqlBody> {
@@ -270,6 +252,52 @@ pub(crate) fn uses_new_or_old_as_whole_row(piece: &SqlFragment) -> bool {
             && !is_field
             && (span(at + 1) != Some(".") || matches!(span(at + 2), Some("*") | None))
     })
+}
+
+/// Returns the signatures under which to try to parse a body.
+///
+/// The return type determines which RETURN forms parse, and an argument's type which assignments do.
+fn candidate_signatures(arguments: Option<&[String]>) -> Vec<String> {
+    let Some(arguments) = arguments else {
+        return vec![format!("f({TRIGGER_VARIABLES}) RETURNS record")];
+    };
+    let names = arguments.iter().filter(|name| !name.is_empty());
+    let names: BTreeSet<String> =
+        names.map(|name| crate::mask_sql::mask::quote_ident(name)).collect();
+
+    let mut signatures = Vec::new();
+    for argument_type in ["text", "record"] {
+        let typed: Vec<String> =
+            names.iter().map(|name| format!("{name} {argument_type}")).collect();
+        let parameters = typed.join(", ");
+        for return_type in ["record", "SETOF record", "void"] {
+            signatures.push(format!("f({parameters}) RETURNS {return_type}"));
+        }
+    }
+    signatures
+}
+
+/// A token of a function body.
+struct ScannedWord<'t> {
+    token: Token,
+    text: &'t str,
+    /// The byte offset just after the token.
+    end: usize,
+}
+
+/// Returns the tokens of `text` without its comments, or `None` if it cannot be scanned.
+fn scan_words(text: &str) -> Option<Vec<ScannedWord<'_>>> {
+    let scanned = pg_query::scan(text).ok()?;
+    let mut words = Vec::new();
+    for token in &scanned.tokens {
+        if matches!(token.token(), Token::SqlComment | Token::CComment) {
+            continue;
+        }
+        let start = usize::try_from(token.start).ok()?;
+        let end = usize::try_from(token.end).ok()?;
+        words.push(ScannedWord { token: token.token(), text: text.get(start..end)?, end });
+    }
+    Some(words)
 }
 
 #[cfg(test)]

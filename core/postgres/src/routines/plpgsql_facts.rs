@@ -94,38 +94,29 @@ impl CodeTracker {
         }
 
         let body = plpgsql::parse(text, arguments)?;
-        self.with_body_analyzer(
-            names,
-            false,
-            |below| {
-                let is_new = |name: &&String| given.iter().all(|entry| entry.alias != **name);
-                let mut entries: Vec<RangeEntry> = body
-                    .variables
-                    .iter()
-                    .filter(is_new)
-                    .map(|name| RangeEntry::derived(name))
-                    .collect();
-                entries.extend(given.iter().cloned());
-                entries.iter_mut().for_each(|entry| entry.unqualified = false);
+        let mut entries = Vec::new();
+        for name in &body.variables {
+            if given.iter().all(|entry| entry.alias != *name) {
+                entries.push(RangeEntry::derived(name));
+            }
+        }
+        entries.extend(given.iter().cloned());
+        for entry in &mut entries {
+            entry.unqualified = false;
+        }
 
-                let variables = body.variables.iter().cloned().collect();
-                entries.push(RangeEntry {
-                    source: RangeSource::Known(variables),
-                    ..RangeEntry::derived("")
-                });
+        // An unqualified name can mean a variable, but not one of its fields.
+        let variables = body.variables.iter().cloned().collect();
+        entries
+            .push(RangeEntry { source: RangeSource::Known(variables), ..RangeEntry::derived("") });
+        let entries = entries.into_iter().map(Rc::new).collect();
+        let scope = QueryLevel { entries, has_variables: true, ..QueryLevel::default() };
 
-                let entries = entries.into_iter().map(Rc::new).collect();
-                below.resolver.levels.push(QueryLevel {
-                    entries,
-                    has_variables: true,
-                    ..QueryLevel::default()
-                });
-
-                below.code.record_words_as_types(text, &below.resolver);
-                body.fragments.iter().all(|piece| below.analyze_fragment(piece))
-            },
-            resolver,
-            script,
-        )
+        let analyze_body = |analyzer: &mut Analyzer<'_>| {
+            analyzer.resolver.levels.push(scope);
+            analyzer.code.record_words_as_types(text, &analyzer.resolver);
+            body.fragments.iter().all(|fragment| analyzer.analyze_fragment(fragment))
+        };
+        self.with_body_analyzer(names, false, analyze_body, resolver, script)
     }
 }

@@ -24,30 +24,33 @@ impl WriteEvents {
 
     /// Returns the ways in which a statement itself writes its tables.
     pub(crate) fn from_facts(facts: &StatementFacts, catalog: &Catalog) -> Self {
-        let bits = |kind: &K| match kind {
-            K::Select | K::Notify | K::Transaction => 0,
-            K::Insert | K::CopyIn if !facts.rows.upserts => INSERT,
-            K::Insert => INSERT | UPDATE,
-            K::Update => UPDATE,
-            K::Delete => DELETE,
-            K::Truncate => TRUNCATE,
-            _ => u8::MAX,
-        };
-
         // A view or a rule can turn one write into another.
-        let is_table = |oid| {
-            catalog.relation_by_oid(oid).is_some_and(|it| it.definition.is_none())
-                && catalog.relation_hooks(oid).all(|it| it.event != HookEvent::Rule)
-        };
-        if !facts.writes.iter().all(|it| is_table(it.oid)) {
-            return Self::ANY;
+        for write in &facts.writes {
+            let is_table = catalog
+                .relation_by_oid(write.oid)
+                .is_some_and(|relation| relation.definition.is_none());
+            if !is_table
+                || catalog.relation_hooks(write.oid).any(|hook| hook.event == HookEvent::Rule)
+            {
+                return Self::ANY;
+            }
         }
 
-        let columns = facts.writes.iter().flat_map(|it| &it.columns).cloned().collect();
-        Self {
-            kinds: facts.kinds.iter().map(bits).fold(0, |all, one| all | one),
-            columns: Some(columns),
+        let mut kinds = 0;
+        for kind in &facts.kinds {
+            kinds |= match kind {
+                K::Select | K::Notify | K::Transaction => 0,
+                K::Insert | K::CopyIn if !facts.rows.upserts => INSERT,
+                K::Insert => INSERT | UPDATE,
+                K::Update => UPDATE,
+                K::Delete => DELETE,
+                K::Truncate => TRUNCATE,
+                _ => u8::MAX,
+            };
         }
+
+        let columns = facts.writes.iter().flat_map(|write| &write.columns).cloned().collect();
+        Self { kinds, columns: Some(columns) }
     }
 
     /// Returns true if the write changes existing rows, which foreign keys may refer to.
@@ -85,32 +88,31 @@ impl WriteEvents {
 
     /// Returns false if `hook` is a trigger that the write cannot fire.
     pub(crate) fn can_fire(&self, hook: &RelationHook, catalog: &Catalog) -> bool {
-        let (Some(table), HookEvent::Trigger) =
-            (catalog.relation_by_oid(hook.relation), hook.event)
-        else {
+        if hook.event != HookEvent::Trigger {
+            return true;
+        }
+        let Some(table) = catalog.relation_by_oid(hook.relation) else { return true };
+
+        let write_kinds =
+            self.with_partition_moves(table).kinds & (INSERT | DELETE | UPDATE | TRUNCATE);
+        let may_be_written = |number: &i16| {
+            let Some(written) = &self.columns else { return true };
+            let column = table.columns.iter().find(|column| column.number == *number);
+            column.is_none_or(|column| column.generated || written.contains(&column.name))
+        };
+        let fires = |trigger: &TriggerEvents| match trigger.kinds & write_kinds {
+            0 => false,
+            UPDATE => trigger.columns.is_empty() || trigger.columns.iter().any(may_be_written),
+            _ => true,
+        };
+
+        let Some(table_triggers) = catalog.implicit_code().triggers.get(&hook.relation) else {
             return true;
         };
-
-        let kinds = self.with_partition_moves(table).kinds;
-        let is_written = |number: &i16| {
-            let column = table.columns.iter().find(|it| it.number == *number);
-            column
-                .zip(self.columns.as_ref())
-                .is_none_or(|(it, written)| it.generated || written.contains(&it.name))
-        };
-        let fires = |trigger: &TriggerEvents| match trigger.kinds
-            & kinds
-            & (INSERT | DELETE | UPDATE | TRUNCATE)
-        {
-            UPDATE => trigger.columns.is_empty() || trigger.columns.iter().any(is_written),
-            common => common != 0,
-        };
-
-        let all = catalog.implicit_code().triggers.get(&hook.relation).into_iter().flatten();
+        let mut triggers =
+            table_triggers.iter().filter(|trigger| trigger.function == hook.function).peekable();
         // A function in a trigger's condition is not listed.
-        all.filter(|it| it.function == hook.function)
-            .map(fires)
-            .reduce(|any, one| any || one)
-            .unwrap_or(true)
+        let is_unlisted = triggers.peek().is_none();
+        is_unlisted || triggers.any(fires)
     }
 }

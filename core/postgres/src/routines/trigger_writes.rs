@@ -256,17 +256,20 @@ fn collect_effects<'c>(
     while let Some(call) = calls.pop() {
         let CodeCall { function, relation, is_deferrable, .. } = call;
         // The partitions of a table share its triggers.
-        let table = relation.map(|it| *it.parents.first().unwrap_or(&it.oid));
-        if !seen.insert((function.oid, table, call.arguments, is_deferrable)) {
+        let table_oid = relation.map(|table| *table.parents.first().unwrap_or(&table.oid));
+        if !seen.insert((function.oid, table_oid, call.arguments, is_deferrable)) {
             continue;
         }
 
         body_count += 1;
         let body = catalog.function_body(function.oid).and_then(|body| body.body.as_deref());
         let depth = body.and_then(|text| limits::check_and_estimate_depth(text).ok());
-        let (Some(text), Some(depth), ..=BODIES_MAX) = (body, depth, body_count) else {
-            effects.is_unmeasurable |= is_deferrable;
-            continue;
+        let (text, depth) = match (body, depth) {
+            (Some(text), Some(depth)) if body_count <= BODIES_MAX => (text, depth),
+            _ => {
+                effects.is_unmeasurable |= is_deferrable;
+                continue;
+            }
         };
         if !parse::fits_on_stack(depth) {
             return None;
@@ -283,34 +286,23 @@ fn collect_effects<'c>(
         let may_change_rows = facts.as_ref().is_none_or(changes_existing_rows);
         effects.is_unmeasurable |=
             facts.as_ref().is_some_and(truncates_table) || (is_deferrable && may_change_rows);
-        let found: Vec<(u32, BTreeSet<String>)> = match facts {
+        if let Some(facts) = &facts {
+            let callees =
+                facts.functions.iter().flat_map(|name| user_functions_named(catalog, name));
+            calls.extend(callees.map(|function| CodeCall { function, ..call }));
+        }
+
+        let writes: Vec<(u32, BTreeSet<String>)> = match facts {
             Some(facts) => {
-                let called =
-                    facts.functions.iter().flat_map(|name| user_functions_named(catalog, name));
-                calls.extend(called.map(|function| CodeCall { function, ..call }));
                 facts.writes.into_iter().map(|write| (write.oid, write.columns)).collect()
             }
             None => guess_writes_from_words(call, text, catalog),
         };
-
-        for (oid, columns) in found {
+        for (oid, columns) in writes {
             effects.is_unmeasurable |= has_foreign_rows(catalog, oid);
-            if is_deferrable {
-                effects.is_unmeasurable |=
-                    catalog.relation_hooks(oid).any(|it| it.event == HookEvent::Rule);
-                calls.extend(
-                    functions_of_expressions(catalog, oid)
-                        .map(|function| CodeCall { function, ..call }),
-                );
-            }
-
-            let reached = add_fk_cascade_targets(catalog, relation_and_descendants(catalog, oid));
-            let fired =
-                reached.into_iter().flat_map(|oid| fired_triggers(catalog, oid, WriteEvents::ANY));
-            calls.extend(fired.map(|next| CodeCall {
-                is_deferrable: is_deferrable || next.is_deferrable,
-                ..next
-            }));
+            effects.is_unmeasurable |= is_deferrable
+                && catalog.relation_hooks(oid).any(|hook| hook.event == HookEvent::Rule);
+            add_calls_caused_by_write(catalog, oid, call, &mut calls);
             effects.writes.entry(oid).or_default().extend(columns);
         }
     }
@@ -428,4 +420,26 @@ fn guess_writes_from_words(
         Some((relation.oid, BTreeSet::from([column.name.clone()])))
     });
     named.collect()
+}
+
+/// Adds the code that runs when `writer` writes to relation `oid`.
+fn add_calls_caused_by_write<'c>(
+    catalog: &'c Catalog,
+    oid: u32,
+    writer: CodeCall<'c>,
+    calls: &mut Vec<CodeCall<'c>>,
+) {
+    if writer.is_deferrable {
+        for function in functions_of_expressions(catalog, oid) {
+            calls.push(CodeCall { function, ..writer });
+        }
+    }
+
+    let written_oids = relation_and_descendants(catalog, oid);
+    for reached_oid in add_fk_cascade_targets(catalog, written_oids) {
+        for trigger in fired_triggers(catalog, reached_oid, WriteEvents::ANY) {
+            let is_deferrable = writer.is_deferrable || trigger.is_deferrable;
+            calls.push(CodeCall { is_deferrable, ..trigger });
+        }
+    }
 }

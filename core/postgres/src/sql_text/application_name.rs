@@ -29,32 +29,9 @@ impl Analysis {
         label: &LabelText,
     ) -> Result<Option<String>, OpaqueReason> {
         parse::with_enough_stack(&self.text, 0, || {
-            let mut tree = parse::parse(&qualify::insert_qualifiers(&self.text, &self.qualifiers))?;
-            let mut walk = Analyzer::new(catalog, names, None);
-            let mut changed = false;
-            for raw in &mut tree.stmts {
-                let Some(statement) = raw.stmt.as_deref_mut() else { continue };
-                match statement.node.as_mut() {
-                    Some(NodeEnum::VariableSetStmt(set)) if is_application_name(set) => {
-                        changed |= prepend_label(set, label)?;
-                    }
-                    _ => walk.analyze_statement(statement),
-                }
-            }
-
-            if walk.collector.facts.settings.contains(APPLICATION_NAME) {
-                return Err(unsupported_change_error());
-            }
-            if !changed {
-                return Ok(Some(None));
-            }
-
-            let unprintable = |r: &&OpaqueReason| matches!(r, OpaqueReason::Syntax(_));
-            if let Some(reason) = walk.collector.facts.opaque.iter().find(unprintable) {
-                return Err(reason.clone());
-            }
-
-            parse::print(tree).map(|text| Some(Some(text)))
+            let qualified = qualify::insert_qualifiers(&self.text, &self.qualifiers);
+            let labelled = label_application_names(&qualified, catalog, names, label)?;
+            Ok(Some(labelled))
         })
     }
 }
@@ -80,4 +57,39 @@ fn prepend_label(set: &mut pb::VariableSetStmt, label: &LabelText) -> Result<boo
         }
         _ => Err(unsupported_change_error()),
     }
+}
+
+/// Returns `text` with `label` in front of each name that it sets, or `None` if nothing changes.
+fn label_application_names(
+    text: &str,
+    catalog: &Catalog,
+    names: &NameContext,
+    label: &LabelText,
+) -> Result<Option<String>, OpaqueReason> {
+    let mut tree = parse::parse(text)?;
+    let mut walk = Analyzer::new(catalog, names, None);
+    let mut is_changed = false;
+    for raw in &mut tree.stmts {
+        let Some(statement) = raw.stmt.as_deref_mut() else { continue };
+        match statement.node.as_mut() {
+            Some(NodeEnum::VariableSetStmt(set)) if is_application_name(set) => {
+                is_changed |= prepend_label(set, label)?;
+            }
+            _ => walk.analyze_statement(statement),
+        }
+    }
+
+    let facts = &walk.collector.facts;
+    if facts.settings.contains(APPLICATION_NAME) {
+        return Err(unsupported_change_error());
+    }
+    if !is_changed {
+        return Ok(None);
+    }
+
+    let is_unprintable = |reason: &&OpaqueReason| matches!(reason, OpaqueReason::Syntax(_));
+    if let Some(reason) = facts.opaque.iter().find(is_unprintable) {
+        return Err(reason.clone());
+    }
+    parse::print(tree).map(Some)
 }

@@ -24,9 +24,10 @@ pub fn to_ascii_sql(text: &str) -> Option<String> {
 
 fn escape_non_ascii(text: &str) -> Option<String> {
     let tokens = pg_query::scan_tokens(text).ok()?;
+    let kind_at = |index: usize| tokens.get(index).map(ScanToken::token);
     let mut out = String::with_capacity(text.len() * 2);
-    let mut done = 0;
-    for (place, token) in tokens.iter().enumerate() {
+    let mut copied_until = 0;
+    for (index, token) in tokens.iter().enumerate() {
         let start = usize::try_from(token.start).ok()?;
         let end = usize::try_from(token.end).ok()?;
         let piece = text.get(start..end)?;
@@ -34,40 +35,51 @@ fn escape_non_ascii(text: &str) -> Option<String> {
             continue;
         }
 
-        out.push_str(text.get(done..start).filter(|between| between.is_ascii())?);
-        done = end;
-
-        let is = |token: &ScanToken, kind: Token| token.token == kind as i32;
-        if is(token, Token::SqlComment) || is(token, Token::CComment) {
-            write_comment_as_ascii(piece, &mut out);
-        } else if is(token, Token::Sconst) {
-            if out.ends_with(['n', 'N'])
-                && place > 0
-                && tokens.get(place - 1).is_some_and(|t| is(t, Token::Nchar))
-            {
-                // `N'…'`: the letter belongs to the quote, and is a name without it.
-                out.truncate(out.len() - 1);
-                out.push_str("nchar");
-            }
-            // The preceding character may be a letter: `date'…'`.
-            out.push_str(" E'");
-            write_escape_string_body(piece, &mut out)?;
-            out.push('\'');
-        } else if is(token, Token::Ident) {
-            out.push_str(" U&\"");
-            write_unicode_identifier(piece, &mut out)?;
-            out.push('"');
-        } else if is(token, Token::Usconst) || is(token, Token::Uident) {
-            if tokens.get(place + 1).is_some_and(|next| is(next, Token::Uescape)) {
-                return None;
-            }
-            piece.chars().for_each(|c| write_unicode_char(c, &mut out));
-        } else {
+        let before_token = text.get(copied_until..start)?;
+        if !before_token.is_ascii() {
             return None;
+        }
+        out.push_str(before_token);
+        copied_until = end;
+
+        match token.token() {
+            Token::SqlComment | Token::CComment => {
+                write_comment_as_ascii(piece, &mut out);
+            }
+            Token::Sconst => {
+                let follows_nchar = index > 0 && kind_at(index - 1) == Some(Token::Nchar);
+                if follows_nchar && out.ends_with(['n', 'N']) {
+                    // `N'…'`: the letter belongs to the quote, and is a name without it.
+                    out.truncate(out.len() - 1);
+                    out.push_str("nchar");
+                }
+                // The preceding character may be a letter: `date'…'`.
+                out.push_str(" E'");
+                write_escape_string_body(piece, &mut out)?;
+                out.push('\'');
+            }
+            Token::Ident => {
+                out.push_str(" U&\"");
+                write_unicode_identifier(piece, &mut out)?;
+                out.push('"');
+            }
+            Token::Usconst | Token::Uident => {
+                if kind_at(index + 1) == Some(Token::Uescape) {
+                    return None;
+                }
+                for character in piece.chars() {
+                    write_unicode_char(character, &mut out);
+                }
+            }
+            _ => return None,
         }
     }
 
-    out.push_str(text.get(done..).filter(|rest| rest.is_ascii())?);
+    let rest = text.get(copied_until..)?;
+    if !rest.is_ascii() {
+        return None;
+    }
+    out.push_str(rest);
     Some(out)
 }
 
@@ -116,22 +128,30 @@ fn write_escaped_char(character: char, out: &mut String) {
 
 /// Writes a string constant of any form as the contents of `E''`.
 fn write_escape_string_body(piece: &str, out: &mut String) -> Option<()> {
-    if piece.starts_with('$') {
-        let tag = piece.get(..=piece.get(1..)?.find('$')? + 1)?;
-        let inside = piece.strip_prefix(tag)?.strip_suffix(tag)?;
-        inside.chars().for_each(|character| write_escaped_char(character, out));
+    if let Some(after_dollar) = piece.strip_prefix('$') {
+        let tag_length = after_dollar.find('$')? + "$$".len();
+        let tag = piece.get(..tag_length)?;
+        let contents = piece.strip_prefix(tag)?.strip_suffix(tag)?;
+        for character in contents.chars() {
+            write_escaped_char(character, out);
+        }
         return Some(());
     }
 
-    let quotes_by_backslash = piece.starts_with(['e', 'E']);
-    let mut rest = piece.get(piece.find('\'')? + 1..)?.chars().peekable();
+    let has_backslash_escapes = piece.starts_with(['e', 'E']);
+    let (_, after_quote) = piece.split_once('\'')?;
+    let mut rest = after_quote.chars().peekable();
     while let Some(character) = rest.next() {
         match character {
-            '\\' if quotes_by_backslash => match rest.next()? {
-                // It stands for itself.
-                next if !next.is_ascii() => write_escaped_char(next, out),
-                next => out.extend(['\\', next]),
-            },
+            '\\' if has_backslash_escapes => {
+                let escaped = rest.next()?;
+                if escaped.is_ascii() {
+                    out.extend(['\\', escaped]);
+                } else {
+                    // It stands for itself.
+                    write_escaped_char(escaped, out);
+                }
+            }
             '\'' if rest.peek() == Some(&'\'') => {
                 rest.next();
                 out.push_str("''");

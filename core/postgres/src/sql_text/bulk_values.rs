@@ -56,29 +56,33 @@ pub(crate) fn dedup_values_rows_by_shape(text: &str) -> Option<String> {
     }
 
     let bytes = text.as_bytes();
-    let list = first_row_offset(bytes)?;
-    let mut out = text.get(..list)?.to_owned();
-    let mut at = list;
-    let mut kept = 0;
-    let mut seen = HashSet::new();
+    let list_start = first_row_offset(bytes)?;
+    let mut out = text.get(..list_start)?.to_owned();
+    let mut row_start = list_start;
+    let mut kept_rows = 0;
+    let mut seen_shapes = HashSet::new();
 
     loop {
-        let (end, looks) = scan_row(bytes, at)?;
-        if seen.insert(looks) || kept < RETAINED_ROWS_MIN {
-            kept += 1;
-            if out.len() > list {
+        let (row_end, shape) = scan_row(bytes, row_start)?;
+        let is_new_shape = seen_shapes.insert(shape);
+        if is_new_shape || kept_rows < RETAINED_ROWS_MIN {
+            kept_rows += 1;
+            if out.len() > list_start {
                 out.push(',');
             }
-            out.push_str(text.get(at..end)?);
+            out.push_str(text.get(row_start..row_end)?);
         }
 
-        let next = skip_space(bytes, end);
-        if bytes.get(next) != Some(&b',') {
-            out.push_str(text.get(end..)?);
-            return (out.len() < text.len()).then_some(out);
+        let separator_at = skip_space(bytes, row_end);
+        if bytes.get(separator_at) != Some(&b',') {
+            out.push_str(text.get(row_end..)?);
+            break;
         }
-        at = skip_space(bytes, next + 1);
+        row_start = skip_space(bytes, separator_at + 1);
     }
+
+    let is_shorter = out.len() < text.len();
+    is_shorter.then_some(out)
 }
 
 fn skip_space(text: &[u8], from: usize) -> usize {

@@ -14,34 +14,41 @@ pub fn convert_to_escape_strings(text: &str) -> Option<String> {
         return None;
     }
 
+    let tokens = pg_query::scan_tokens(text).ok()?;
+    let would_absorb_prefix =
+        |last: char| last.is_alphanumeric() || !last.is_ascii() || "_$.".contains(last);
     let mut out = String::new();
-    let mut copied = 0;
-    let mut national_end = None;
-    for token in pg_query::scan_tokens(text).ok()? {
+    let mut copied_until = 0;
+    let mut national_prefix_end = None;
+    for token in tokens {
         let start = usize::try_from(token.start).ok()?;
         let end = usize::try_from(token.end).ok()?;
         let written = text.get(start..end)?;
-        if token.token() == Token::Sconst && written.starts_with('\'') && written.contains('\\') {
-            out.push_str(text.get(copied..start)?);
+        let is_plain_string = token.token() == Token::Sconst && written.starts_with('\'');
+        if is_plain_string && written.contains('\\') {
+            out.push_str(text.get(copied_until..start)?);
             // The letter of `N'…'` stands for a type name.
-            if national_end == Some(start) {
+            if national_prefix_end == Some(start) {
                 out.push_str("char");
             }
-            if out.ends_with(|last: char| {
-                last.is_alphanumeric() || !last.is_ascii() || "_$.".contains(last)
-            }) {
+            if out.ends_with(would_absorb_prefix) {
                 out.push(' ');
             }
 
             out.push('E');
             out.push_str(&written.replace('\\', "\\\\"));
-            copied = end;
+            copied_until = end;
         }
 
-        national_end = (token.token() == Token::Nchar && written.len() == 1).then_some(end);
+        let is_national_prefix = token.token() == Token::Nchar && written.len() == 1;
+        national_prefix_end = is_national_prefix.then_some(end);
     }
 
-    (copied > 0).then(|| out + text.get(copied..).unwrap_or_default())
+    if copied_until == 0 {
+        return None;
+    }
+    out.push_str(text.get(copied_until..).unwrap_or_default());
+    Some(out)
 }
 
 #[cfg(test)]

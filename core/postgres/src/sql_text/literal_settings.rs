@@ -63,26 +63,38 @@ fn parse_set_config(words: Words<'_>) -> Option<(Words<'_>, Words<'_>)> {
 #[must_use]
 pub fn may_depend_on_date_order(text: &str, values: &[String]) -> bool {
     let Some(words) = normalized_words(text) else { return true };
+    let has_values = !values.is_empty();
 
-    let is_ambiguous = |word: &String| {
-        let numbers: Vec<usize> =
-            word.split(|c: char| !c.is_ascii_digit()).map(str::len).filter(|it| *it > 0).collect();
-        let is_clear = word.starts_with('\'')
-            && !word.contains('\n')
-            && matches!(numbers[..], [] | [_] | [4, ..]);
-        let is_bound = !values.is_empty() && !word.ends_with('$');
-        (word.starts_with('$') && !is_bound) || (word.ends_with('\'') && !is_clear)
-    };
+    values.iter().any(|value| may_be_ambiguous_date(&format!("'{value}'"), has_values))
+        || words.iter().any(|word| may_be_ambiguous_date(word, has_values))
+        || words.windows(2).any(may_convert_to_date)
+}
 
-    let converts = |pair: &[String]| match pair {
+/// Returns true if `word` may be a date whose meaning depends on the order of its fields.
+fn may_be_ambiguous_date(word: &str, has_bind_values: bool) -> bool {
+    let is_known_parameter = has_bind_values && !word.ends_with('$');
+    if word.starts_with('$') && !is_known_parameter {
+        return true;
+    }
+    if !word.ends_with('\'') {
+        return false;
+    }
+
+    let numbers = word.split(|c: char| !c.is_ascii_digit()).filter(|digits| !digits.is_empty());
+    let digit_counts: Vec<usize> = numbers.map(str::len).collect();
+    let is_plain_string = word.starts_with('\'') && !word.contains('\n');
+    // A single number has no order, and a date that starts with the year has only one.
+    let has_clear_order = matches!(digit_counts[..], [] | [_] | [4, ..]);
+    !is_plain_string || !has_clear_order
+}
+
+/// Returns true if two adjacent words start a cast or a call that may read a date.
+fn may_convert_to_date(pair: &[String]) -> bool {
+    match pair {
         [value, cast] if cast == "::" => !value.starts_with(['\'', '$']),
-        [name, open] if open == "(" => {
-            ["cast", "date", "timestamp", "json", "xml", "range"].iter().any(|it| name.contains(it))
-        }
+        [name, open] if open == "(" => ["cast", "date", "timestamp", "json", "xml", "range"]
+            .iter()
+            .any(|part| name.contains(part)),
         _ => false,
-    };
-
-    values.iter().any(|it| is_ambiguous(&format!("'{it}'")))
-        || words.iter().any(is_ambiguous)
-        || words.windows(2).any(converts)
+    }
 }

@@ -39,26 +39,26 @@ pub fn normalize_statements(text: &str) -> Result<Vec<NormalizedStatement>, Norm
 
     let ranges = parse::with_enough_stack(text, 0, || {
         let tree = parse::parse(text)?;
-        let range = |start: i32, bytes: i32| {
-            let start = usize::try_from(start).unwrap_or_default();
-            match usize::try_from(bytes) {
-                // The last one goes to the end.
-                Ok(0) | Err(_) => start..text.len(),
-                Ok(bytes) => start..start + bytes,
-            }
-        };
-        Ok(Some(tree.stmts.iter().map(|s| range(s.stmt_location, s.stmt_len)).collect::<Vec<_>>()))
+        let mut ranges = Vec::with_capacity(tree.stmts.len());
+        for statement in &tree.stmts {
+            let start = usize::try_from(statement.stmt_location).unwrap_or_default();
+            let length = usize::try_from(statement.stmt_len).unwrap_or_default();
+            // The last one goes to the end.
+            let end = if length == 0 { text.len() } else { start + length };
+            ranges.push(start..end);
+        }
+        Ok(Some(ranges))
     });
     let ranges = ranges.map_err(NormalizeError::Parser)?;
 
     let tokens =
         pg_query::scan_tokens(text).map_err(|error| NormalizeError::Scanner(error.to_string()))?;
     let mut tokens = tokens.iter().peekable();
-    let mut found = Vec::with_capacity(ranges.len());
+    let mut statements = Vec::with_capacity(ranges.len());
     for range in ranges {
         let mut words = String::new();
-        let mut first = None;
-        let mut last = range.start;
+        let mut words_start = None;
+        let mut words_end = range.start;
         while let Some(token) = tokens.next_if(|token| location_to_offset(token.start) < range.end)
         {
             let start = location_to_offset(token.start);
@@ -70,15 +70,19 @@ pub fn normalize_statements(text: &str) -> Result<Vec<NormalizedStatement>, Norm
 
             words.push_str(text.get(start..end).unwrap_or_default());
             words.push('\0');
-            first.get_or_insert(start);
-            last = end;
+            words_start.get_or_insert(start);
+            words_end = end;
         }
 
-        let start = first.unwrap_or(range.start);
-        found.push(NormalizedStatement { range: start..last, range_with_comments: range, words });
+        let words_range = words_start.unwrap_or(range.start)..words_end;
+        statements.push(NormalizedStatement {
+            range: words_range,
+            range_with_comments: range,
+            words,
+        });
     }
 
-    Ok(found)
+    Ok(statements)
 }
 
 /// Returns false if every statement of `text` answers with nothing but a command tag or an error.

@@ -86,24 +86,29 @@ impl StatementShape {
 /// Returns the length of the first token, and its class if it is a literal. Returns `None` if the token is not plain.
 #[inline]
 fn scan_token(text: &[u8]) -> Option<(usize, Option<LiteralClass>)> {
-    let word = |from: usize| text.iter().skip(from).take_while(|byte| is_word_byte(**byte)).count();
+    let word_length =
+        |from: usize| text.iter().skip(from).take_while(|byte| is_word_byte(**byte)).count();
     match text {
         [first, ..] if is_word_byte(*first) => {
-            let length = word(0);
+            let length = word_length(0);
             // `E'…'`, `B'…'` and the like have other rules.
-            let is_prefix = text.get(length) == Some(&b'\'');
-            let class = if first.is_ascii_digit() {
-                text.get(..length).and_then(classify_number)
-            } else {
-                None
-            };
-            (!is_prefix).then_some((length, class))
+            if text.get(length) == Some(&b'\'') {
+                return None;
+            }
+            if !first.is_ascii_digit() {
+                return Some((length, None));
+            }
+            let class = text.get(..length).and_then(classify_number);
+            Some((length, class))
         }
-        [b'\'', ..] => Some((quoted_length(text)?, Some(LiteralClass::String))),
-        [b'"', ..] => Some((quoted_length(text)?, None)),
+        [b'\'', ..] => quoted_length(text).map(|length| (length, Some(LiteralClass::String))),
+        [b'"', ..] => quoted_length(text).map(|length| (length, None)),
         [b'$', b'0'..=b'9', ..] => {
-            let length = 1 + word(1);
-            (text.get(length) != Some(&b'\'')).then_some((length, None))
+            let length = 1 + word_length(1);
+            if text.get(length) == Some(&b'\'') {
+                return None;
+            }
+            Some((length, None))
         }
         [b'-', b'-', ..] => None,
         [b' ' | b'\n' | b'\r' | b'\t' | b',' | b'(' | b')' | b';' | b':', ..]
@@ -172,25 +177,28 @@ impl ShapeTemplate {
         probe: impl FnOnce(&str) -> Option<Option<String>>,
     ) -> Option<Self> {
         let mut shape = StatementShape::default();
-        let operands = shape
-            .scan(text.as_bytes())
-            .then(|| operands::find_literal_operand_offsets(text, assignments))?;
+        if !shape.scan(text.as_bytes()) {
+            return None;
+        }
+        let operands = operands::find_literal_operand_offsets(text, assignments);
 
         let mut fixed_literals = Vec::new();
         let mut markers = Vec::new();
-        let mut marked = String::new();
-        let mut copied = 0;
-        for (n, (class, range)) in shape.literals.iter().enumerate() {
+        let mut marked_text = String::new();
+        let mut copied_until = 0;
+        for (index, (class, range)) in shape.literals.iter().enumerate() {
             if operands.contains(&range.start) {
-                marked.push_str(text.get(copied..range.start)?);
-                marked.push_str(&class.marker_literal(n));
-                markers.push((class.marker_literal(n), n));
-                copied = range.end;
+                let marker = class.marker_literal(index);
+                marked_text.push_str(text.get(copied_until..range.start)?);
+                marked_text.push_str(&marker);
+                markers.push((marker, index));
+                copied_until = range.end;
             } else {
-                fixed_literals.push((n, text.get(range.clone())?.into()));
+                let literal = text.get(range.clone())?;
+                fixed_literals.push((index, literal.into()));
             }
         }
-        marked.push_str(text.get(copied..)?);
+        marked_text.push_str(text.get(copied_until..)?);
 
         let is_taken = |(marker, _): &(String, usize)| {
             text.contains(marker) || rewritten.is_some_and(|sql| sql.contains(marker))
@@ -199,12 +207,19 @@ impl ShapeTemplate {
             return None;
         }
 
-        let rewrite = match probe(&marked)? {
+        let marked_rewrite = probe(&marked_text)?;
+        let rewrite = match marked_rewrite {
             Some(sql) => Some(split_at_markers(&sql, &markers)?),
             None => None,
         };
         let template = Self { fixed_literals, rewrite };
-        (template.apply(&shape, text)?.as_deref() == rewritten).then_some(template)
+
+        // The template must reproduce the rewrite of the statement that it was made from.
+        let reproduced = template.apply(&shape, text)?;
+        if reproduced.as_deref() != rewritten {
+            return None;
+        }
+        Some(template)
     }
 
     /// Returns the rewrite of `text`, which has the template's shape `shape`. The inner `None` means that it is forwarded

@@ -115,63 +115,75 @@ fn leading_value_tokens<'t>(rest: &'t [SqlToken], after: &[SqlToken]) -> Option<
 /// parameters.
 #[must_use]
 pub fn matches_template(template: &str, statement: &str) -> bool {
-    let compare = || {
-        let template = tokenize(template)?;
-        let statement = tokenize(statement)?;
-        let mut expected = template.as_slice();
-        let mut rest = statement.as_slice();
-        let mut values: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
+    let Some(template) = tokenize(template) else { return false };
+    let Some(statement) = tokenize(statement) else { return false };
+    let mut template_rest = template.as_slice();
+    let mut statement_rest = statement.as_slice();
+    let mut parameter_values: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
 
-        while let Some((token, after)) = expected.split_first() {
-            let taken = match token.parameter_number() {
-                Some(number) => {
-                    let words: Vec<&str> =
-                        leading_value_tokens(rest, after)?.iter().map(|it| &*it.word).collect();
-                    // Each use of a parameter must have the same value.
-                    (*values.entry(number).or_insert(words.clone()) == words)
-                        .then_some(words.len())?
-                }
-                None => rest
-                    .first()
-                    .filter(|it| (it.kind, &it.word) == (token.kind, &token.word))
-                    .map(|_| 1)?,
-            };
-            rest = rest.get(taken..)?;
-            expected = after;
+    while let Some((expected, after_expected)) = template_rest.split_first() {
+        template_rest = after_expected;
+        let Some(number) = expected.parameter_number() else {
+            let Some((actual, after_actual)) = statement_rest.split_first() else { return false };
+            if actual.kind != expected.kind || actual.word != expected.word {
+                return false;
+            }
+            statement_rest = after_actual;
+            continue;
+        };
+
+        let Some(value) = leading_value_tokens(statement_rest, template_rest) else { return false };
+        let words: Vec<&str> = value.iter().map(|token| token.word.as_str()).collect();
+        // Each use of a parameter must have the same value.
+        let first_use = parameter_values.entry(number).or_insert_with(|| words.clone());
+        if *first_use != words {
+            return false;
         }
+        let Some(after_value) = statement_rest.get(words.len()..) else { return false };
+        statement_rest = after_value;
+    }
 
-        rest.is_empty().then_some(())
-    };
-    compare().is_some()
+    statement_rest.is_empty()
 }
 
 /// Returns for each token whether it is in a list in which an integer means a column's position.
 fn flag_column_ordinal_contexts(tokens: &[SqlToken]) -> Vec<bool> {
-    const ENDS: [&str; 8] =
+    const LIST_END_WORDS: [&str; 8] =
         ["limit", "offset", "fetch", "for", "having", "returning", "from", "select"];
 
     let mut depth = 0_i32;
-    let mut list = None;
-    let mut before = "";
-    let mut marks = Vec::new();
-    for SqlToken { word, .. } in tokens {
-        depth += i32::from(word == "(") - i32::from(word == ")");
-        list = list.filter(|(at, is_on)| {
-            let has_ended =
-                ENDS.contains(&word.as_str()) && before != "distinct" || *is_on && word == ")";
-            depth > *at || depth == *at && !has_ended
-        });
-
-        if list.is_none()
-            && matches!((before, word.as_str()), ("order" | "group", "by") | ("distinct", "on"))
-        {
-            list = Some((depth, word == "on"));
+    let mut list_depth = None;
+    let mut is_distinct_on = false;
+    let mut previous = "";
+    let mut flags = Vec::new();
+    for token in tokens {
+        let word = token.word.as_str();
+        match word {
+            "(" => depth += 1,
+            ")" => depth -= 1,
+            _ => {}
         }
-        before = word;
-        marks.push(list.is_some());
+
+        // The FROM of IS DISTINCT FROM ends nothing.
+        let is_end_word = LIST_END_WORDS.contains(&word) && previous != "distinct";
+        let ends_list = is_end_word || (is_distinct_on && word == ")");
+        if let Some(start_depth) = list_depth
+            && (depth < start_depth || (depth == start_depth && ends_list))
+        {
+            list_depth = None;
+        }
+
+        let starts_list =
+            matches!((previous, word), ("order" | "group", "by") | ("distinct", "on"));
+        if list_depth.is_none() && starts_list {
+            list_depth = Some(depth);
+            is_distinct_on = word == "on";
+        }
+        previous = word;
+        flags.push(list_depth.is_some());
     }
 
-    marks
+    flags
 }
 
 /// The reason why a template's SQL is invalid.
@@ -252,38 +264,38 @@ pub fn template_key(statement: &str) -> Option<String> {
 /// parameter. A value that is the same in all of them stays a literal.
 #[must_use]
 pub fn suggest_template(statements: &[&str]) -> Option<(String, Vec<String>)> {
-    let all: Vec<Vec<SqlToken>> =
-        statements.iter().map(|it| tokenize(it)).collect::<Option<_>>()?;
-    let first = all.first()?;
+    let tokenized: Vec<Vec<SqlToken>> =
+        statements.iter().map(|statement| tokenize(statement)).collect::<Option<_>>()?;
+    let first = tokenized.first()?;
 
     let mut names = Vec::new();
+    // A parameter is named after the last column before it.
     let mut column = "value";
     let mut edits = Vec::new();
-    for (place, token) in first.iter().enumerate() {
+    for (index, token) in first.iter().enumerate() {
         let is_name = token.word.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
         let is_compared =
-            first.get(place + 1).is_some_and(|next| next.word.starts_with(['=', '<', '>']));
-        column = if is_name && (token.kind == Token::Ident || is_compared) {
-            &token.word
-        } else {
-            column
-        };
+            first.get(index + 1).is_some_and(|next| next.word.starts_with(['=', '<', '>']));
+        if is_name && (token.kind == Token::Ident || is_compared) {
+            column = &token.word;
+        }
 
-        let varies =
-            all.iter().any(|other| other.get(place).is_none_or(|it| it.word != token.word));
+        let varies = tokenized
+            .iter()
+            .any(|tokens| tokens.get(index).is_none_or(|other| other.word != token.word));
         if varies || token.kind == Token::Param {
+            let number = names.len() + 1;
             let is_taken = names.iter().any(|name| name == column);
-            names.push(if is_taken {
-                format!("{column}_{}", names.len() + 1)
-            } else {
-                column.to_owned()
-            });
-            edits.push((token.range.clone(), format!("${}", names.len())));
+            let name = if is_taken { format!("{column}_{number}") } else { column.to_owned() };
+            names.push(name);
+            edits.push((token.range.clone(), format!("${number}")));
         }
     }
 
-    let sql = apply_edits(statements.first()?, edits.into_iter())?;
-    check_template(&sql, names.len()).ok().map(|()| (sql, names))
+    let first_statement = statements.first()?;
+    let sql = apply_edits(first_statement, edits.into_iter())?;
+    check_template(&sql, names.len()).ok()?;
+    Some((sql, names))
 }
 
 #[cfg(test)]

@@ -23,25 +23,16 @@ pub fn annotate_uncommitted_queries<'r>(
     let mut unsure = Vec::new();
 
     for (position, query) in queries.enumerate() {
-        let statements: Vec<String> = normalize_statements(query.text).map_or_else(
-            |_| vec![String::new()],
-            |all| all.into_iter().map(|it| it.words.to_ascii_lowercase()).collect(),
-        );
+        let statements = lowercase_statements(query.text);
+        let has_failed = !query.sqlstate.is_empty();
 
         // The record does not say whether the error came before or after a COMMIT in the middle.
-        if !query.sqlstate.is_empty()
-            && statements
-                .iter()
-                .rev()
-                .skip(1)
-                .any(|it| it.starts_with("commit\0") || it.starts_with("end\0"))
-        {
-            unsure.extend(
-                open.remove(query.session)
-                    .into_iter()
-                    .flat_map(|it| it.queries)
-                    .map(|it| (it, "may have committed")),
-            );
+        if has_failed && commits_before_last_statement(&statements) {
+            if let Some(transaction) = open.remove(query.session) {
+                for earlier in transaction.queries {
+                    unsure.push((earlier, "may have committed"));
+                }
+            }
             unsure.push((position, "failed, part may have committed"));
             continue;
         }
@@ -53,24 +44,20 @@ pub fn annotate_uncommitted_queries<'r>(
                 continue;
             }
 
-            let Some(own) = open.get_mut(query.session) else { continue };
+            let Some(transaction) = open.get_mut(query.session) else { continue };
             match words[..] {
-                ["savepoint", name] => own.savepoints.push((name.to_owned(), own.queries.len())),
-                ["release", .., name] if query.sqlstate.is_empty() => {
-                    let found = own.savepoints.iter().rposition(|it| it.0 == name);
-                    own.savepoints.truncate(found.unwrap_or(usize::MAX));
+                ["savepoint", name] => {
+                    transaction.savepoints.push((name.to_owned(), transaction.queries.len()));
                 }
+                ["release", .., name] if !has_failed => release_savepoint(transaction, name),
                 ["rollback", .., "to" | "savepoint", name] => {
-                    let found = own.savepoints.iter().rposition(|it| it.0 == name);
-                    own.savepoints.truncate(found.map_or(usize::MAX, |it| it + 1));
-                    let kept = found.and(own.savepoints.last()).map_or(0, |it| it.1);
-                    undone.extend(own.queries.drain(kept.min(own.queries.len())..));
+                    roll_back_to_savepoint(transaction, name, &mut undone);
                 }
                 [verb @ ("commit" | "end" | "rollback" | "abort"), ..] => {
                     let commits = matches!(verb, "commit" | "end")
-                        && query.sqlstate.is_empty()
+                        && !has_failed
                         && query.command_tag != "ROLLBACK";
-                    let ended = std::mem::take(own);
+                    let ended = std::mem::take(transaction);
                     if !commits {
                         undone.extend(ended.queries);
                     }
@@ -78,13 +65,51 @@ pub fn annotate_uncommitted_queries<'r>(
                         open.remove(query.session);
                     }
                 }
-                _ => own.queries.extend(query.sqlstate.is_empty().then_some(position)),
+                _ if has_failed => {}
+                _ => transaction.queries.push(position),
             }
         }
     }
 
-    let left_open = open.into_values().flat_map(|it| it.queries).map(|it| (it, "no commit seen"));
-    undone.into_iter().map(|it| (it, "rolled back")).chain(left_open).chain(unsure).collect()
+    let mut remarks = BTreeMap::new();
+    for position in undone {
+        remarks.insert(position, "rolled back");
+    }
+    for position in open.into_values().flat_map(|transaction| transaction.queries) {
+        remarks.insert(position, "no commit seen");
+    }
+    remarks.extend(unsure);
+    remarks
+}
+
+/// Returns the words of each statement in lower case. Text that does not parse is one empty statement.
+fn lowercase_statements(text: &str) -> Vec<String> {
+    let Ok(statements) = normalize_statements(text) else { return vec![String::new()] };
+    statements.iter().map(|statement| statement.words.to_ascii_lowercase()).collect()
+}
+
+/// Returns true if a statement other than the last one is a COMMIT.
+fn commits_before_last_statement(statements: &[String]) -> bool {
+    let Some((_, earlier)) = statements.split_last() else { return false };
+    earlier.iter().any(|words| words.starts_with("commit\0") || words.starts_with("end\0"))
+}
+
+/// Forgets the savepoint `name` and all later ones.
+fn release_savepoint(transaction: &mut OpenTransaction, name: &str) {
+    if let Some(index) = transaction.savepoints.iter().rposition(|(saved, _)| saved == name) {
+        transaction.savepoints.truncate(index);
+    }
+}
+
+/// Moves the queries since the savepoint `name` to `undone`, or all of them if it is unknown.
+fn roll_back_to_savepoint(transaction: &mut OpenTransaction, name: &str, undone: &mut Vec<usize>) {
+    let mut kept_count = 0;
+    if let Some(index) = transaction.savepoints.iter().rposition(|(saved, _)| saved == name) {
+        transaction.savepoints.truncate(index + 1);
+        kept_count = transaction.savepoints.last().map_or(0, |(_, query_count)| *query_count);
+    }
+    let first_undone = kept_count.min(transaction.queries.len());
+    undone.extend(transaction.queries.drain(first_undone..));
 }
 
 #[cfg(test)]

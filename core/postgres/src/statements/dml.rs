@@ -267,55 +267,58 @@ impl Analyzer<'_> {
         self.with_query_level(|walk| {
             walk.analyze_ctes(merge.with_clause.as_mut());
             let Some(relation) = merge.relation.as_ref() else { return };
-            let (found, entry) = walk.collector.resolve_target(
-                relation,
-                &mut walk.resolver,
-                &walk.script,
-                &walk.clause,
-            );
+            let Analyzer { resolver, script, collector, clause, .. } = walk;
+            let (target, entry) = collector.resolve_target(relation, resolver, script, clause);
 
-            let is_temporary = walk.script.is_temporary_target(relation, &walk.resolver);
-            walk.collector.record_merge_extent(
+            let is_temporary = script.is_temporary_target(relation, resolver);
+            collector.record_merge_extent(
                 merge,
-                found.as_ref(),
+                target.as_ref(),
                 &entry,
                 is_temporary,
-                &walk.resolver,
-                &walk.clause,
+                resolver,
+                clause,
             );
 
             // The target's rows are read for matching, whatever the actions are.
-            if let Some(found) = &found {
-                walk.collector.record_read(found, &[], !relation.inh, &walk.resolver, &walk.clause);
+            if let Some(target) = &target {
+                collector.record_read(target, &[], !relation.inh, resolver, clause);
             }
-            walk.resolver.push_entry(entry.clone());
+            resolver.push_entry(entry.clone());
             if let Some(source) = merge.source_relation.as_mut() {
                 walk.analyze_from_item(source);
             }
             merge.join_condition.children(walk);
 
-            let mut columns = Vec::new();
+            let mut written_columns = Vec::new();
             // A WHEN NOT MATCHED clause sees only the source or only the target.
-            let before = walk.resolver.set_partly_visible(true);
-            for clause in &mut merge.merge_when_clauses {
-                let Some(NodeEnum::MergeWhenClause(clause)) = clause.node.as_mut() else {
-                    continue;
-                };
-                let named = assigned_columns(&clause.target_list);
-                let all = named.is_empty();
-                columns.extend(if all { all_columns(found.as_ref()) } else { named });
-                if clause.command_type() == pb::CmdType::CmdUpdate {
-                    let mut set = std::mem::take(&mut clause.target_list);
-                    clause.children(walk);
-                    walk.analyze_set_list(&mut set, found.as_ref(), &entry, &mut merge.with_clause);
-                    clause.target_list = set;
+            let was_partly_visible = walk.resolver.set_partly_visible(true);
+            for when in &mut merge.merge_when_clauses {
+                let Some(NodeEnum::MergeWhenClause(when)) = when.node.as_mut() else { continue };
+                let mut columns = assigned_columns(&when.target_list);
+                if columns.is_empty() {
+                    columns = all_columns(target.as_ref());
+                }
+                written_columns.extend(columns);
+
+                if when.command_type() == pb::CmdType::CmdUpdate {
+                    // The SET list is analysed apart from the rest of the clause.
+                    let mut set_list = std::mem::take(&mut when.target_list);
+                    when.children(walk);
+                    walk.analyze_set_list(
+                        &mut set_list,
+                        target.as_ref(),
+                        &entry,
+                        &mut merge.with_clause,
+                    );
+                    when.target_list = set_list;
                 } else {
-                    clause.children(walk);
+                    when.children(walk);
                 }
             }
-            walk.resolver.set_partly_visible(before);
+            walk.resolver.set_partly_visible(was_partly_visible);
 
-            walk.record_target_write(found.as_ref(), &entry, &columns);
+            walk.record_target_write(target.as_ref(), &entry, &written_columns);
             walk.analyze_returning(merge.returning_clause.as_mut(), &entry);
         });
     }
@@ -356,35 +359,40 @@ impl NameResolver<'_> {
     /// explicit output names, so that masking does not rename them.
     fn expand_returning_stars(&self, clause: &mut pb::ReturningClause, target: &RangeEntry) {
         let RangeSource::Relation { columns: Some(columns), .. } = &target.source else { return };
-        let alone = self
-            .levels
-            .last()
-            .is_some_and(|l| l.entries.iter().filter(|e| e.unqualified).count() == 1);
+        let is_only_entry = self.levels.last().is_some_and(|level| {
+            level.entries.iter().filter(|entry| entry.unqualified).count() == 1
+        });
 
-        let exprs = std::mem::take(&mut clause.exprs);
-        for mut node in exprs {
-            let Some(NodeEnum::ResTarget(result)) = node.node.as_mut() else {
+        let outputs = std::mem::take(&mut clause.exprs);
+        for mut node in outputs {
+            let Some(NodeEnum::ResTarget(output)) = node.node.as_mut() else {
                 clause.exprs.push(node);
                 continue;
             };
-            let fields = match result.val.as_deref().and_then(|v| v.node.as_ref()) {
+            let fields = match output.val.as_deref().and_then(|value| value.node.as_ref()) {
                 Some(NodeEnum::ColumnRef(column)) => parse::strings(&column.fields),
                 _ => Vec::new(),
             };
 
-            match fields.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
-                [.., table, "*"] if *table == target.alias => {
-                    clause.exprs.extend(columns.iter().map(|c| returning_column_node(target, c)));
-                }
-                ["*"] if alone => {
-                    clause.exprs.extend(columns.iter().map(|c| returning_column_node(target, c)));
-                }
-                [.., name] if *name != "*" && result.name.is_empty() => {
-                    result.name = (*name).to_owned();
-                    clause.exprs.push(node);
-                }
-                _ => clause.exprs.push(node),
+            let is_target_star = match fields.as_slice() {
+                [.., table, name] => name == "*" && *table == target.alias,
+                [name] => name == "*" && is_only_entry,
+                [] => false,
+            };
+            if is_target_star {
+                clause
+                    .exprs
+                    .extend(columns.iter().map(|column| returning_column_node(target, column)));
+                continue;
             }
+
+            if let Some(name) = fields.last()
+                && name != "*"
+                && output.name.is_empty()
+            {
+                output.name.clone_from(name);
+            }
+            clause.exprs.push(node);
         }
     }
 }

@@ -52,7 +52,8 @@ impl Analyzer<'_> {
 
         self.with_query_level(|walk| {
             walk.analyze_ctes(select.with_clause.as_mut());
-            let few = std::mem::replace(&mut walk.clause.has_small_limit, has_small_limit(select));
+            let outer_has_small_limit = walk.clause.has_small_limit;
+            walk.clause.has_small_limit = has_small_limit(select);
             if let Some(into) = select.into_clause.as_mut() {
                 walk.collector.record_persisted_rows(true, &walk.clause);
                 walk.record_into_clause(into, false);
@@ -64,23 +65,16 @@ impl Analyzer<'_> {
             // The arms of a set operation are queries of their own.
             select.larg.children(walk);
             select.rarg.children(walk);
-            let around = walk.rewriter.request_system_columns(select);
+            let outer_system_columns = walk.rewriter.request_system_columns(select);
             for item in &mut select.from_clause {
                 walk.analyze_from_item(item);
             }
-            walk.rewriter.system_columns = around;
+            walk.rewriter.system_columns = outer_system_columns;
 
-            walk.rewriter.expand_stars(select, &mut walk.resolver, &mut walk.collector);
-            walk.rewriter.add_key_dependent_group_columns(
-                select,
-                &mut walk.resolver,
-                &mut walk.collector,
-            );
-            walk.rewriter.push_down_filters(
-                &mut select.where_clause,
-                &mut select.from_clause,
-                &walk.resolver,
-            );
+            let Analyzer { rewriter, resolver, collector, .. } = walk;
+            rewriter.expand_stars(select, resolver, collector);
+            rewriter.add_key_dependent_group_columns(select, resolver, collector);
+            rewriter.push_down_filters(&mut select.where_clause, &mut select.from_clause, resolver);
 
             select.values_lists.children(walk);
             select.target_list.children(walk);
@@ -88,20 +82,21 @@ impl Analyzer<'_> {
             select.having_clause.children(walk);
             select.window_clause.children(walk);
 
-            let lists = [&select.distinct_clause, &select.group_clause, &select.sort_clause];
             // In a long chain of set operations, finding the names for every arm would be
             // quadratic.
-            let plain = lists.iter().all(|list| list.is_empty());
-            let names = if plain { Vec::new() } else { output_names::known_output_names(select) }
-                .into_iter()
-                .collect();
+            let needs_names = !select.distinct_clause.is_empty()
+                || !select.group_clause.is_empty()
+                || !select.sort_clause.is_empty();
+            let names =
+                if needs_names { output_names::known_output_names(select) } else { Vec::new() };
+            let names = names.into_iter().collect();
             walk.analyze_sort_items(&mut select.distinct_clause, &names);
             walk.analyze_group_items(&mut select.group_clause, &names);
             walk.analyze_sort_items(&mut select.sort_clause, &names);
 
             select.limit_offset.children(walk);
             select.limit_count.children(walk);
-            walk.clause.has_small_limit = few;
+            walk.clause.has_small_limit = outer_has_small_limit;
         });
     }
 
@@ -221,12 +216,12 @@ impl Analyzer<'_> {
     }
 
     fn analyze_join(&mut self, join: &mut pb::JoinExpr) {
-        let count = |walk: &Self| walk.resolver.levels.last().map_or(0, |l| l.entries.len());
-        let start = count(self);
+        let entry_count = |walk: &Self| walk.resolver.levels.last().map_or(0, |l| l.entries.len());
+        let left_start = entry_count(self);
         if let Some(left) = join.larg.as_mut() {
             self.analyze_from_item(left);
         }
-        let middle = count(self);
+        let right_start = entry_count(self);
         if let Some(right) = join.rarg.as_mut() {
             self.analyze_from_item(right);
         }
@@ -235,17 +230,17 @@ impl Analyzer<'_> {
         if !resolver.charge_budget_for_lookup(collector, rewriter) {
             return;
         }
-        resolver.clear_nullable_tableoids(join.jointype(), start, middle);
+        resolver.clear_nullable_tableoids(join.jointype(), left_start, right_start);
         let entries = resolver.levels.last().map(|l| l.entries.clone()).unwrap_or_default();
-        let left = entries.get(start..middle).unwrap_or_default();
-        let right = entries.get(middle..).unwrap_or_default();
+        let left = entries.get(left_start..right_start).unwrap_or_default();
+        let right = entries.get(right_start..).unwrap_or_default();
 
         let width =
             |side: &[Rc<RangeEntry>]| side.iter().map(|entry| entry.column_count()).sum::<usize>();
-        let natural = if join.is_natural { width(left) * (1 + width(right) / 8) } else { 0 };
-        let using = join.using_clause.len()
-            * entries.iter().map(|entry| entry.lookup_cost()).sum::<usize>();
-        if !resolver.charge_budget(natural + using, collector, rewriter) {
+        let natural_cost = if join.is_natural { width(left) * (1 + width(right) / 8) } else { 0 };
+        let lookup_cost: usize = entries.iter().map(|entry| entry.lookup_cost()).sum();
+        let using_cost = join.using_clause.len() * lookup_cost;
+        if !resolver.charge_budget(natural_cost + using_cost, collector, rewriter) {
             return;
         }
 
@@ -279,7 +274,7 @@ impl Analyzer<'_> {
                 self.record_entry_read(entry, None);
             }
             if let Some(level) = self.resolver.levels.last_mut() {
-                level.entries.truncate(start);
+                level.entries.truncate(left_start);
             }
             self.resolver.push_entry(RangeEntry::derived(&alias.aliasname));
         }
@@ -317,30 +312,27 @@ impl Analyzer<'_> {
 
     /// Analyses a relation in a FROM clause, and returns its replacement, if any.
     fn analyze_from_relation(&mut self, relation: &mut pb::RangeVar) -> Option<NodeEnum> {
-        let Self { resolver, collector, rewriter, .. } = self;
+        let Self { resolver, script, collector, rewriter, clause, .. } = self;
         let (alias, renames) = alias_and_columns(relation.alias.as_ref());
         let alias = alias.to_owned();
-        if !resolver.charge_budget(resolver.ctes.len() / NAMES_PER_BUDGET_UNIT, collector, rewriter)
-        {
+        let cte_lookup_cost = resolver.ctes.len() / NAMES_PER_BUDGET_UNIT;
+        if !resolver.charge_budget(cte_lookup_cost, collector, rewriter) {
             return None;
         }
 
-        let cte = resolver.ctes.iter().rev().find(|cte| cte.0 == relation.relname);
-        if let (true, Some((name, columns))) = (relation.schemaname.is_empty(), cte.cloned()) {
+        let cte = resolver.ctes.iter().rfind(|(name, _)| *name == relation.relname);
+        if relation.schemaname.is_empty()
+            && let Some((name, columns)) = cte.cloned()
+        {
             resolver.charge_budget(columns.len(), collector, rewriter);
             resolver.push_derived_entry(relation.alias.as_ref(), &name, columns);
             return None;
         }
 
+        let resolved = collector.resolve_relation(relation, resolver, script, clause);
         let mut replacement = None;
-        let mut entry = match self.collector.resolve_relation(
-            relation,
-            &mut self.resolver,
-            &self.script,
-            &self.clause,
-        ) {
+        let mut entry = match resolved {
             ResolvedRelation::Relation(found) => {
-                let Self { resolver, collector, clause, .. } = self;
                 let only = !relation.inh;
                 if resolver.is_inside_view() {
                     relation.schemaname.clone_from(&found.schema);
@@ -357,21 +349,21 @@ impl Analyzer<'_> {
                 if self.rewriter.masks.is_none() {
                     self.record_view_reads(found);
                 }
+
+                let mut entry = RangeEntry::relation(self.resolver.catalog, found, &alias, only);
                 // A definition keeps its SQL, so the relation's masked columns are guarded like those of a target.
-                let target = self.rewriter.masks.is_some()
+                entry.target = self.rewriter.masks.is_some()
                     && self.clause.retention.is_inside_definition()
                     && found.kind != RelationKind::View;
-                RangeEntry {
-                    target,
-                    ..RangeEntry::relation(self.resolver.catalog, found, &alias, only)
-                }
+                entry
             }
             ResolvedRelation::System(schema) => {
-                self.rewriter.refuse_masked_system_relation(schema, &relation.relname);
+                rewriter.refuse_masked_system_relation(schema, &relation.relname);
                 RangeEntry::system(schema, &relation.relname, &alias)
             }
             ResolvedRelation::Temporary | ResolvedRelation::Unknown => {
-                RangeEntry::derived(if alias.is_empty() { &relation.relname } else { &alias })
+                let name = if alias.is_empty() { &relation.relname } else { &alias };
+                RangeEntry::derived(name)
             }
         };
 
@@ -407,18 +399,19 @@ impl Analyzer<'_> {
         let masks = rewriter.masks?;
         let only = !relation.inh;
         let masked = mask::effective_column_masks(resolver.catalog, masks, found, only);
+        let is_view = found.kind == RelationKind::View;
 
         // A limited role cannot read every view, so it reads through their definitions.
-        let reaches = found.definition.is_some()
+        let must_follow_definition = found.definition.is_some()
             && !found.is_system()
-            && ((masks.is_for_limited_role() && found.kind == RelationKind::View)
+            && ((masks.is_for_limited_role() && is_view)
                 || resolver.view_exposes_masked(found, masks, code));
-        if masked.is_empty() && !reaches {
+        if masked.is_empty() && !must_follow_definition {
             return None;
         }
 
         if clause.retention.is_inside_definition() {
-            let is_guarded = !reaches && found.kind != RelationKind::View;
+            let is_guarded = !must_follow_definition && !is_view;
             if !is_guarded && !collector.record_ddl_over_masked_columns(found, clause) {
                 let why = "the definition would store its masked data";
                 rewriter.refuse_rewrite(format!("{}.{}: {why}", found.schema, found.name));
@@ -426,50 +419,53 @@ impl Analyzer<'_> {
             return None;
         }
 
-        let stored = found.kind != RelationKind::View;
-        if reaches && stored && resolver.must_refuse_matview(found, masks, code) {
+        if must_follow_definition && !is_view && resolver.must_refuse_matview(found, masks, code) {
             rewriter
                 .refuse_rewrite(format!("{}.{} stores masked values", found.schema, found.name));
             return None;
         }
-        if masked.is_empty() && stored {
+        if masked.is_empty() && !is_view {
             return None;
         }
 
-        if !resolver.charge_budget(found.columns.len() * EMITTED_COLUMN_COST, collector, rewriter) {
+        let cost = found.columns.len() * EMITTED_COLUMN_COST;
+        if !resolver.charge_budget(cost, collector, rewriter) {
             return None;
         }
-        let inner = match (&found.definition, reaches && !stored) {
-            (Some(definition), true) => {
-                let expanded = self.expand_view(found, definition);
-                let select = self.rewriter.ok_or_refuse(expanded)?;
-                Some(if found.row_security { mask::add_security_barrier(select) } else { select })
-            }
-            _ => None,
-        };
+
+        let mut view_query = None;
+        let must_expand = must_follow_definition && is_view;
+        if must_expand && let Some(definition) = &found.definition {
+            let expanded = self.expand_view(found, definition);
+            let select = self.rewriter.ok_or_refuse(expanded)?;
+            let query =
+                if found.row_security { mask::add_security_barrier(select) } else { select };
+            view_query = Some(query);
+        }
 
         let Self { resolver, rewriter, .. } = self;
-        let places = resolver.needed_system_columns(found, rewriter);
+        let system_columns = resolver.needed_system_columns(found, rewriter);
         let computed = masked
             .iter()
             .filter(|(column, mask)| !is_constant(mask) && rewriter.is_column_read(column))
             .map(|(column, _)| column)
             .collect();
-        let named = if resolver.is_inside_view() || found.is_system() {
-            None
-        } else {
-            rewriter.named_columns.as_ref()
+        let selected = match &rewriter.named_columns {
+            Some(named) if !resolver.is_inside_view() && !found.is_system() => {
+                named.columns_needed_from(relation, found)
+            }
+            _ => None,
         };
 
         let source = MaskedSource {
-            selected: named.and_then(|it| it.columns_needed_from(relation, found)),
+            selected,
             relation: found,
             masked: &masked,
             only,
-            system_columns: &places,
+            system_columns: &system_columns,
             computed,
         };
-        let subselect = source.build_subselect(inner, relation);
+        let subselect = source.build_subselect(view_query, relation);
         rewriter.ok_or_refuse(subselect)
     }
 }

@@ -165,41 +165,45 @@ impl FactCollector {
         rewriter: &mut MaskRewriter<'_>,
         clause: &ClauseContext,
     ) {
+        let not_constant = "current_setting with a setting name that is not a constant";
         let Some(name) = args.first_mut() else {
-            let why = "current_setting with a setting name that is not a constant".to_owned();
-            return self.mark_opaque(OpaqueReason::Session(why));
+            self.mark_opaque(OpaqueReason::Session(not_constant.to_owned()));
+            return;
         };
 
-        match constant_setting_name(name) {
-            Some(name) => self.refuse_mask_key_read(&name),
-            // The gateway's own settings are not listed in `pg_settings`.
-            None if resolver.is_pg_settings_name_column_ref(name) => {}
-            // A view or a function body cannot be rewritten.
-            None if clause.in_body || resolver.is_inside_view() || !is_parameter(name) => {
-                let why = "current_setting with a setting name that is not a constant".to_owned();
-                self.mark_opaque(OpaqueReason::Session(why));
-            }
-            None => {
-                self.reads_bound_setting = true;
-                if rewriter.masks.is_some() {
-                    rewriter.is_changed = true;
-                    let value = "($1000000)::pg_catalog.text";
-                    // PostgreSQL folds setting names this way. Other collations have other
-                    // lower-case letters.
-                    let folded = format!("pg_catalog.lower({value} COLLATE pg_catalog.\"C\")");
-                    let text = format!(
-                        "CASE WHEN pg_catalog.starts_with({folded}, '{MASK_KEY_PREFIX}') \
-                         THEN 'writ.hidden' ELSE {value} END"
-                    );
-                    match client_values::fill_placeholders(&text, &[&*name]) {
-                        Some(guarded) => *name = guarded,
-                        None => rewriter.refuse_rewrite(
-                            "cannot check the setting name that is passed to current_setting",
-                        ),
-                    }
-                }
-            }
+        if let Some(constant_name) = constant_setting_name(name) {
+            self.refuse_mask_key_read(&constant_name);
+            return;
         }
+        // The gateway's own settings are not listed in `pg_settings`.
+        if resolver.is_pg_settings_name_column_ref(name) {
+            return;
+        }
+        // A view or a function body cannot be rewritten.
+        if clause.in_body || resolver.is_inside_view() || !is_parameter(name) {
+            self.mark_opaque(OpaqueReason::Session(not_constant.to_owned()));
+            return;
+        }
+
+        self.reads_bound_setting = true;
+        if rewriter.masks.is_none() {
+            return;
+        }
+
+        rewriter.is_changed = true;
+        let value = "($1000000)::pg_catalog.text";
+        // PostgreSQL folds setting names this way. Other collations have other lower-case letters.
+        let folded = format!("pg_catalog.lower({value} COLLATE pg_catalog.\"C\")");
+        let text = format!(
+            "CASE WHEN pg_catalog.starts_with({folded}, '{MASK_KEY_PREFIX}') \
+             THEN 'writ.hidden' ELSE {value} END"
+        );
+        let Some(guarded) = client_values::fill_placeholders(&text, &[&*name]) else {
+            rewriter
+                .refuse_rewrite("cannot check the setting name that is passed to current_setting");
+            return;
+        };
+        *name = guarded;
     }
 
     /// Records a SET that is stored with a role, a database or a function.

@@ -76,29 +76,26 @@ pub(crate) struct SetReturningFinder<'a> {
 
 impl Visitor for SetReturningFinder<'_> {
     fn node(&mut self, node: &mut Node) {
-        match node.node.as_mut() {
-            // A subquery in an expression is one value, or an error.
-            None | Some(NodeEnum::SelectStmt(_)) => {}
-            Some(NodeEnum::ColumnRef(column))
-                if self
-                    .columns
-                    .is_some_and(|known| client_values::is_known_column(column, known)) => {}
-            Some(inner) => {
-                self.may_return_set |= !yields_single_value(inner, self.catalog);
-                if let NodeEnum::FuncCall(call) = inner {
-                    let name = parse::strings(&call.funcname).pop().unwrap_or_default();
-                    let of_users = |f: &writ_model::Function| {
-                        let extension =
-                            self.catalog.function_body(f.oid).and_then(|b| b.extension.as_ref());
-                        f.oid >= FIRST_USER_OID && extension.is_none()
-                    };
-                    let is_one = KNOWN_SCALAR_FUNCTIONS.contains(&name.as_str())
-                        && !self.catalog.functions_named(&name).any(of_users);
-                    self.may_return_set |= !is_one;
-                }
-                self.may_return_set |= visit_node_children(inner, self).is_err();
-            }
+        let Some(inner) = node.node.as_mut() else { return };
+        // A subquery in an expression is one value, or an error.
+        if matches!(inner, NodeEnum::SelectStmt(_)) {
+            return;
         }
+        if let NodeEnum::ColumnRef(column) = inner
+            && let Some(columns) = self.columns
+            && client_values::is_known_column(column, columns)
+        {
+            return;
+        }
+
+        self.may_return_set |= !yields_single_value(inner, self.catalog);
+        if let NodeEnum::FuncCall(call) = inner {
+            let name = parse::strings(&call.funcname).pop().unwrap_or_default();
+            self.may_return_set |= !is_known_scalar_function(&name, self.catalog);
+        }
+
+        let visited = visit_node_children(inner, self);
+        self.may_return_set |= visited.is_err();
     }
 
     fn range_var(&mut self, _: &mut pb::RangeVar) {}
@@ -146,4 +143,14 @@ pub(crate) fn yields_single_value(node: &NodeEnum, catalog: &Catalog) -> bool {
         | N::TypeName(_) => true,
         _ => false,
     }
+}
+
+/// Returns true if `name` is a known scalar function that no user has overloaded.
+fn is_known_scalar_function(name: &str, catalog: &Catalog) -> bool {
+    let is_user_defined = |function: &writ_model::Function| {
+        let extension =
+            catalog.function_body(function.oid).and_then(|body| body.extension.as_ref());
+        function.oid >= FIRST_USER_OID && extension.is_none()
+    };
+    KNOWN_SCALAR_FUNCTIONS.contains(&name) && !catalog.functions_named(name).any(is_user_defined)
 }

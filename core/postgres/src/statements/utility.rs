@@ -151,34 +151,26 @@ impl Analyzer<'_> {
     fn analyze_truncate(&mut self, truncate: &pb::TruncateStmt) {
         let Self { resolver, script, collector, clause, .. } = self;
         let cascades = truncate.behavior() == pb::DropBehavior::DropCascade;
-        if cascades
-            || !script.record_temp_truncate_as_delete(
+        let counts_as_delete = !cascades
+            && script.record_temp_truncate_as_delete(
                 &truncate.relations,
                 resolver,
                 collector,
                 clause,
-            )
-        {
+            );
+        if !counts_as_delete {
             collector.add_kind(Kind::Truncate, clause);
         }
 
         for node in &truncate.relations {
             let Some(NodeEnum::RangeVar(relation)) = &node.node else { continue };
-            match self.collector.resolve_relation(
-                relation,
-                &mut self.resolver,
-                &self.script,
-                &self.clause,
-            ) {
-                ResolvedRelation::Relation(found) => {
-                    self.record_write(found, &all_columns(Some(found)), !relation.inh);
-                    if cascades {
-                        self.record_truncate_cascade(found.oid);
-                    }
-                }
-                ResolvedRelation::Temporary
-                | ResolvedRelation::System(_)
-                | ResolvedRelation::Unknown => {}
+            let Self { resolver, script, collector, clause, .. } = self;
+            let resolved = collector.resolve_relation(relation, resolver, script, clause);
+            let ResolvedRelation::Relation(table) = resolved else { continue };
+
+            self.record_write(table, &all_columns(Some(table)), !relation.inh);
+            if cascades {
+                self.record_truncate_cascade(table.oid);
             }
         }
     }
@@ -205,50 +197,50 @@ impl Analyzer<'_> {
     }
 
     fn analyze_copy(&mut self, copy: &mut pb::CopyStmt) {
-        self.collector.add_kind(
-            match (copy.is_program, copy.filename.is_empty(), copy.is_from) {
-                (true, ..) => Kind::CopyProgram,
-                (false, false, _) => Kind::CopyServerFile,
-                (false, true, true) => Kind::CopyIn,
-                (false, true, false) => Kind::CopyOut,
-            },
-            &self.clause,
-        );
+        let kind = if copy.is_program {
+            Kind::CopyProgram
+        } else if !copy.filename.is_empty() {
+            Kind::CopyServerFile
+        } else if copy.is_from {
+            Kind::CopyIn
+        } else {
+            Kind::CopyOut
+        };
+        self.collector.add_kind(kind, &self.clause);
 
         if let Some(query) = copy.query.as_deref_mut() {
             // A query's own kind adds nothing; a change in it does.
-            return match &mut query.node {
+            match &mut query.node {
                 Some(NodeEnum::SelectStmt(select)) => self.analyze_select(select),
                 _ => self.analyze_statement(query),
-            };
+            }
+            return;
         }
 
         let Some(relation) = copy.relation.clone() else { return };
-        let named = parse::strings(&copy.attlist);
+        let listed_columns = parse::strings(&copy.attlist);
         self.with_query_level(|walk| {
             walk.resolver.push_entry(RangeEntry::derived(&relation.relname));
             copy.where_clause.children(walk);
         });
 
-        match self.collector.resolve_relation(
-            &relation,
-            &mut self.resolver,
-            &self.script,
-            &self.clause,
-        ) {
-            ResolvedRelation::Relation(found) if copy.is_from => {
-                let all = named.is_empty();
-                let columns = if all { all_columns(Some(found)) } else { named };
-                self.record_write(found, &columns, false);
+        let Self { resolver, script, collector, clause, .. } = self;
+        let resolved = collector.resolve_relation(&relation, resolver, script, clause);
+        match resolved {
+            ResolvedRelation::Relation(table) if copy.is_from => {
+                let columns = if listed_columns.is_empty() {
+                    all_columns(Some(table))
+                } else {
+                    listed_columns
+                };
+                self.record_write(table, &columns, false);
             }
-            ResolvedRelation::Relation(found) => self.analyze_copy_out(copy, found, named),
+            ResolvedRelation::Relation(table) => self.analyze_copy_out(copy, table, listed_columns),
             ResolvedRelation::System(schema) if !copy.is_from => {
                 let entry = RangeEntry::system(schema, &relation.relname, "");
                 self.record_entry_read(&entry, None);
-                if self
-                    .rewriter
-                    .masks
-                    .is_some_and(|m| m.masks_of_relation(schema, &relation.relname).is_some())
+                if let Some(masks) = self.rewriter.masks
+                    && masks.masks_of_relation(schema, &relation.relname).is_some()
                 {
                     self.rewriter.refuse_rewrite(format!("COPY {schema}.{}", relation.relname));
                 }
@@ -299,9 +291,9 @@ impl Analyzer<'_> {
     }
 
     fn analyze_maintenance(&mut self, node: &mut Node) {
+        let Self { resolver, script, collector, code, clause, .. } = self;
         match node.node.as_mut() {
             Some(NodeEnum::VacuumStmt(vacuum)) => {
-                let Self { resolver, script, collector, clause, .. } = self;
                 collector.add_kind(Kind::Maintenance, clause);
                 collector.record_relation_uses(&vacuum.rels, resolver, script, clause);
                 if vacuum.rels.is_empty() {
@@ -309,57 +301,43 @@ impl Analyzer<'_> {
                 }
             }
             Some(NodeEnum::ClusterStmt(cluster)) => {
-                self.collector.add_kind(Kind::Maintenance, &self.clause);
-                match &cluster.relation {
-                    Some(relation) => {
-                        let Self { resolver, script, collector, clause, .. } = self;
-                        if let Some(found) =
-                            collector.record_relation_use(relation, resolver, script, clause)
-                        {
-                            collector.record_cluster_order(
-                                &found,
-                                &cluster.indexname,
-                                resolver,
-                                clause,
-                            );
-                        }
-                    }
-                    None => {
-                        self.collector.record_reorder_of_any_table();
-                        self.record_global_reindex();
-                    }
+                collector.add_kind(Kind::Maintenance, clause);
+                let Some(relation) = &cluster.relation else {
+                    collector.record_reorder_of_any_table();
+                    self.record_global_reindex();
+                    return;
+                };
+                let table = collector.record_relation_use(relation, resolver, script, clause);
+                if let Some(table) = table {
+                    collector.record_cluster_order(&table, &cluster.indexname, resolver, clause);
                 }
             }
-            Some(NodeEnum::CheckPointStmt(_)) => {
-                self.collector.add_kind(Kind::Maintenance, &self.clause)
-            }
+            Some(NodeEnum::CheckPointStmt(_)) => collector.add_kind(Kind::Maintenance, clause),
             Some(NodeEnum::ReindexStmt(reindex)) => {
-                self.collector.add_kind(Kind::Maintenance, &self.clause);
-                self.code.record_ddl_event();
-                let of_table = reindex.kind() == pb::ReindexObjectType::ReindexObjectTable;
-                if of_table && let Some(relation) = reindex.relation.as_ref() {
-                    let Self { resolver, script, collector, clause, .. } = self;
+                collector.add_kind(Kind::Maintenance, clause);
+                code.record_ddl_event();
+                let is_for_table = reindex.kind() == pb::ReindexObjectType::ReindexObjectTable;
+                if is_for_table && let Some(relation) = reindex.relation.as_ref() {
                     collector.record_relation_use(relation, resolver, script, clause);
                 } else {
                     self.record_global_reindex();
                 }
             }
             Some(NodeEnum::RefreshMatViewStmt(refresh)) => self.analyze_refresh_matview(refresh),
-            Some(NodeEnum::LoadStmt(_)) => self.collector.add_kind(Kind::Server, &self.clause),
+            Some(NodeEnum::LoadStmt(_)) => collector.add_kind(Kind::Server, clause),
             Some(alter @ NodeEnum::AlterSystemStmt(_)) => {
-                let Self { collector, clause, .. } = self;
                 collector.record_ddl_settings(alter, clause);
                 collector.add_kind(Kind::Server, clause);
             }
             _ => {
-                self.code.record_ddl_event();
+                code.record_ddl_event();
                 self.analyze_ddl(node);
             }
         }
     }
 
     fn analyze_refresh_matview(&mut self, refresh: &pb::RefreshMatViewStmt) {
-        let Self { collector, code, clause, .. } = self;
+        let Self { resolver, script, collector, code, clause, .. } = self;
         collector.add_kind(Kind::Maintenance, clause);
         if refresh.skip_data {
             // WITH NO DATA leaves the view unreadable.
@@ -369,26 +347,20 @@ impl Analyzer<'_> {
         // CONCURRENTLY makes the session's temporary schema.
         collector.add_session_effect(SessionEffect::Names);
 
-        if let Some(relation) = &refresh.relation
-            && let ResolvedRelation::Relation(found) = self.collector.resolve_relation(
-                relation,
-                &mut self.resolver,
-                &self.script,
+        let Some(relation) = &refresh.relation else { return };
+        let resolved = collector.resolve_relation(relation, resolver, script, clause);
+        let ResolvedRelation::Relation(view) = resolved else { return };
+
+        self.record_write(view, &all_columns(Some(view)), true);
+        if self.rewriter.masks.is_none() {
+            // The query runs again; its rows stay in the server.
+            self.record_view_reads(view);
+            crate::masking::ordering_leaks::record_matview_filter_columns(
+                &mut self.collector,
+                view,
+                &self.resolver,
                 &self.clause,
-            )
-        {
-            let found = found.clone();
-            self.record_write(&found, &all_columns(Some(&found)), true);
-            if self.rewriter.masks.is_none() {
-                // The query runs again; its rows stay in the server.
-                self.record_view_reads(&found);
-                crate::masking::ordering_leaks::record_matview_filter_columns(
-                    &mut self.collector,
-                    &found,
-                    &self.resolver,
-                    &self.clause,
-                );
-            }
+            );
         }
     }
 }

@@ -57,27 +57,28 @@ impl FactCollector {
     ) {
         use pb::{CmdType, MergeMatchKind};
         let target = WriteTarget { alias: &entry.alias, relation: found };
-        let joined = merge.join_condition.as_deref();
-        let is_joined = joined.is_some_and(|c| tautologies::can_exclude_rows(c, target));
+        let excludes_rows = |condition: &Node| tautologies::can_exclude_rows(condition, target);
+        let join_condition = merge.join_condition.as_deref();
+        let is_join_filtered = join_condition.is_some_and(excludes_rows);
 
-        let mut filtered = true;
-        let mut matched_only = true;
-        let mut changes = false;
+        let mut changes_rows = false;
+        let mut changes_only_matches = true;
+        let mut is_filtered = true;
         for when in &merge.merge_when_clauses {
             let Some(NodeEnum::MergeWhenClause(when)) = &when.node else { continue };
             if matches!(when.command_type(), CmdType::CmdInsert | CmdType::CmdNothing) {
                 continue;
             }
-            changes = true;
-            matched_only &= when.match_kind() == MergeMatchKind::MergeWhenMatched;
-            let own = when.condition.as_deref();
-            filtered &= is_joined || own.is_some_and(|c| tautologies::can_exclude_rows(c, target));
+            changes_rows = true;
+            changes_only_matches &= when.match_kind() == MergeMatchKind::MergeWhenMatched;
+            is_filtered &= is_join_filtered || when.condition.as_deref().is_some_and(excludes_rows);
         }
 
-        let named = matched_only && resolver.selects_few_rows(joined, found, entry);
-        let extent = if !changes || named || is_temporary {
+        let changes_few_rows =
+            changes_only_matches && resolver.selects_few_rows(join_condition, found, entry);
+        let extent = if !changes_rows || changes_few_rows || is_temporary {
             WriteExtent::Bounded
-        } else if filtered {
+        } else if is_filtered {
             WriteExtent::Filtered
         } else {
             WriteExtent::Everything
@@ -104,41 +105,43 @@ impl FactCollector {
         clause: &ClauseContext,
     ) {
         let conflict = insert.on_conflict_clause.as_deref();
-        let replaces =
+        let updates_rows =
             conflict.is_some_and(|c| c.action() == pb::OnConflictAction::OnconflictUpdate);
-        let is_own = insert
-            .relation
-            .as_ref()
-            .is_some_and(|relation| script.is_temporary_target(relation, resolver));
+        let target = insert.relation.as_ref();
+        let is_temporary =
+            target.is_some_and(|relation| script.is_temporary_target(relation, resolver));
 
-        let rows = match insert.select_stmt.as_deref().map(|s| &s.node) {
+        let source = insert.select_stmt.as_deref().map(|source| &source.node);
+        let listed_rows = match source {
+            // DEFAULT VALUES.
             None => Some(1),
             Some(Some(NodeEnum::SelectStmt(select))) => resolver.values_row_count(select),
             Some(_) => None,
         };
 
         if !clause.is_plan_only {
-            let arrays = match insert.select_stmt.as_deref().map(|s| &s.node) {
-                // The bulk insert of ORMs. One error gives one answer however long the arrays are,
-                // so charge it like the longest list.
-                Some(Some(NodeEnum::SelectStmt(select)))
-                    if resolver.is_unnest_of_consts_or_params(select) =>
-                {
-                    Some(BOUNDED_WRITE_ROWS_MAX)
+            // The bulk insert of ORMs. One error gives one answer however long the arrays are,
+            // so charge it like the longest list.
+            let is_from_arrays = match source {
+                Some(Some(NodeEnum::SelectStmt(select))) => {
+                    resolver.is_unnest_of_consts_or_params(select)
                 }
+                _ => false,
+            };
+            let charged_rows = match listed_rows {
+                Some(rows) => u32::try_from(rows).ok(),
+                None if is_from_arrays => u32::try_from(BOUNDED_WRITE_ROWS_MAX).ok(),
+                None => None,
+            };
+            self.proposed.rows = match (self.proposed.rows, charged_rows) {
+                (Some(total), Some(rows)) => Some(total.saturating_add(rows)),
                 _ => None,
             };
-            let listed = rows.or(arrays).and_then(|rows| u32::try_from(rows).ok());
-            self.proposed.rows =
-                self.proposed.rows.zip(listed).map(|(all, rows)| all.saturating_add(rows));
         }
 
-        let is_one = insert.select_stmt.is_none();
-        let bounded = !replaces || is_own || is_one || rows.is_some();
-        self.record_extent(
-            if bounded { WriteExtent::Bounded } else { WriteExtent::Filtered },
-            clause,
-        );
+        let is_bounded = !updates_rows || is_temporary || listed_rows.is_some();
+        let extent = if is_bounded { WriteExtent::Bounded } else { WriteExtent::Filtered };
+        self.record_extent(extent, clause);
     }
 }
 
@@ -146,33 +149,28 @@ impl NameResolver<'_> {
     /// Returns true if the rows come from `unnest` of constants or parameters, one row per array
     /// element.
     fn is_unnest_of_consts_or_params(&self, select: &pb::SelectStmt) -> bool {
-        let [Node { node: Some(NodeEnum::RangeFunction(range)) }] = select.from_clause.as_slice()
-        else {
+        let [only_item] = select.from_clause.as_slice() else { return false };
+        let Some(NodeEnum::RangeFunction(range)) = &only_item.node else { return false };
+        if !range.functions.iter().all(is_constant_unnest) {
             return false;
-        };
+        }
 
-        let is_unnest = |node: &Node| match &node.node {
-            Some(NodeEnum::FuncCall(call)) => {
-                parse::strings(&call.funcname).last().is_some_and(|name| name == "unnest")
-                    && call.args.iter().all(is_const_or_param)
+        // An output that returns a set would multiply the rows.
+        for output in &select.target_list {
+            let Some(NodeEnum::ResTarget(output)) = &output.node else { return false };
+            let Some(value) = output.val.as_deref() else { return false };
+            if matches!(value.node, Some(NodeEnum::ColumnRef(_))) {
+                continue;
             }
-            _ => false,
-        };
-        let all_unnest = range.functions.iter().all(|function| match &function.node {
-            Some(NodeEnum::List(list)) => list.items.first().is_some_and(is_unnest),
-            _ => is_unnest(function),
-        });
 
-        let is_one = |column: &Node| {
-            let Some(NodeEnum::ResTarget(column)) = &column.node else { return false };
-            let Some(value) = column.val.as_deref() else { return false };
-            let mut calls =
+            let mut finder =
                 SetReturningFinder { catalog: self.catalog, columns: None, may_return_set: false };
-            calls.node(&mut value.clone());
-            matches!(value.node, Some(NodeEnum::ColumnRef(_))) || !calls.may_return_set
-        };
-
-        all_unnest && select.target_list.iter().all(is_one)
+            finder.node(&mut value.clone());
+            if finder.may_return_set {
+                return false;
+            }
+        }
+        true
     }
 
     /// Returns the number of rows in a VALUES list. Returns `None` if there are too many, or if a
@@ -354,4 +352,17 @@ fn conjuncts(condition: &Node) -> Vec<&Node> {
         }
     }
     parts
+}
+
+/// Returns true if a function in FROM is `unnest` of constants or parameters.
+fn is_constant_unnest(function: &Node) -> bool {
+    let call = match &function.node {
+        Some(NodeEnum::List(list)) => list.items.first(),
+        _ => Some(function),
+    };
+    let Some(NodeEnum::FuncCall(call)) = call.and_then(|call| call.node.as_ref()) else {
+        return false;
+    };
+    let is_unnest = parse::strings(&call.funcname).last().is_some_and(|name| name == "unnest");
+    is_unnest && call.args.iter().all(is_const_or_param)
 }

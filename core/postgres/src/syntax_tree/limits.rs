@@ -72,29 +72,32 @@ pub(crate) fn check_and_estimate_depth(text: &str) -> Result<usize, OpaqueReason
 
 /// Returns `text` without its INSERT statements, whatever its size. A query string is rarely large for another reason.
 pub(crate) fn strip_insert_statements(text: &str) -> String {
-    let mut scan = LimitScanner::new(text);
+    let mut scanner = LimitScanner::new(text);
     let mut kept = String::new();
-    let mut start = 0;
-    let mut is_insert = None;
+    let mut statement_start = 0;
+    let mut first_word: Option<&str> = None;
 
-    while let Some(byte) = scan.peek(0) {
-        let at = scan.at;
+    while let Some(byte) = scanner.peek(0) {
+        let token_start = scanner.at;
+        let scanned = scanner.scan_token();
         // Only a comment that is nested too deeply stops the scanner inside a token.
-        if scan.scan_token().is_err() && byte == b'/' {
+        if scanned.is_err() && byte == b'/' {
             return text.to_owned();
         }
 
-        if is_word_byte(byte) {
-            is_insert =
-                is_insert.or_else(|| Some(text.get(at..scan.at)?.eq_ignore_ascii_case("insert")));
+        if first_word.is_none() && is_word_byte(byte) {
+            first_word = text.get(token_start..scanner.at);
         }
 
-        if (byte == b';' && scan.outer_groups.is_empty()) || scan.peek(0).is_none() {
-            if is_insert != Some(true) {
-                kept.extend(text.get(start..scan.at.min(text.len())));
+        let ends_statement = byte == b';' && scanner.outer_groups.is_empty();
+        if ends_statement || scanner.peek(0).is_none() {
+            let is_insert = first_word.is_some_and(|word| word.eq_ignore_ascii_case("insert"));
+            if !is_insert {
+                let statement_end = scanner.at.min(text.len());
+                kept.push_str(text.get(statement_start..statement_end).unwrap_or_default());
             }
-            start = scan.at;
-            is_insert = None;
+            statement_start = scanner.at;
+            first_word = None;
         }
     }
 

@@ -138,55 +138,43 @@ pub(super) fn layout_footer(text: String) -> LayoutBox {
 
 /// Lays out the whole report.
 pub(super) fn layout_report(report: &Report) -> Vec<LayoutBox> {
-    let alarm = |text: &String| {
-        let texts =
-            [(TypeStyle { size: 1_050, pen: TextPen::new(Font::Bold, WHITE) }, &plain_text(text))];
-        LayoutBox::new(ALERT_BOX).with_column(INDENT, CONTENT_WIDTH - 2 * INDENT, texts)
-    };
-    let mut strips: Vec<LayoutBox> = report.integrity_warning.iter().map(alarm).collect();
+    let warning_style = TypeStyle { size: 1_050, pen: TextPen::new(Font::Bold, WHITE) };
+    let title_style = TypeStyle { size: 1_700, pen: TextPen::new(Font::Bold, TEXT_COLOR) };
+    let heading_style = TypeStyle { size: 1_200, pen: TextPen::new(Font::Bold, TEXT_COLOR) };
+    let lead_style = TypeStyle { size: 1_050, pen: BODY_TEXT.pen };
 
-    strips.push(LayoutBox::full_width(
-        OPENING_BOX,
-        TypeStyle { size: 1_700, pen: TextPen::new(Font::Bold, TEXT_COLOR) },
-        &plain_text(&report.title),
-    ));
+    let mut boxes = Vec::new();
+    if let Some(warning) = &report.integrity_warning {
+        let text = plain_text(warning);
+        let width = CONTENT_WIDTH - 2 * INDENT;
+        boxes.push(LayoutBox::new(ALERT_BOX).with_column(INDENT, width, [(warning_style, &text)]));
+    }
 
-    let heading = |frame, text: String| {
-        LayoutBox::full_width(
-            frame,
-            TypeStyle { size: 1_200, pen: TextPen::new(Font::Bold, TEXT_COLOR) },
-            &plain_text(text),
-        )
-    };
-    strips.push(LayoutBox::full_width(
-        OPENING_BOX,
-        TypeStyle { size: 1_050, pen: BODY_TEXT.pen },
-        &plain_text(INTRODUCTION),
-    ));
-    strips.extend(report.identification.iter().map(layout_summary_field));
-    strips.push(heading(HEADING_BOX, "Conclusion".to_owned()));
-    strips.push(LayoutBox::full_width(
-        OPENING_BOX,
-        TypeStyle { size: 1_050, pen: BODY_TEXT.pen },
-        &report.conclusion,
-    ));
-    strips.extend(report.results.iter().map(layout_summary_field));
+    boxes.push(LayoutBox::full_width(OPENING_BOX, title_style, &plain_text(&report.title)));
+    boxes.push(LayoutBox::full_width(OPENING_BOX, lead_style, &plain_text(INTRODUCTION)));
+    boxes.extend(report.identification.iter().map(layout_summary_field));
+
+    boxes.push(LayoutBox::full_width(HEADING_BOX, heading_style, &plain_text("Conclusion")));
+    boxes.push(LayoutBox::full_width(OPENING_BOX, lead_style, &report.conclusion));
+    boxes.extend(report.results.iter().map(layout_summary_field));
 
     for (number, section) in (1..).zip(&report.sections) {
         let frame = if number == 1 { PAGE_HEADING_BOX } else { HEADING_BOX };
-        strips.push(heading(frame, format!("{number}. {}", section.title)));
+        let heading = plain_text(format!("{number}. {}", section.title));
+        boxes.push(LayoutBox::full_width(frame, heading_style, &heading));
+
         for block in &section.blocks {
             match block {
                 ContentBlock::Paragraph(line) => {
-                    strips.push(LayoutBox::full_width(PARAGRAPH_BOX, BODY_TEXT, line))
+                    boxes.push(LayoutBox::full_width(PARAGRAPH_BOX, BODY_TEXT, line));
                 }
-                ContentBlock::Commands(text) => strips.push(layout_code_block(text)),
-                ContentBlock::Table(table) => strips.extend(layout_table_rows(table)),
+                ContentBlock::Commands(text) => boxes.push(layout_code_block(text)),
+                ContentBlock::Table(table) => boxes.extend(layout_table_rows(table)),
             }
         }
     }
 
-    strips
+    boxes
 }
 
 fn layout_summary_field((label, line): &SummaryField) -> LayoutBox {
@@ -213,35 +201,47 @@ fn layout_code_block(text: &str) -> LayoutBox {
 }
 
 fn layout_table_rows(table: &ReportTable) -> Vec<LayoutBox> {
-    let places = table.width_percents.iter().scan(0, |x, share| {
-        let width = CONTENT_WIDTH * u32::from(*share) / 100;
-        *x += width;
-        Some((*x - width, width - COLUMN_GAP))
-    });
+    let mut columns = Vec::new();
+    let mut next_x = 0;
+    for &percent in table.width_percents {
+        let width = CONTENT_WIDTH * u32::from(percent) / 100;
+        columns.push((next_x, width - COLUMN_GAP));
+        next_x += width;
+    }
 
-    let name = |strip: LayoutBox, ((x, width), name): (_, &&str)| {
-        strip.with_column(
-            x,
-            width,
-            [(
-                TypeStyle { size: NOTE_TEXT.size, pen: TextPen::new(Font::Bold, MUTED_COLOR) },
-                &plain_text(*name),
-            )],
-        )
-    };
-    let head = places.clone().zip(table.header).fold(LayoutBox::new(TABLE_HEADER_BOX), name);
-    let head = (!table.header.is_empty()).then_some(head);
+    let header_style =
+        TypeStyle { size: NOTE_TEXT.size, pen: TextPen::new(Font::Bold, MUTED_COLOR) };
+    let mut header = LayoutBox::new(TABLE_HEADER_BOX);
+    for (&(x, width), name) in columns.iter().zip(table.header) {
+        header = header.with_column(x, width, [(header_style, &plain_text(*name))]);
+    }
 
-    let cell = |strip: LayoutBox, ((x, width), cell): (_, &TableCell)| {
+    let mut boxes = Vec::new();
+    let mut empty_row = LayoutBox::new(TABLE_ROW_BOX);
+    if !table.header.is_empty() {
+        empty_row.repeated_header = Some(Box::new(header.clone()));
+        boxes.push(header);
+    }
+
+    for row in &table.rows {
+        let mut row_box = empty_row.clone();
+        for (&(x, width), cell) in columns.iter().zip(&row.cells) {
+            row_box = row_box.with_column(x, width, printable_cell_texts(cell));
+        }
+        boxes.push(row_box);
+    }
+    boxes
+}
+
+/// Returns the text and the notes of `cell`, each with its style.
+fn printable_cell_texts(cell: &TableCell) -> Vec<(TypeStyle, &RichText)> {
+    let mut texts = vec![(BODY_TEXT, &cell.text)];
+    for note in &cell.notes {
         // Omit links to files, which do not work in print.
-        let is_text = |note: &&RichText| !note.iter().all(|piece| piece.link.is_some());
-        let notes = cell.notes.iter().filter(is_text).map(|note| (NOTE_TEXT, note));
-        strip.with_column(x, width, [(BODY_TEXT, &cell.text)].into_iter().chain(notes))
-    };
-    let empty =
-        LayoutBox { repeated_header: head.clone().map(Box::new), ..LayoutBox::new(TABLE_ROW_BOX) };
-    let rows =
-        table.rows.iter().map(|row| places.clone().zip(&row.cells).fold(empty.clone(), cell));
-
-    head.into_iter().chain(rows).collect()
+        let is_only_links = note.iter().all(|piece| piece.link.is_some());
+        if !is_only_links {
+            texts.push((NOTE_TEXT, note));
+        }
+    }
+    texts
 }

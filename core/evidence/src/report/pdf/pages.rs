@@ -54,28 +54,31 @@ fn pdf_text_object_at(x: u32, y: u32, drawn: &str) -> String {
 /// Returns each page's content stream, with a footer that has `of` and the page number.
 pub(super) fn render_page_streams(strips: &[LayoutBox], of: &str) -> Vec<String> {
     let mut pages = PageStreams::default();
-    let mut top = 0;
+    let mut top: u32 = 0;
     for strip in strips {
-        if top % CONTENT_HEIGHT == 0
-            || top % CONTENT_HEIGHT + strip.height + strip.style.keep_free_below > CONTENT_HEIGHT
-        {
+        let used_height = top % CONTENT_HEIGHT;
+        let fits_on_page =
+            used_height + strip.height + strip.style.keep_free_below <= CONTENT_HEIGHT;
+        if used_height == 0 || !fits_on_page {
             top = top.next_multiple_of(CONTENT_HEIGHT);
-            if let Some(head) = &strip.repeated_header {
-                pages.draw_box(head, top);
-                top += head.height;
+            if let Some(header) = &strip.repeated_header {
+                pages.draw_box(header, top);
+                top += header.height;
             }
         }
         pages.draw_box(strip, top);
         top += strip.height;
     }
 
-    let count = pages.0.len();
-    let whole = |(number, page): (usize, String)| {
-        let texts = layout_footer(format!("{of} · page {number} of {count}")).texts;
-        let foot = texts
-            .iter()
-            .map(|text| pdf_text_object_at(text.x, FOOTER_TOP - text.y_offset, &text.operators));
-        format!("0.01 0 0 0.01 0 0 cm\n{page}{}", foot.collect::<String>())
-    };
-    (1..).zip(pages.0).map(whole).collect()
+    let page_count = pages.0.len();
+    let mut streams = Vec::new();
+    for (number, page) in (1_usize..).zip(pages.0) {
+        let mut stream = format!("0.01 0 0 0.01 0 0 cm\n{page}");
+        let footer = layout_footer(format!("{of} · page {number} of {page_count}"));
+        for text in &footer.texts {
+            stream += &pdf_text_object_at(text.x, FOOTER_TOP - text.y_offset, &text.operators);
+        }
+        streams.push(stream);
+    }
+    streams
 }

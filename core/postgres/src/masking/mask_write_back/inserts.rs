@@ -26,24 +26,24 @@ impl MaskRewriter<'_> {
         relation: &Relation,
         masked: &BTreeMap<String, ColumnMask>,
     ) {
-        let named = assigned_columns(&insert.cols);
-        let columns: Vec<String> = match named.is_empty() {
-            true => relation.columns.iter().map(|c| c.name.clone()).collect(),
-            false => named,
-        };
+        if masked.is_empty() {
+            return;
+        }
+
+        let mut columns: Vec<String> = assigned_columns(&insert.cols);
+        if columns.is_empty() {
+            columns = relation.columns.iter().map(|column| column.name.clone()).collect();
+        }
 
         let keys = match insert.on_conflict_clause.as_deref() {
             None => Some(Vec::new()),
             Some(conflict) => conflict_keys(conflict),
         };
-        let (Some(keys), false) = (keys, masked.is_empty()) else { return };
-        let Some(Some(NodeEnum::SelectStmt(select))) =
-            insert.select_stmt.as_deref_mut().map(|s| &mut s.node)
-        else {
-            return;
-        };
+        let Some(keys) = keys else { return };
+        let source = insert.select_stmt.as_deref_mut().and_then(|source| source.node.as_mut());
+        let Some(NodeEnum::SelectStmt(select)) = source else { return };
 
-        let mut row_of = |cells: &[Node]| {
+        let mut guard_row = |cells: &[Node]| {
             let (at, text, values) =
                 build_mask_row_insert_guard(relation, masked, &columns, &keys, cells)?;
             let expression = fill_placeholders(&text, &values.iter().collect::<Vec<_>>())?;
@@ -52,10 +52,9 @@ impl MaskRewriter<'_> {
         };
 
         if let Some(cells) = select_list_over_values(select) {
-            if let Some((at, expression)) = row_of(&cells)
-                && let Some(Some(NodeEnum::ResTarget(target))) =
-                    select.target_list.get_mut(at).map(|target| &mut target.node)
-            {
+            let Some((at, expression)) = guard_row(&cells) else { return };
+            let output = select.target_list.get_mut(at).and_then(|output| output.node.as_mut());
+            if let Some(NodeEnum::ResTarget(target)) = output {
                 target.val = Some(Box::new(expression));
             }
             return;
@@ -63,7 +62,7 @@ impl MaskRewriter<'_> {
 
         for row in &mut select.values_lists {
             let Some(NodeEnum::List(row)) = row.node.as_mut() else { continue };
-            if let Some((at, expression)) = row_of(&row.items)
+            if let Some((at, expression)) = guard_row(&row.items)
                 && let Some(cell) = row.items.get_mut(at)
             {
                 *cell = expression;
@@ -120,13 +119,12 @@ fn build_mask_row_insert_guard(
     cells: &[Node],
 ) -> Option<(usize, String, Vec<Node>)> {
     let mut values = Vec::new();
-    let mut same = Vec::new();
-    let mut first = None;
+    let mut mask_tests = Vec::new();
+    let mut guarded_cell = None;
     for (index, (name, cell)) in columns.iter().zip(cells).enumerate() {
-        let (Some(column), Some(mask)) = (relation.column(name), masked.get(name)) else {
-            continue;
-        };
-        let back = MaskedAssignment {
+        let Some(column) = relation.column(name) else { continue };
+        let Some(mask) = masked.get(name) else { continue };
+        let assignment = MaskedAssignment {
             index,
             column: column.clone(),
             mask,
@@ -134,41 +132,47 @@ fn build_mask_row_insert_guard(
             relation,
             keeps_on_null: false,
         };
-        if mask.kind != MaskKind::Redact || back.could_mask_be_real_value() {
+        if mask.kind != MaskKind::Redact || assignment.could_mask_be_real_value() {
             continue;
         }
-        let Some(shown) = mask_expressions::redacted_text(column, mask) else { continue };
-        let may_be = match strip_casts(cell) {
+
+        let Some(mask_text) = mask_expressions::redacted_text(column, mask) else { continue };
+        let may_be_mask = match strip_casts(cell) {
             Some(NodeEnum::ParamRef(_) | NodeEnum::ColumnRef(_)) => true,
-            _ => constant_text(cell).is_some_and(|text| may_equal_mask(&text, &shown)),
+            _ => constant_text(cell).is_some_and(|text| may_equal_mask(&text, &mask_text)),
         };
-        if !may_be {
+        if !may_be_mask {
             continue;
         }
+
         let as_text = comparison_cast(&column.type_name);
         let type_name = strip_type_modifier(&column.type_name);
-        let constant = format!("({}::{type_name}){as_text}", quote_literal(&shown));
-        let value = back.cast_to_column_type(&format!("${}", placeholder_number(values.len())));
-        same.push(format!("(({value}){as_text} IS NOT DISTINCT FROM {constant})"));
-        first.get_or_insert((index, value));
+        let constant = format!("({}::{type_name}){as_text}", quote_literal(&mask_text));
+        let placeholder = format!("${}", placeholder_number(values.len()));
+        let value = assignment.cast_to_column_type(&placeholder);
+        mask_tests.push(format!("(({value}){as_text} IS NOT DISTINCT FROM {constant})"));
         values.push(cell.clone());
+        if guarded_cell.is_none() {
+            guarded_cell = Some((index, value));
+        }
     }
-    let (index, value) = first?;
-    let mut conditions = vec![format!("({})", same.join(" OR "))];
+
+    let (index, value) = guarded_cell?;
+    let mut conditions = vec![format!("({})", mask_tests.join(" OR "))];
 
     // A subquery on a view would not be masked.
     if relation.definition.is_none() {
         // A constant mask does not read its column, so every row counts as real.
-        conditions.push(format!(
-            "EXISTS (SELECT FROM {}{})",
-            aliased_target_sql(relation),
-            always_true_where(relation)
-        ));
+        let target = aliased_target_sql(relation);
+        conditions.push(format!("EXISTS (SELECT FROM {target}{})", always_true_where(relation)));
         if !keys.is_empty() && !keys.iter().any(|key| masked.contains_key(key)) {
-            conditions.push(is_new_row_sql(relation, keys, columns, cells, &mut values)?);
+            let is_new_row = is_new_row_sql(relation, keys, columns, cells, &mut values)?;
+            conditions.push(is_new_row);
         }
     }
-    Some((index, raise_if_sql(&conditions.join(" AND "), MASK_INSERT_ERROR, &value), values))
+
+    let guard = raise_if_sql(&conditions.join(" AND "), MASK_INSERT_ERROR, &value);
+    Some((index, guard, values))
 }
 
 fn aliased_target_sql(relation: &Relation) -> String {
@@ -183,22 +187,25 @@ fn is_new_row_sql(
     cells: &[Node],
     values: &mut Vec<Node>,
 ) -> Option<String> {
-    let mut given = Vec::new();
-    let mut met = Vec::new();
+    let mut new_values = Vec::new();
+    let mut equalities = Vec::new();
     for key in keys {
-        let cell = cells.get(columns.iter().position(|column| column == key)?)?;
-        let type_name = strip_type_modifier(&relation.column(key)?.type_name);
+        let position = columns.iter().position(|column| column == key)?;
+        let cell = cells.get(position)?;
+        let column = relation.column(key)?;
+
+        let type_name = strip_type_modifier(&column.type_name);
         let name = quote_ident(key);
-        given.push(format!("(${})::{type_name} AS {name}", placeholder_number(values.len())));
-        met.push(format!("writ_kept.{name} = {NEW_VALUES_ALIAS}.{name}"));
+        new_values.push(format!("(${})::{type_name} AS {name}", placeholder_number(values.len())));
+        equalities.push(format!("writ_kept.{name} = {NEW_VALUES_ALIAS}.{name}"));
         values.push(cell.clone());
     }
 
     // The client's expressions go into a subquery without LATERAL, which cannot see the table beside it (E7).
     Some(format!(
         "NOT EXISTS (SELECT FROM (SELECT {}) AS {NEW_VALUES_ALIAS}, {} WHERE {})",
-        given.join(", "),
+        new_values.join(", "),
         aliased_target_sql(relation),
-        met.join(" AND ")
+        equalities.join(" AND ")
     ))
 }

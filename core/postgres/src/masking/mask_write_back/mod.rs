@@ -295,33 +295,15 @@ impl MaskRewriter<'_> {
         texts: &BTreeMap<i32, String>,
         values: &[&Node],
     ) {
-        let source =
-            targets.get(first).and_then(client_values::multi_assignment).and_then(|part| {
-                let names: Vec<String> = (1..=part.ncolumns).map(|n| format!("c{n}")).collect();
-                let list = (1..=part.ncolumns).zip(&names).map(|(n, name)| {
-                    texts.get(&n).cloned().unwrap_or_else(|| format!("{NEW_VALUES_ALIAS}.{name}"))
-                });
-                let list: Vec<String> = list.collect();
-                let text = format!(
-                    "(SELECT {} FROM (SELECT) AS {NEW_VALUES_ALIAS} ({}))",
-                    list.join(", "),
-                    names.join(", ")
-                );
-                let mut looked_at = fill_placeholders(&text, values)?;
-                client_values::replace_from_clause_subquery(
-                    &mut looked_at,
-                    part.source.as_deref()?,
-                )?;
-                Some((looked_at, usize::try_from(part.ncolumns).ok()?))
-            });
-
-        let Some((source, count)) = source else {
-            return self
-                .refuse_rewrite("cannot check the values that are assigned to masked columns");
+        let guarded =
+            targets.get(first).and_then(|target| guarded_row_source(target, texts, values));
+        let Some((source, column_count)) = guarded else {
+            self.refuse_rewrite("cannot check the values that are assigned to masked columns");
+            return;
         };
 
         self.is_changed = true;
-        for target in targets.iter_mut().skip(first).take(count) {
+        for target in targets.iter_mut().skip(first).take(column_count) {
             if let Some(part) = client_values::multi_assignment_mut(target) {
                 part.source = Some(Box::new(source.clone()));
             }
@@ -355,43 +337,41 @@ impl MaskRewriter<'_> {
         resolver: &NameResolver<'_>,
     ) {
         let Some(masks) = self.masks else { return };
+        let Some(level) = resolver.levels.last() else { return };
+        let masked_source = |entry: &RangeEntry, column: &str| {
+            let RangeSource::Relation { schema, name, only, .. } = &entry.source else {
+                return None;
+            };
+            let ColumnLookup::Column(real_name) = entry.look_up_column(column) else { return None };
+            let source = resolver.catalog.relation(schema, name)?;
+            let masked = mask::effective_column_masks(resolver.catalog, masks, source, *only);
+            masked.contains_key(&real_name).then(|| format!("{name}.{real_name}"))
+        };
+
         for target in targets {
             let Some(NodeEnum::ResTarget(target)) = &target.node else { continue };
-            let mut named = ColumnRefCollector::default();
+            let mut references = ColumnRefCollector::default();
             if let Some(value) = target.val.as_deref() {
-                named.node(&mut value.clone());
+                references.node(&mut value.clone());
             }
 
-            for fields in named.0 {
+            for fields in references.0 {
                 let (table, column) = match fields.as_slice() {
                     [column] => (None, column),
                     [.., table, column] => (Some(table), column),
                     [] => continue,
                 };
-                let entries =
-                    resolver.levels.last().map(|level| level.entries.clone()).unwrap_or_default();
-                let others =
-                    entries.iter().filter(|e| !e.target && table.is_none_or(|t| e.alias == *t));
-                let hidden = others.filter_map(|entry| {
-                    match (&entry.source, entry.look_up_column(column)) {
-                        (
-                            RangeSource::Relation { schema, name, only, .. },
-                            ColumnLookup::Column(real),
-                        ) => {
-                            let found = resolver.catalog.relation(schema, name)?;
-                            mask::effective_column_masks(resolver.catalog, masks, found, *only)
-                                .contains_key(&real)
-                                .then(|| format!("{name}.{real}"))
-                        }
-                        _ => None,
+                for entry in &level.entries {
+                    if entry.target || table.is_some_and(|table| entry.alias != *table) {
+                        continue;
                     }
-                });
-
-                if let Some(source) = hidden.into_iter().next() {
-                    return self.refuse_rewrite(format!(
+                    if let Some(source) = masked_source(entry, column) {
+                        self.refuse_rewrite(format!(
                         "{}.{} would be overwritten with masks, because {source} is masked for you",
                         relation.name, target.name
                     ));
+                        return;
+                    }
                 }
             }
         }
@@ -450,14 +430,15 @@ fn masked_assignments<'m>(
     entry: &RangeEntry,
     masked: &'m BTreeMap<String, ColumnMask>,
 ) -> Vec<MaskedAssignment<'m>> {
-    let back = |(index, target): (usize, &mut Node)| {
-        let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { return None };
-        let mask = masked.get(&target.name)?;
-        let column = relation.column(&target.name)?.clone();
+    let mut assignments = Vec::new();
+    for (index, target) in targets.iter_mut().enumerate() {
+        let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
+        let Some(mask) = masked.get(&target.name) else { continue };
+        let Some(column) = relation.column(&target.name).cloned() else { continue };
         if !target.indirection.is_empty() {
-            return None;
+            continue;
         }
-        let value = target.val.as_deref_mut()?;
+        let Some(value) = target.val.as_deref_mut() else { continue };
 
         let coalesced = coalesced_value(value, &column.name, entry).cloned();
         let keeps_on_null = coalesced.is_some();
@@ -466,18 +447,20 @@ fn masked_assignments<'m>(
         }
 
         let site = match &value.node {
-            Some(NodeEnum::SetToDefault(_)) => return None,
-            _ if is_target_column(value, &column.name, entry) => return None,
+            Some(NodeEnum::SetToDefault(_)) => continue,
+            _ if is_target_column(value, &column.name, entry) => continue,
             Some(NodeEnum::MultiAssignRef(part)) => EvaluationSite::InRow(part.colno),
             _ if client_values::is_safe_to_evaluate_twice(value) => EvaluationSite::Anywhere,
             // `now()` cannot be a mask that the client was shown.
-            _ if !client_values::contains_input_value(value) => return None,
+            _ if !client_values::contains_input_value(value) => continue,
             _ => EvaluationSite::Once,
         };
-        let back = MaskedAssignment { index, column, mask, site, relation, keeps_on_null };
-        (!back.differs_from_mask(value)).then_some(back)
-    };
-    targets.iter_mut().enumerate().filter_map(back).collect()
+        let assignment = MaskedAssignment { index, column, mask, site, relation, keeps_on_null };
+        if !assignment.differs_from_mask(value) {
+            assignments.push(assignment);
+        }
+    }
+    assignments
 }
 
 /// The maximum number of other columns that are checked to decide whether an ordinary value is a
@@ -510,36 +493,38 @@ fn write_back_guard_sql(
     alias: &str,
     extent: SetListExtent,
 ) -> Option<String> {
-    let back = backs.get(n)?;
-    let seen = back.value_sql(n, back)?;
-    let own = back.equals_mask_sql(&seen, alias);
-    let value = back.cast_to_column_type(&seen);
+    let assignment = backs.get(n)?;
+    let assigned = assignment.value_sql(n, assignment)?;
+    let equals_mask = assignment.equals_mask_sql(&assigned, alias);
+    let value = assignment.cast_to_column_type(&assigned);
 
-    if back.could_mask_be_real_value() && extent == SetListExtent::OneColumn {
+    if assignment.could_mask_be_real_value() && extent == SetListExtent::OneColumn {
         return None;
     }
-    if mask_expressions::is_constant(back.mask) {
-        return Some(raise_if_sql(&own, MASK_OVERWRITE_ERROR, &value));
+    if mask_expressions::is_constant(assignment.mask) {
+        return Some(raise_if_sql(&equals_mask, MASK_OVERWRITE_ERROR, &value));
     }
 
-    let name = format!("{}.{}", quote_ident(alias), quote_ident(&back.column.name));
-    if !back.could_mask_be_real_value() || extent == SetListExtent::WholeRow {
-        return Some(format!("CASE WHEN {own} THEN {name} ELSE {value} END"));
+    let column = format!("{}.{}", quote_ident(alias), quote_ident(&assignment.column.name));
+    if !assignment.could_mask_be_real_value() || extent == SetListExtent::WholeRow {
+        return Some(format!("CASE WHEN {equals_mask} THEN {column} ELSE {value} END"));
     }
 
-    let others = backs.iter().enumerate().filter(|(other, _)| *other != n);
     // A mask that is not an ordinary value is the strongest evidence.
-    let (ordinary, telling): (Vec<_>, Vec<_>) =
-        others.partition(|(_, b)| b.could_mask_be_real_value());
-    let others = telling.into_iter().chain(ordinary).take(COMPARED_COLUMNS_MAX);
-    let others = others
-        .filter_map(|(n, other)| Some(other.equals_mask_sql(&other.value_sql(n, back)?, alias)));
-    let mut evidence: Vec<String> = others.collect();
+    let mut others: Vec<_> = backs.iter().enumerate().filter(|(index, _)| *index != n).collect();
+    others.sort_by_key(|(_, other)| other.could_mask_be_real_value());
+    let mut evidence = Vec::new();
+    for (index, other) in others.into_iter().take(COMPARED_COLUMNS_MAX) {
+        if let Some(other_value) = other.value_sql(index, assignment) {
+            evidence.push(other.equals_mask_sql(&other_value, alias));
+        }
+    }
     // NULL replaces NULL, so the intent does not matter.
     evidence.push(format!("{value} IS NULL"));
 
-    let checked = raise_if_sql(&own, MASK_OVERWRITE_ERROR, &value);
-    Some(format!("CASE WHEN {own} AND ({}) THEN {name} ELSE {checked} END", evidence.join(" OR ")))
+    let evidence = evidence.join(" OR ");
+    let checked = raise_if_sql(&equals_mask, MASK_OVERWRITE_ERROR, &value);
+    Some(format!("CASE WHEN {equals_mask} AND ({evidence}) THEN {column} ELSE {checked} END"))
 }
 
 /// Returns an expression that raises an error with `marker` if `condition` holds, and is `value` otherwise.
@@ -552,4 +537,32 @@ fn raise_if_sql(condition: &str, marker: &str, value: &str) -> String {
     format!(
         "CASE WHEN CASE WHEN {condition} THEN {fails} ELSE false END THEN NULL ELSE {value} END"
     )
+}
+
+/// Wraps the subquery of a multi-column assignment in the guards. Returns it with its column count.
+fn guarded_row_source(
+    target: &Node,
+    guards: &BTreeMap<i32, String>,
+    values: &[&Node],
+) -> Option<(Node, usize)> {
+    let assignment = client_values::multi_assignment(target)?;
+    let mut names = Vec::new();
+    let mut outputs = Vec::new();
+    for number in 1..=assignment.ncolumns {
+        let name = format!("c{number}");
+        let guard = guards.get(&number).cloned();
+        outputs.push(guard.unwrap_or_else(|| format!("{NEW_VALUES_ALIAS}.{name}")));
+        names.push(name);
+    }
+
+    let text = format!(
+        "(SELECT {} FROM (SELECT) AS {NEW_VALUES_ALIAS} ({}))",
+        outputs.join(", "),
+        names.join(", ")
+    );
+    let mut guarded = fill_placeholders(&text, values)?;
+    let subquery = assignment.source.as_deref()?;
+    client_values::replace_from_clause_subquery(&mut guarded, subquery)?;
+    let column_count = usize::try_from(assignment.ncolumns).ok()?;
+    Some((guarded, column_count))
 }

@@ -91,10 +91,8 @@ pub(crate) fn omit_mask_assignments(
     let mut candidates = Vec::new();
     for (index, target) in targets.iter_mut().enumerate() {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
-        let (Some(column), Some(mask)) = (relation.column(&target.name), masked.get(&target.name))
-        else {
-            continue;
-        };
+        let Some(column) = relation.column(&target.name) else { continue };
+        let Some(mask) = masked.get(&target.name) else { continue };
         if !target.indirection.is_empty() {
             continue;
         }
@@ -103,30 +101,33 @@ pub(crate) fn omit_mask_assignments(
         if is_target_column(value, &column.name, entry) {
             omitted.push(index);
         } else if mask_expressions::is_constant(mask) {
-            let found =
+            let candidate =
                 prepare_omission_candidate(rewriter, index, column, mask, value, entry, resolver);
-            let Some(found) = found else { continue };
-            if found.is_unchanged && found.is_coalesce_update() {
+            let Some(candidate) = candidate else { continue };
+            if candidate.is_unchanged && candidate.is_coalesce_update() {
                 // It is omitted below, and must not make another value look like a mask.
                 value.node = Some(NodeEnum::SetToDefault(Box::default()));
             }
-            candidates.push(found);
+            candidates.push(candidate);
         }
     }
 
     rewriter.guard_set_list_write_back(targets, relation, entry, masked, resolver);
 
     // An ordinary value such as 0 counts as a mask only beside another one, or if the whole row is saved.
-    let is_whole_row = SetListExtent::from_set_list(resolver.catalog, targets, relation)
-        == SetListExtent::WholeRow;
-    let count = candidates.iter().filter(|it| it.is_unchanged && !it.is_coalesce_update()).count();
-    let mut parameters = Vec::new();
+    let extent = SetListExtent::from_set_list(resolver.catalog, targets, relation);
+    let mask_count =
+        candidates.iter().filter(|c| c.is_unchanged && !c.is_coalesce_update()).count();
+    let omits_ordinary_values = mask_count > 1 || extent == SetListExtent::WholeRow;
+    let mut unused_parameters = Vec::new();
     for Candidate { index, column, mut write_back, is_unchanged } in candidates {
-        if is_unchanged && (!write_back.is_ordinary_value || count > 1 || is_whole_row) {
+        if is_unchanged && (!write_back.is_ordinary_value || omits_ordinary_values) {
             write_back.is_ordinary_value = false;
             omitted.push(index);
-            let mention = |number| format!("${number}::{}", strip_type_modifier(&column.type_name));
-            parameters.extend(write_back.parameter.take().map(mention));
+            if let Some(number) = write_back.parameter.take() {
+                let type_name = strip_type_modifier(&column.type_name);
+                unused_parameters.push(format!("${number}::{type_name}"));
+            }
             rewriter.write_backs.push(write_back);
         } else if write_back.parameter.is_some() {
             rewriter.write_backs.push(write_back);
@@ -138,17 +139,16 @@ pub(crate) fn omit_mask_assignments(
     }
 
     rewriter.is_changed = true;
-    let all = std::mem::take(targets).into_iter().enumerate();
-    targets.extend(all.filter(|(index, _)| !omitted.contains(index)).map(|(_, target)| target));
+    remove_assignments(targets, &omitted);
     if targets.is_empty() {
         // The statement must still lock its rows, fire its triggers and report its count.
-        let is_plain = |it: &&Column| !it.generated && !masked.contains_key(&it.name);
-        targets.extend(
-            relation.columns.iter().rfind(is_plain).and_then(|it| build_self_assignment(it, entry)),
-        );
+        let is_plain = |column: &&Column| !column.generated && !masked.contains_key(&column.name);
+        if let Some(column) = relation.columns.iter().rfind(is_plain) {
+            targets.extend(build_self_assignment(column, entry));
+        }
     }
 
-    if targets.is_empty() || add_cte_for_unused_parameters(&parameters, with).is_none() {
+    if targets.is_empty() || add_cte_for_unused_parameters(&unused_parameters, with).is_none() {
         rewriter.refuse_rewrite("the statement only assigns masks, so it would change nothing");
     }
 }
@@ -163,8 +163,6 @@ fn prepare_omission_candidate(
     entry: &RangeEntry,
     resolver: &NameResolver<'_>,
 ) -> Option<Candidate> {
-    let is_plain =
-        |it: &Node| matches!(strip_casts(it), Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_)));
     let coalesced = coalesced_value(value, &column.name, entry).cloned();
     let keeps_on_null = coalesced.is_some();
     if let Some(given) = coalesced {
@@ -179,11 +177,13 @@ fn prepare_omission_candidate(
         rewriter.is_changed = true;
     }
 
+    let is_plain = matches!(strip_casts(value), Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_)));
     let given = match &value.node {
         Some(NodeEnum::CoalesceExpr(coalesce)) if keeps_on_null => coalesce.args.first()?,
-        _ => Some(&*value).filter(|it| is_plain(it))?,
+        _ if is_plain => &*value,
+        _ => return None,
     };
-    let text = if mask.kind == MaskKind::Null {
+    let mask_text = if mask.kind == MaskKind::Null {
         None
     } else {
         mask_expressions::redacted_text(column, mask)
@@ -195,24 +195,22 @@ fn prepare_omission_candidate(
     let write_back = MaskWriteBack {
         column: column.name.clone(),
         parameter,
-        is_ordinary_value: text.as_deref().is_none_or(mask_expressions::could_be_real_value),
-        mask: text,
+        is_ordinary_value: mask_text.as_deref().is_none_or(mask_expressions::could_be_real_value),
+        mask: mask_text,
         omission: Some(OmissionRule {
             is_text: mask_expressions::is_text(&column.type_name),
             keeps_on_null,
         }),
     };
-    let is_unchanged = match (parameter, &resolver.names.hints.parameters, strip_casts(given)) {
-        (Some(number), ParameterValues::KeepColumns(kept), _) => {
-            kept.contains(&(number, column.name.clone()))
-        }
-        (None, _, Some(NodeEnum::AConst(constant))) if constant.isnull => {
-            write_back.may_omit_value(None)
-        }
-        (None, ..) => {
-            constant_text(given).is_some_and(|text| write_back.may_omit_value(Some(&text)))
-        }
-        (Some(_), ..) => false,
+
+    let is_null = matches!(strip_casts(given), Some(NodeEnum::AConst(constant)) if constant.isnull);
+    let is_unchanged = match parameter {
+        Some(number) => match &resolver.names.hints.parameters {
+            ParameterValues::KeepColumns(kept) => kept.contains(&(number, column.name.clone())),
+            _ => false,
+        },
+        None if is_null => write_back.may_omit_value(None),
+        None => constant_text(given).is_some_and(|text| write_back.may_omit_value(Some(&text))),
     };
     Some(Candidate { index, column: column.clone(), write_back, is_unchanged })
 }
@@ -278,23 +276,21 @@ pub(crate) fn inline_excluded_values(
 ) {
     for target in targets {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
-        let Some(NodeEnum::ColumnRef(named)) =
-            target.val.as_deref().and_then(|it| it.node.as_ref())
-        else {
+        let Some(value) = target.val.as_deref() else { continue };
+        let Some(NodeEnum::ColumnRef(reference)) = &value.node else { continue };
+        if parse::strings(&reference.fields) != ["excluded", target.name.as_str()] {
             continue;
-        };
+        }
 
-        let is_excluded = parse::strings(&named.fields) == ["excluded", target.name.as_str()];
-        let cell = columns.iter().position(|it| *it == target.name).and_then(|at| row.get(at));
-        let cell = cell.filter(|it| {
-            matches!(strip_casts(it), Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_)))
-        });
-        if let Some(cell) = cell
-            && is_excluded
+        let Some(position) = columns.iter().position(|name| *name == target.name) else { continue };
+        let Some(proposed) = row.get(position) else { continue };
+        let is_plain =
+            matches!(strip_casts(proposed), Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_)));
+        if is_plain
             && masked.get(&target.name).is_some_and(mask_expressions::is_constant)
             && !trigger_may_change_column(resolver, relation, &target.name)
         {
-            target.val = Some(Box::new(cell.clone()));
+            target.val = Some(Box::new(proposed.clone()));
             rewriter.is_changed = true;
         }
     }
@@ -314,6 +310,16 @@ fn trigger_may_change_column(
         let body = catalog.function_body(hook.function).and_then(|it| it.body.as_deref());
         body.is_none_or(|body| body.to_lowercase().contains(&column.to_lowercase()))
     })
+}
+
+/// Removes the assignments at the indexes `omitted` from a SET list.
+fn remove_assignments(targets: &mut Vec<Node>, omitted: &[usize]) {
+    let assignments = std::mem::take(targets);
+    for (index, assignment) in assignments.into_iter().enumerate() {
+        if !omitted.contains(&index) {
+            targets.push(assignment);
+        }
+    }
 }
 
 #[cfg(test)]
