@@ -154,24 +154,28 @@ impl QueryRunner {
         let verified = acceptor.authenticator.verify_token(&config, &token).map_err(|error| {
             StatementError::rejected(sqlstate::AUTHENTICATION.0, error.to_string(), String::new())
         })?;
-        let unknown =
+        let not_understood =
             || StatementError::unavailable("this edge does not understand the query; upgrade it");
-        let address = client_address.parse().map_err(|_| unknown())?;
+        let address = client_address.parse().map_err(|_| not_understood())?;
         // The console uses TLS everywhere but on loopback, and so does the relay.
         let user =
             TokenCaller { token: Secret::new(token), verified, address, is_tls: true, database };
 
-        match work.and_then(|it| it.work).ok_or_else(unknown)? {
-            Work::Statement(statement) if self.is_script(&user, &statement).await? => {
+        let work = work.and_then(|wrapper| wrapper.work).ok_or_else(not_understood)?;
+        match work {
+            Work::Statement(statement) => {
+                let is_script = self.is_script(&user, &statement).await?;
+                if !is_script {
+                    let result = self.run_statement(call, user, statement).await?;
+                    return Ok(Update::Result(result));
+                }
+
                 let script = v1::QueryScript {
                     sql: statement.sql,
                     is_transaction: true,
                     approval: String::new(),
                 };
                 Ok(self.relay_script(call, user, script).await)
-            }
-            Work::Statement(statement) => {
-                self.run_statement(call, user, statement).await.map(Update::Result)
             }
             Work::Script(script) => Ok(self.relay_script(call, user, script).await),
             Work::Schema(search) => {
@@ -236,13 +240,15 @@ impl QueryRunner {
                     Some(progress @ (Update::Session(_) | Update::Step(_))) => {
                         call.send(progress).await
                     }
-                    last => {
-                        return last.unwrap_or_else(|| Update::Error(v1::QueryError::default()));
-                    }
+                    Some(last) => return last,
+                    None => return Update::Error(v1::QueryError::default()),
                 }
             }
         };
-        tokio::join!(Box::pin(job.serve(script)), relay).1
+
+        let serving = Box::pin(job.serve(script));
+        let (_, last_update) = tokio::join!(serving, relay);
+        last_update
     }
 
     async fn run_statement(
@@ -251,9 +257,10 @@ impl QueryRunner {
         user: TokenCaller,
         v1::QueryStatement { sql, is_export }: v1::QueryStatement,
     ) -> Result<v1::QueryResult, StatementError> {
-        let (channel, limits) = match is_export {
-            true => (SessionChannel::ConsoleExport, ResultLimits::EXPORT),
-            false => (SessionChannel::Console, ResultLimits::GRID),
+        let (channel, limits) = if is_export {
+            (SessionChannel::ConsoleExport, ResultLimits::EXPORT)
+        } else {
+            (SessionChannel::Console, ResultLimits::GRID)
         };
 
         let session = (self.connector.acceptor.login.new_session_id)();
@@ -283,7 +290,7 @@ impl QueryRunner {
         let result = run_until_stopped(&mut *client, call, &sql, is_export, limits).await?;
 
         let is_partial = result.has_more_rows
-            || result.rows.iter().flat_map(|it| &it.values).any(|it| it.is_truncated);
+            || result.rows.iter().flat_map(|row| &row.values).any(|value| value.is_truncated);
         // E10: a file that lacks rows would look complete.
         if is_export && is_partial {
             let rows = format_thousands(limits.rows as u64);
@@ -339,9 +346,9 @@ async fn run_until_stopped(
     let rows_max =
         if is_read || keyword == "WITH" { i32::try_from(limits.rows + 1).unwrap_or(0) } else { 0 };
 
-    let (progress, seen) = watch::channel(Progress::default());
+    let (progress, progress_seen) = watch::channel(Progress::default());
     let mut collector = ResultCollector::new(limits, progress);
-    let mut stopped = None;
+    let mut stop_reason = None;
     let cancel = client.cancel_handle();
 
     let running = async {
@@ -355,10 +362,10 @@ async fn run_until_stopped(
     };
 
     let cancelling = async {
-        stopped = Some(call.wait_for_stop(seen, is_read).await);
+        stop_reason = Some(call.wait_for_stop(progress_seen, is_read).await);
         loop {
             // Most statements end by themselves just after their last row.
-            if stopped == Some(StopReason::ResultFull) {
+            if stop_reason == Some(StopReason::ResultFull) {
                 tokio::time::sleep(CANCEL_RETRY_INTERVAL).await;
             }
             cancel();
@@ -366,19 +373,23 @@ async fn run_until_stopped(
         }
     };
 
-    let outcome = tokio::select! { outcome = running => outcome, never = cancelling => never };
-    let is_cancelled =
-        |it: &StatementError| it.sqlstate == "57014" && it.kind == FailureKind::Rejected;
-    match (outcome, stopped) {
-        (Ok(command), _) => Ok(v1::QueryResult { command, ..collector.result }),
-        (Err(error), Some(StopReason::ResultFull)) if is_cancelled(&error) => Ok(collector.result),
-        (Err(error), Some(StopReason::TimeLimit)) if is_cancelled(&error) => Err(StatementError {
+    let outcome: Result<_, StatementError> =
+        tokio::select! { outcome = running => outcome, never = cancelling => never };
+    let error = match outcome {
+        Ok(command) => return Ok(v1::QueryResult { command, ..collector.result }),
+        Err(error) => error,
+    };
+
+    let is_cancelled = error.sqlstate == "57014" && error.kind == FailureKind::Rejected;
+    match stop_reason {
+        Some(StopReason::ResultFull) if is_cancelled => Ok(collector.result),
+        Some(StopReason::TimeLimit) if is_cancelled => Err(StatementError {
             message: "the statement reached the time limit of the query page, and was cancelled"
                 .to_owned(),
             hint: "make it faster, or use a database client".to_owned(),
             ..error
         }),
-        (Err(error), _) => Err(error),
+        _ => Err(error),
     }
 }
 

@@ -84,30 +84,26 @@ impl DrainController {
             timer.abort();
         }
 
-        let order = draining.then_some(DrainDirective { ordered_by, reason });
+        let order = if draining { Some(DrainDirective { ordered_by, reason }) } else { None };
         if let Err(error) = self.save_directive(order.as_ref()) {
             tracing::error!(%error, "could not save the drain state; the change will be lost on restart");
         }
 
-        let before = self.state.borrow().directive.is_some();
+        let was_draining = self.state.borrow().directive.is_some();
         self.state.send_modify(|state| state.directive = order);
-        match (before, draining) {
-            (false, false) => {}
-            (true, false) => {
-                tracing::info!("this edge is accepting sessions again");
-                if !self.state.borrow().shutting_down {
-                    self.sessions.broadcast(|| SessionEvent::Resume);
-                }
-            }
-            (_, true) => {
-                tracing::info!(ends_in_ms, "this edge is drained");
-                self.sessions.broadcast(|| SessionEvent::Drain);
-                let sessions = Arc::clone(&self.sessions);
-                let timer = tokio::spawn(async move {
-                    tokio::time::sleep(Duration::from_millis(ends_in_ms)).await;
-                    sessions.broadcast(|| SessionEvent::Kill);
-                });
-                *self.deadline.lock() = Some(timer);
+        if draining {
+            tracing::info!(ends_in_ms, "this edge is drained");
+            self.sessions.broadcast(|| SessionEvent::Drain);
+            let sessions = Arc::clone(&self.sessions);
+            let timer = tokio::spawn(async move {
+                tokio::time::sleep(Duration::from_millis(ends_in_ms)).await;
+                sessions.broadcast(|| SessionEvent::Kill);
+            });
+            *self.deadline.lock() = Some(timer);
+        } else if was_draining {
+            tracing::info!("this edge is accepting sessions again");
+            if !self.state.borrow().shutting_down {
+                self.sessions.broadcast(|| SessionEvent::Resume);
             }
         }
     }

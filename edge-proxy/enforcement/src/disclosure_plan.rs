@@ -180,34 +180,43 @@ impl DisclosureScope {
         let mut columns = self.unknown_columns(facts, masks);
         let mut tables = BTreeSet::new();
         if !self.unmasked.is_empty() {
-            let used = facts.reads.iter().chain(&facts.writes);
-            for relation in used.filter_map(|it| find_relation(catalog, it)) {
+            for used in facts.reads.iter().chain(&facts.writes) {
+                let Some(relation) = find_relation(catalog, used) else { continue };
                 // A view has no tags. Its tables are in the facts too.
                 if relation.definition.is_none() && !tables.insert(relation.oid) {
                     continue;
                 }
 
-                let is_same =
-                    |it: &&RelationUse| it.schema == relation.schema && it.name == relation.name;
+                let is_this_relation = |other: &RelationUse| {
+                    other.schema == relation.schema && other.name == relation.name
+                };
                 let relatives = relatives_of(relation);
                 for column in &relation.columns {
                     let Some(tag) = self.unmasked_tag(&relatives, &column.name, masks) else {
                         continue;
                     };
-                    let mut reads = facts.reads.iter().filter(is_same);
-                    let flow = match reads.any(|it| it.columns.contains(&column.name)) {
-                        true => flow_of(relation, column),
+                    let is_read = facts
+                        .reads
+                        .iter()
+                        .any(|read| is_this_relation(read) && read.columns.contains(&column.name));
+                    let flow = if is_read {
+                        flow_of(relation, column)
+                    } else if facts.writes.iter().any(is_this_relation) {
                         // The error of a violated constraint quotes the whole row.
-                        false if facts.writes.iter().any(|it| is_same(&it)) => ValueFlow::default(),
-                        false => continue,
+                        ValueFlow::default()
+                    } else {
+                        continue;
                     };
                     columns.push(self.watch_column(relation, column, tag, flow));
                 }
             }
         }
 
+        if columns.is_empty() {
+            return None;
+        }
         let key = Arc::clone(&self.key);
-        (!columns.is_empty()).then(|| Arc::new(DisclosurePlan { key, columns, tables }))
+        Some(Arc::new(DisclosurePlan { key, columns, tables }))
     }
 
     /// Returns the indexed tag of a column that no relative masks.

@@ -52,22 +52,25 @@ pub fn redact_found_values(
         return false;
     }
 
-    let mut finds: Vec<Range<usize>> = Vec::new();
+    let mut masked_ranges: Vec<Range<usize>> = Vec::new();
     detect.find(value, &mut |tag, range| {
         if masked_tags.contains(&tag) {
-            finds.push(range);
+            masked_ranges.push(range);
         }
     });
 
-    for find in &finds {
-        let found = value.get_mut(find.clone()).unwrap_or_default();
-        match is_json {
-            true => redact_json_match(found),
-            false => found.iter_mut().for_each(|byte| *byte = redact_byte(*byte, b'*')),
+    for range in &masked_ranges {
+        let found = value.get_mut(range.clone()).unwrap_or_default();
+        if is_json {
+            redact_json_match(found);
+        } else {
+            for byte in found {
+                *byte = redact_byte(*byte, b'*');
+            }
         }
     }
 
-    !finds.is_empty()
+    !masked_ranges.is_empty()
 }
 
 fn redact_byte(byte: u8, digit: u8) -> u8 {

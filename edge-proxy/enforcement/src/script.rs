@@ -117,7 +117,9 @@ pub fn plan_script<P: ScriptPlanner>(
     now: Timestamp,
 ) -> Result<ScriptPlan, DiagnosticMessage> {
     let approver_view = ApproverView { statement: sql.to_owned(), values: String::new() };
-    approver_view.too_long_refusal().map_or(Ok(()), Err)?;
+    if let Some(refusal) = approver_view.too_long_refusal() {
+        return Err(refusal);
+    }
 
     let mut previews = preview_statements(planner, sql, now)?;
     if is_transaction {
@@ -126,11 +128,8 @@ pub fn plan_script<P: ScriptPlanner>(
     let holds = check_statements(planner, &previews, is_transaction, now)?;
     let Some(terms) = holds.terms else {
         let reason = "nothing in the script needs an approval";
-        return Err(DiagnosticMessage::error(
-            sqlstate::NO_DATA,
-            reason,
-            "run its statements directly",
-        ));
+        let hint = "run its statements directly";
+        return Err(DiagnosticMessage::error(sqlstate::NO_DATA, reason, hint));
     };
 
     let mut statements = Vec::new();
@@ -143,27 +142,27 @@ pub fn plan_script<P: ScriptPlanner>(
         });
     }
 
-    let definitions: Vec<[u8; 32]> = statements.iter().map(|it| it.definitions).collect();
+    let definitions: Vec<[u8; 32]> =
+        statements.iter().map(|statement| statement.definitions).collect();
+    let definitions_digest = DigestBuilder::new("writ script v1").field(&definitions).finish();
     let script = Script {
         statements: u32::try_from(statements.len()).unwrap_or(u32::MAX),
         is_transaction,
-        uses_main_login: previews.iter().any(|it| it.needs_main_login),
-        definitions: BindingDigest(
-            DigestBuilder::new("writ script v1").field(&definitions).finish(),
-        ),
+        uses_main_login: previews.iter().any(|preview| preview.needs_main_login),
+        definitions: BindingDigest(definitions_digest),
     };
 
-    let decisions: Vec<&P::Decision> = previews.iter().map(|it| &*it.decision).collect();
-    let kinds: BTreeSet<_> =
-        decisions.iter().flat_map(|it| &it.facts.kinds).map(|it| it.as_str()).collect();
+    let decisions: Vec<&P::Decision> = previews.iter().map(|preview| &*preview.decision).collect();
+    let kinds = decisions.iter().flat_map(|decision| &decision.facts.kinds);
+    let kind_names: BTreeSet<_> = kinds.map(|kind| kind.as_str()).collect();
     let request = RequestContent {
         purpose: ApprovalPurpose::ProposeScript(script),
         impact: planner.script_impact(&decisions),
         terms,
         rules: holds.rules.into_iter().collect(),
-        kinds: kinds.into_iter().collect(),
+        kinds: kind_names.into_iter().collect(),
         columns: distinct_columns(&decisions),
-        objects: decisions.iter().flat_map(|it| it.facts.changed_objects()).collect(),
+        objects: decisions.iter().flat_map(|decision| decision.facts.changed_objects()).collect(),
         approver_view,
     };
     Ok(ScriptPlan { script, statements, request, epoch: holds.epoch })
@@ -246,26 +245,27 @@ fn check_statements<P: ScriptPlanner>(
 
     for (number, preview) in (1..).zip(previews) {
         let refusal = |problem: &str, hint: &str| {
-            DiagnosticMessage::error(
-                sqlstate::REFUSED,
-                format!("statement {number} of the script {problem}"),
-                hint,
-            )
+            let message = format!("statement {number} of the script {problem}");
+            DiagnosticMessage::error(sqlstate::REFUSED, message, hint)
         };
+
+        // The statement may name an object that an earlier one creates.
         let decision = &preview.decision;
-        let policy = match has_new_objects && decision.is_denied() {
-            true => planner.decide_as_if_defined(decision, now),
-            false => Decision::clone(&decision.policy),
+        let policy = if has_new_objects && decision.is_denied() {
+            planner.decide_as_if_defined(decision, now)
+        } else {
+            Decision::clone(&decision.policy)
         };
 
         match &policy.verdict {
             Verdict::Allow => {}
             Verdict::Hold(terms) => holds.add(terms, &policy),
             Verdict::Deny(denial) => {
-                let rules: Vec<&str> = policy.rules.iter().map(|it| it.as_str()).collect();
-                let problem = match rules.as_slice() {
-                    [] => format!("would be refused: {}", denial.reason),
-                    _ => format!("would be refused by {}: {}", rules.join(", "), denial.reason),
+                let rules: Vec<&str> = policy.rules.iter().map(|rule| rule.as_str()).collect();
+                let problem = if rules.is_empty() {
+                    format!("would be refused: {}", denial.reason)
+                } else {
+                    format!("would be refused by {}: {}", rules.join(", "), denial.reason)
                 };
                 return Err(refusal(&problem, &denial.next_step));
             }

@@ -128,24 +128,21 @@ pub(crate) fn template_tool(template: &crate::gateway::TemplateTool) -> Tool {
         crate::refusal::truncate_text(&template.sql, 1_000),
     );
 
-    let parameter = |(number, name): (u32, &String)| {
-        (
-            name.clone(),
-            json!({ "type": ["string", "number", "boolean", "null"], "description": format!("${number}") }),
-        )
-    };
-    let mut properties: JsonObject = (1..).zip(&terms.parameters).map(parameter).collect();
-    properties.insert(
-        "idempotency_key".to_owned(),
-        json!({ "type": "string", "description": "A new value runs it again" }),
-    );
+    let mut properties = JsonObject::new();
+    for (index, name) in terms.parameters.iter().enumerate() {
+        let placeholder = format!("${}", index + 1);
+        let schema = json!({
+            "type": ["string", "number", "boolean", "null"],
+            "description": placeholder,
+        });
+        properties.insert(name.clone(), schema);
+    }
+    let key_schema = json!({ "type": "string", "description": "A new value runs it again" });
+    properties.insert("idempotency_key".to_owned(), key_schema);
 
     let required: Vec<&str> = terms.parameters.iter().map(String::as_str).collect();
-    Tool::new(
-        terms.name.clone(),
-        description.trim().to_owned(),
-        object_schema(&properties.into(), &required),
-    )
-    .with_raw_output_schema(output_schema(CHANGE_RESULT_PROPERTIES))
-    .with_annotations(mutating_tool_annotations(true))
+    let input_schema = object_schema(&properties.into(), &required);
+    Tool::new(terms.name.clone(), description.trim().to_owned(), input_schema)
+        .with_raw_output_schema(output_schema(CHANGE_RESULT_PROPERTIES))
+        .with_annotations(mutating_tool_annotations(true))
 }

@@ -49,30 +49,28 @@ impl ToolRunner for EdgeClient {
         let (status, mut reply) = match self.post_json_rpc("tools/call", params).await {
             Ok(answer) => answer,
             Err(error) => {
-                return Refusal::unavailable(&format!(
-                    "the edge did not answer: {}",
-                    error_chain(&error)
-                ))
-                .into();
+                let message = format!("the edge did not answer: {}", error_chain(&error));
+                return Refusal::unavailable(&message).into();
             }
         };
 
         if let Some(result) = reply.pointer_mut("/result/structuredContent") {
             return ToolOutput(result.take());
         }
+        for path in ["/error/data", "/error"] {
+            if let Some(error) = reply.pointer(path)
+                && let Ok(refusal) = serde_json::from_value::<Refusal>(error.clone())
+            {
+                return refusal.into();
+            }
+        }
 
-        let refusal = ["/error/data", "/error"]
-            .into_iter()
-            .find_map(|at| serde_json::from_value(reply.pointer(at)?.clone()).ok());
         let message = format!("{} answered with HTTP status {status}", self.url);
-        let other = || match status.is_client_error() {
-            true => Refusal::invalid_arguments(
-                &message,
-                "send a smaller call, or ask the person you act for to check the URL",
-            ),
-            false => Refusal::unavailable(&message),
-        };
-        refusal.unwrap_or_else(other).into()
+        if status.is_client_error() {
+            let next_step = "send a smaller call, or ask the person you act for to check the URL";
+            return Refusal::invalid_arguments(&message, next_step).into();
+        }
+        Refusal::unavailable(&message).into()
     }
 
     /// If the edge does not answer, the client still gets the built-in tools.

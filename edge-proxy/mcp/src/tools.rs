@@ -143,28 +143,28 @@ impl Tools {
         arguments: &JsonObject,
     ) -> ToolOutput {
         let arguments = Arguments(arguments);
-        let calls = (tool != "query").then(|| self.count_call_for_rate_limit(caller));
-        let result = match calls {
-            Some(calls) if calls > CALLS_PER_SECOND_MAX => {
-                let message = format!("more than {CALLS_PER_SECOND_MAX} calls in one second");
-                Err(Refusal::too_many_requests(
-                    &message,
-                    "pause for a second; wait blocks until there is news, so do not poll",
-                ))
-            }
-            _ => self.dispatch(caller, tool, &arguments).await,
+        // A query counts towards the rate limit only if it is refused here.
+        let call_count =
+            if tool == "query" { None } else { Some(self.count_call_for_rate_limit(caller)) };
+        let result = if call_count.is_some_and(|count| count > CALLS_PER_SECOND_MAX) {
+            let message = format!("more than {CALLS_PER_SECOND_MAX} calls in one second");
+            let next_step = "pause for a second; wait blocks until there is news, so do not poll";
+            Err(Refusal::too_many_requests(&message, next_step))
+        } else {
+            self.dispatch(caller, tool, &arguments).await
         };
 
         let refusal = match result {
             Ok(output) => return output,
             Err(refusal) => refusal,
         };
+        if !refusal.is_by_mcp_rule() {
+            return refusal.into();
+        }
 
         // A flood leaves a bounded number of records each second, the last of which names it.
-        if refusal.is_by_mcp_rule()
-            && calls.unwrap_or_else(|| self.count_call_for_rate_limit(caller))
-                <= CALLS_PER_SECOND_MAX + 1
-        {
+        let call_count = call_count.unwrap_or_else(|| self.count_call_for_rate_limit(caller));
+        if call_count <= CALLS_PER_SECOND_MAX + 1 {
             let delegation = &caller.delegation;
             let tool = truncate_text(tool, 40);
             self.gateway.record_refusal(RefusedCall {
@@ -198,36 +198,36 @@ impl Tools {
         tool: &str,
         arguments: &Arguments<'_>,
     ) -> Result<ToolOutput, Refusal> {
-        let handle = || Handle::parse(arguments.required_string("handle")?, &caller.delegation.id);
+        let parse_handle =
+            || Handle::parse(arguments.required_string("handle")?, &caller.delegation.id);
         match tool {
-            "databases" => arguments.reject_unknown(&[]).map(|()| self.list_databases(caller)),
+            "databases" => {
+                arguments.reject_unknown(&[])?;
+                Ok(self.list_databases(caller))
+            }
             "describe" => with_call_timeout(self.describe_tables(caller, arguments)).await,
             "query" => with_call_timeout(self.run_query(caller, arguments)).await,
             "propose_change" => self.propose_change(caller, arguments).await,
             "wait" => {
                 arguments.reject_unknown(&["handle", "seconds"])?;
-                Ok(self
-                    .wait_and_describe_change(
-                        caller,
-                        &handle()?,
-                        arguments.wait_timeout()?,
-                        ChangeState::is_final,
-                    )
-                    .await)
+                let handle = parse_handle()?;
+                let timeout = arguments.wait_timeout()?;
+                let output = self
+                    .wait_and_describe_change(caller, &handle, timeout, ChangeState::is_final)
+                    .await;
+                Ok(output)
             }
             "cancel" => {
                 arguments.reject_unknown(&["handle"])?;
-                self.changes.cancel(&handle()?);
+                let handle = parse_handle()?;
+                self.changes.cancel(&handle);
                 let mut output = self
-                    .wait_and_describe_change(
-                        caller,
-                        &handle()?,
-                        CALL_TIME_MAX,
-                        ChangeState::is_final,
-                    )
+                    .wait_and_describe_change(caller, &handle, CALL_TIME_MAX, ChangeState::is_final)
                     .await;
                 // A change that did not run is the aim of this tool, not its failure.
-                output.0.as_object_mut().map(|fields| fields.shift_remove("error"));
+                if let Some(fields) = output.0.as_object_mut() {
+                    fields.shift_remove("error");
+                }
                 Ok(output)
             }
             _ => self.run_template(caller, tool, arguments).await,
@@ -314,19 +314,23 @@ impl Tools {
         let (mut tables, mut has_more) =
             self.gateway.tables(caller, &database, search, TABLES_MAX).await?;
         // The best match is always shown, if only in part.
-        while let Some(first) =
-            tables.first_mut().filter(|it| serialized_size_in_result(it) > LIST_CHARS_MAX)
-        {
-            first.columns.truncate(first.columns.len() * 9 / 10);
-            has_more = true;
+        if let Some(best_match) = tables.first_mut() {
+            while serialized_size_in_result(&*best_match) > LIST_CHARS_MAX {
+                best_match.columns.truncate(best_match.columns.len() * 9 / 10);
+                has_more = true;
+            }
         }
 
         let (tables, is_cut) = truncate_to_fit(tables);
-        let output = ToolOutput(
-            json!({ "engine": self.gateway.engine(&database), "tables": tables, "truncated": has_more || is_cut }),
-        );
+        let is_truncated = has_more || is_cut;
+        let engine = self.gateway.engine(&database);
+        let output =
+            ToolOutput(json!({ "engine": engine, "tables": tables, "truncated": is_truncated }));
+        if !is_truncated {
+            return Ok(output);
+        }
         let advice = json!({ "next_step": "this is only a part; narrow the search" });
-        Ok(if has_more || is_cut { output.with_fields(advice) } else { output })
+        Ok(output.with_fields(advice))
     }
 
     async fn run_query(
@@ -348,30 +352,39 @@ impl Tools {
             None => {
                 let channel = SessionChannel::Query;
                 let session = self.gateway.new_session_id();
-                self.gateway
-                    .connect(caller, SessionRequest { database: &key.database, channel, session })
-                    .await?
+                let request = SessionRequest { database: &key.database, channel, session };
+                self.gateway.connect(caller, request).await?
             }
         };
 
         // The budget is not charged for the other rows.
-        let result = connection.run(sql, i32::try_from(QUERY_ROWS_MAX).unwrap_or(0), &|_| {}).await;
+        let rows_max = i32::try_from(QUERY_ROWS_MAX).unwrap_or(0);
+        let result = connection.run(sql, rows_max, &|_| {}).await;
 
         // A session gives some notices only once, such as the one about a filter on a masked column.
         // Every call needs them.
         if !connection.had_notice() {
-            let mut idle = self.idle_sessions.lock();
-            let own = idle.entry(key).or_default();
-            if own.len() < IDLE_SESSIONS_MAX {
-                own.push(IdleSession { session: connection, last_call: self.gateway.now() });
+            let mut idle_sessions = self.idle_sessions.lock();
+            let pool = idle_sessions.entry(key).or_default();
+            if pool.len() < IDLE_SESSIONS_MAX {
+                pool.push(IdleSession { session: connection, last_call: self.gateway.now() });
             }
         }
 
-        let rows = result
-            .map_err(|(Failed::Rejected(it) | Failed::NeedsApproval(it) | Failed::Lost(it))| it)?
-            .rows;
+        let rows = match result {
+            Ok(completed) => completed.rows,
+            Err(
+                Failed::Rejected(refusal) | Failed::NeedsApproval(refusal) | Failed::Lost(refusal),
+            ) => {
+                return Err(refusal);
+            }
+        };
+        let output = rows.to_output();
+        if !rows.truncated {
+            return Ok(output);
+        }
         let advice = json!({ "next_step": "this is only a part of the result; filter, aggregate, or select fewer or shorter columns" });
-        Ok(if rows.truncated { rows.to_output().with_fields(advice) } else { rows.to_output() })
+        Ok(output.with_fields(advice))
     }
 
     fn take_idle_session(&self, key: &SessionKey) -> Option<Box<dyn GatewaySession>> {
@@ -400,22 +413,20 @@ impl Tools {
         arguments: &Arguments<'_>,
     ) -> Result<ToolOutput, Refusal> {
         let began = tokio::time::Instant::now();
-        let key = ChangeKey::new(
-            &caller.delegation.id,
-            &[&database, sql.trim(), arguments.optional_string("idempotency_key")?],
-        );
+        let idempotency_key = arguments.optional_string("idempotency_key")?;
+        let key = ChangeKey::new(&caller.delegation.id, &[&database, sql.trim(), idempotency_key]);
         let (handle, is_repeated) =
             self.changes.propose(caller, key, database, sql.to_owned()).await?;
 
-        let patience = CALL_TIME_MAX.saturating_sub(began.elapsed());
-        let output = self
-            .wait_and_describe_change(caller, &handle, patience, |state| {
-                *state != ChangeState::Running
-            })
-            .await;
+        let time_left = CALL_TIME_MAX.saturating_sub(began.elapsed());
+        let has_news = |state: &ChangeState| *state != ChangeState::Running;
+        let output = self.wait_and_describe_change(caller, &handle, time_left, has_news).await;
+        if !is_repeated {
+            return Ok(output);
+        }
 
-        let repeated = "this call started nothing, and reports the same earlier call; to run the SQL again, pass a new idempotency_key";
-        Ok(if is_repeated { output.with_fields(json!({ "repeated": repeated })) } else { output })
+        let note = "this call started nothing, and reports the same earlier call; to run the SQL again, pass a new idempotency_key";
+        Ok(output.with_fields(json!({ "repeated": note })))
     }
 
     /// Waits for a change as [`Changes::wait_for_state`] does, and describes its state.

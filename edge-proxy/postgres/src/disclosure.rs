@@ -33,30 +33,37 @@ pub(crate) fn plan_disclosures(
     let catalog = request.catalog;
     // Any other decision is shared by all SQL with the same facts, whose lineage can differ.
     let analysis = if decision.redact_binds && is_traceable(facts) { analysis } else { None };
-    let traced = OnceCell::new();
-    let trace = || {
+    let cached_lineage = OnceCell::new();
+    let trace_lineage = || {
         let lineage = analysis?.lineage(catalog, request.names);
-        let is_known = |it: &ValueLineage| it.derivation != Derivation::Unknown;
-        (!lineage.partial && lineage.outputs.iter().all(is_known)).then_some(lineage)
+        let is_unknown = |output: &ValueLineage| output.derivation == Derivation::Unknown;
+        if lineage.partial || lineage.outputs.iter().any(is_unknown) {
+            return None;
+        }
+        Some(lineage)
     };
 
     let flow_of = |relation: &Relation, column: &Column| {
-        let source = SourceColumn { relation: relation.oid, column: column.number };
         let mut flow = ValueFlow { is_stored: may_store_values(facts), ..ValueFlow::default() };
-        match traced.get_or_init(trace) {
-            // A plan shows no row.
-            _ if facts.statements == 1 && facts.kinds.contains(&StatementKind::Explain) => {}
-            // The facts say that the column is read. If lineage cannot say where, it has missed something.
-            Some(lineage) if !mentions(lineage, source) => flow.is_computed = true,
-            None => flow.is_computed = true,
-            Some(lineage) if lineage.is_positional => flow.is_computed = true,
-            Some(lineage) => {
-                for output in lineage.outputs.iter().filter(|it| it.sources.contains(&source)) {
-                    match (output.derivation, output.sources.len()) {
-                        (Derivation::Identity, 1) => flow.direct_count += 1,
-                        _ => flow.is_computed = true,
-                    }
-                }
+        // A plan shows no row.
+        if facts.statements == 1 && facts.kinds.contains(&StatementKind::Explain) {
+            return flow;
+        }
+        let Some(lineage) = cached_lineage.get_or_init(trace_lineage) else {
+            return ValueFlow { is_computed: true, ..flow };
+        };
+
+        // The facts say that the column is read. If lineage cannot say where, it has missed something.
+        let source = SourceColumn { relation: relation.oid, column: column.number };
+        if !mentions(lineage, source) || lineage.is_positional {
+            return ValueFlow { is_computed: true, ..flow };
+        }
+
+        for output in lineage.outputs.iter().filter(|output| output.sources.contains(&source)) {
+            if output.derivation == Derivation::Identity && output.sources.len() == 1 {
+                flow.direct_count += 1;
+            } else {
+                flow.is_computed = true;
             }
         }
         flow
@@ -124,27 +131,32 @@ impl RowReader {
         let described = frame::read_row_description(description).unwrap_or_else(|| vec![unknown]);
 
         self.formats.clear();
-        let mut result = Vec::with_capacity(described.len());
+        let mut result_columns = Vec::with_capacity(described.len());
         for column in described {
             let origin = (column.table, column.column);
-            let mut watched = plan.columns.iter();
             let is_direct = column.column != 0 && plan.tables.contains(&column.table);
-            let index = watched.position(|it| is_direct && it.origin == origin);
-            let is_text = index.and_then(|it| plan.columns.get(it)).is_some_and(|it| it.is_text);
+            let watched =
+                plan.columns.iter().enumerate().find(|(_, watched)| watched.origin == origin);
+            let (result_column, is_watched_text) = match watched {
+                _ if !is_direct => (ResultColumn::Unknown, false),
+                Some((index, watched)) => (ResultColumn::Watched(index), watched.is_text),
+                None => (ResultColumn::Other, false),
+            };
+            result_columns.push(result_column);
 
-            self.formats.push(match column.type_oid {
-                oid if is_text || STRING_TYPES.contains(&oid) => ValueFormat::Text,
-                oid if !NUMBER_TYPES.contains(&oid) => ValueFormat::Unreadable,
-                oid if column.is_binary => ValueFormat::BinaryNumber(oid),
-                _ => ValueFormat::Number,
-            });
-            result.push(match is_direct {
-                true => index.map_or(ResultColumn::Other, ResultColumn::Watched),
-                false => ResultColumn::Unknown,
-            });
+            let format = if is_watched_text || STRING_TYPES.contains(&column.type_oid) {
+                ValueFormat::Text
+            } else if !NUMBER_TYPES.contains(&column.type_oid) {
+                ValueFormat::Unreadable
+            } else if column.is_binary {
+                ValueFormat::BinaryNumber(column.type_oid)
+            } else {
+                ValueFormat::Number
+            };
+            self.formats.push(format);
         }
 
-        collector.start_result(&result);
+        collector.start_result(&result_columns);
     }
 
     /// Passes the watched values in the body of a DataRow to the collector. Returns `None` if the row is malformed.
@@ -156,25 +168,26 @@ impl RowReader {
     ) -> Option<()> {
         let mut rest = row.get(2..)?;
         for (position, format) in self.formats.iter().enumerate() {
+            let length_bytes = frame::take_array(&mut rest)?;
             // The length of NULL is -1.
-            let Ok(length) = usize::try_from(i32::from_be_bytes(frame::take_array(&mut rest)?))
-            else {
+            let Ok(length) = usize::try_from(i32::from_be_bytes(length_bytes)) else { continue };
+            let (value, after_value) = rest.split_at_checked(length)?;
+            rest = after_value;
+            if !collector.is_digested(position) {
                 continue;
-            };
-            let value;
-            (value, rest) = rest.split_at_checked(length)?;
+            }
 
-            if collector.is_digested(position) {
-                let text = || std::str::from_utf8(value).ok().filter(|it| is_utf8 || it.is_ascii());
-                let text = match *format {
-                    ValueFormat::Text | ValueFormat::Number => text().map(Cow::Borrowed),
-                    ValueFormat::BinaryNumber(oid) => binary::to_text(oid, value).map(Cow::Owned),
-                    ValueFormat::Unreadable => None,
-                };
-                match (format, text.as_deref()) {
-                    (ValueFormat::Text, text) => collector.add_value(position, text),
-                    (_, text) => collector.add_number(position, text),
-                }
+            let as_text =
+                || std::str::from_utf8(value).ok().filter(|text| is_utf8 || text.is_ascii());
+            let text = match *format {
+                ValueFormat::Text | ValueFormat::Number => as_text().map(Cow::Borrowed),
+                ValueFormat::BinaryNumber(oid) => binary::to_text(oid, value).map(Cow::Owned),
+                ValueFormat::Unreadable => None,
+            };
+            if matches!(format, ValueFormat::Text) {
+                collector.add_value(position, text.as_deref());
+            } else {
+                collector.add_number(position, text.as_deref());
             }
         }
 

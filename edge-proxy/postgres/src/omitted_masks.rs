@@ -22,26 +22,14 @@ pub(crate) fn find_parameters_holding_masks(
     let mut kept = BTreeSet::new();
     let mut index = 0;
     frame::for_each_bind_value(bind.tail, |is_binary, value| {
-        let oid = bind.type_at(index);
+        let type_oid = bind.type_at(index);
         let number = index + 1;
         index = number;
 
-        for back in assigned.iter().filter(|it| it.parameter == Some(number)) {
-            let text = match (value, is_binary) {
-                (Some(_), true) if oid == 0 => Some(None),
-                (Some(bytes), true) => Some(binary::to_text(oid, bytes)),
-                (Some(bytes), false) => Some(Some(String::from_utf8_lossy(bytes).into_owned())),
-                (None, _) => None,
-            };
-            let is_kept = match text {
-                // The bytes of an unknown type are no text, but those of a string equal its mask.
-                Some(None) => {
-                    back.omission.is_some() && value == back.mask.as_deref().map(str::as_bytes)
-                }
-                text => back.may_omit_value(text.flatten().as_deref()),
-            };
-            if is_kept {
-                kept.insert((number, back.column.clone()));
+        for write_back in assigned.iter().filter(|write_back| write_back.parameter == Some(number))
+        {
+            if keeps_column_unchanged(write_back, value, is_binary, type_oid) {
+                kept.insert((number, write_back.column.clone()));
             }
         }
     });
@@ -68,4 +56,27 @@ pub(crate) fn rewrite_for_bind_values(
     } else {
         Arc::new(decision.with_rewritten_sql_of(&omitting))
     }
+}
+
+/// Returns true if assigning a bind value would leave the masked column unchanged.
+fn keeps_column_unchanged(
+    write_back: &MaskWriteBack,
+    value: Option<&[u8]>,
+    is_binary: bool,
+    type_oid: u32,
+) -> bool {
+    let Some(bytes) = value else { return write_back.may_omit_value(None) };
+    if !is_binary {
+        let text = String::from_utf8_lossy(bytes);
+        return write_back.may_omit_value(Some(&*text));
+    }
+    if type_oid != 0
+        && let Some(text) = binary::to_text(type_oid, bytes)
+    {
+        return write_back.may_omit_value(Some(text.as_str()));
+    }
+
+    // The bytes of an unknown type are no text, but those of a string equal its mask.
+    let equals_mask = write_back.mask.as_deref().is_some_and(|mask| mask.as_bytes() == bytes);
+    write_back.omission.is_some() && equals_mask
 }

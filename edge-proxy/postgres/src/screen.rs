@@ -136,29 +136,29 @@ pub fn redact_row(
     screen: &ScreeningRules,
     detect: &dyn ValueDetector,
 ) -> u64 {
-    let mut changed = 0;
     let mut at = HEADER_BYTES + 2;
-    let count = row
-        .get(HEADER_BYTES..at)
-        .and_then(|b| b.try_into().ok())
-        .map_or(0, |bytes: [u8; 2]| u16::from_be_bytes(bytes));
+    let Some(&[high, low]) = row.get(HEADER_BYTES..at) else { return 0 };
+    let column_count = u16::from_be_bytes([high, low]);
 
-    for column in 0..usize::from(count) {
-        let Some(Ok(length)) = row.get(at..at + 4).map(<[u8; 4]>::try_from) else { break };
+    let mut changed_count = 0;
+    for column in 0..usize::from(column_count) {
+        let Some(&length_bytes) = row.get(at..).and_then(<[u8]>::first_chunk::<4>) else { break };
         at += 4;
         // -1: NULL.
-        let Ok(length) = usize::try_from(i32::from_be_bytes(length)) else { continue };
+        let Ok(length) = usize::try_from(i32::from_be_bytes(length_bytes)) else { continue };
+        let end = at.saturating_add(length);
 
-        let look = plan.column_screening(column);
-        if let Some(value) = row.get_mut(at..at.saturating_add(length))
-            && look != ColumnScreening::Not
+        let screening = plan.column_screening(column);
+        if screening != ColumnScreening::Not
+            && let Some(value) = row.get_mut(at..end)
         {
-            changed += u64::from(redact_value(value, look, screen, detect));
+            let is_changed = redact_value(value, screening, screen, detect);
+            changed_count += u64::from(is_changed);
         }
-        at = at.saturating_add(length);
+        at = end;
     }
 
-    changed
+    changed_count
 }
 
 /// Hides sensitive values in a complete CopyData message. Every column is screened.

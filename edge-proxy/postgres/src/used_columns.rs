@@ -27,18 +27,21 @@ impl UsedColumns {
     #[cold]
     pub(crate) fn record_statement(&self, text: &[u8], facts: &StatementFacts) {
         use StatementKind as K;
-        let columns = |it: &RelationUse| {
-            it.columns.iter().map(|name| (it.oid, name.clone())).collect::<Vec<_>>()
+        let columns = |relation: &RelationUse| {
+            relation.columns.iter().map(|name| (relation.oid, name.clone())).collect::<Vec<_>>()
         };
 
         let may_assign = facts.rows.retention != ValueRetention::No
             || !facts.opaque.is_empty()
             || !facts.defines.is_empty();
-        let assignments =
-            may_assign.then(|| writ_postgres::column_assignments(&String::from_utf8_lossy(text)));
+        let assignments = if may_assign {
+            writ_postgres::column_assignments(&String::from_utf8_lossy(text))
+        } else {
+            Default::default()
+        };
 
         let mut uses = self.lock();
-        for assignment in assignments.unwrap_or_default() {
+        for assignment in assignments {
             if uses.assignments.len() < ASSIGNMENTS_MAX && !uses.assignments.contains(&assignment) {
                 uses.assignments.push(assignment);
             }
@@ -47,7 +50,11 @@ impl UsedColumns {
         uses.is_incomplete |=
             !facts.opaque.is_empty() || facts.may_run_user_code() || facts.kinds.contains(&K::Do);
         uses.read.extend(facts.reads.iter().flat_map(columns));
-        if facts.kinds.iter().any(|it| matches!(it, K::Insert | K::Update | K::Merge | K::CopyIn)) {
+        if facts
+            .kinds
+            .iter()
+            .any(|kind| matches!(kind, K::Insert | K::Update | K::Merge | K::CopyIn))
+        {
             uses.written.extend(facts.writes.iter().flat_map(columns));
         }
     }

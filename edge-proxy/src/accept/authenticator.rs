@@ -135,9 +135,9 @@ impl LoginAttempt<'_> {
         }
 
         // Concurrent attempts may have reached the name's limit during the wait.
-        let left = match verdict() {
-            LoginVerdict::Refuse(left) => left,
-            LoginVerdict::RefuseIfWrong(left) if is_token => left,
+        let time_left = match verdict() {
+            LoginVerdict::Refuse(time_left) => time_left,
+            LoginVerdict::RefuseIfWrong(time_left) if is_token => time_left,
             LoginVerdict::Go | LoginVerdict::Wait(_) | LoginVerdict::RefuseIfWrong(_) => {
                 return Ok(());
             }
@@ -147,7 +147,7 @@ impl LoginAttempt<'_> {
         Err(ClientRefusal::new(
             sqlstate::AUTHENTICATION,
             "too many logins failed from this address",
-            format!("check your credentials and try again in {} s", left.0.div_ceil(1_000)),
+            format!("check your credentials and try again in {} s", time_left.0.div_ceil(1_000)),
         ))
     }
 
@@ -223,20 +223,20 @@ impl LoginAttempt<'_> {
         &self,
         password: &Secret<String>,
     ) -> Result<VerifiedIdentity, ClientRefusal> {
-        let identity = if self
+        let is_service = self
             .user
             .split_once(':')
-            .is_some_and(|(kind, _)| kind == PrincipalKind::Service.as_str())
-        {
+            .is_some_and(|(kind, _)| kind == PrincipalKind::Service.as_str());
+        let identity = if is_service {
             self.throttle_login(LoginFailureKind::Password).await?;
-            if !self.scram_verifier()?.accepts_password(password.expose()) {
+            let verifier = self.scram_verifier()?;
+            if !verifier.accepts_password(password.expose()) {
                 self.record_failure(LoginFailureKind::Password);
                 return Err(self.wrong_password_refusal());
             }
-            VerifiedIdentity::new(
-                PresentedCredential::Password(self.named_actor()?),
-                LoginMethod::ClearPassword,
-            )
+
+            let actor = self.named_actor()?;
+            VerifiedIdentity::new(PresentedCredential::Password(actor), LoginMethod::ClearPassword)
         } else {
             self.identity_from_token(password).await?
         };

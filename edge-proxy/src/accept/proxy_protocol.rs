@@ -47,43 +47,52 @@ async fn read_header(tcp: &mut TcpStream, peer: SocketAddr) -> io::Result<Option
     let mut first = [0];
     tcp.peek(&mut first).await?;
 
-    Ok(Some(match first {
-        [b'P'] => {
-            let mut line = Vec::new();
-            while !line.ends_with(b"\n") && line.len() < V1_HEADER_BYTES_MAX {
-                line.push(tcp.read_u8().await?);
-            }
-            if !line.is_ascii() || !line.ends_with(b"\r\n") {
-                return Err(io::Error::other("invalid PROXY header"));
-            }
-
-            match v1::Header::try_from(line.as_slice()).map_err(io::Error::other)?.addresses {
-                v1::Addresses::Tcp4(it) => (it.source_address, it.source_port).into(),
-                v1::Addresses::Tcp6(it) => {
-                    (it.source_address.to_canonical(), it.source_port).into()
-                }
-                v1::Addresses::Unknown => peer,
-            }
-        }
-        [b'\r'] => {
-            let mut start = [0; 16];
-            tcp.read_exact(&mut start).await?;
-            let [.., high, low] = start;
-            let mut rest =
-                vec![0; usize::from(u16::from_be_bytes([high, low])).min(V2_HEADER_BYTES_MAX)];
-            tcp.read_exact(&mut rest).await?;
-
-            let bytes = [&start[..], &rest].concat();
-            let header = v2::Header::try_from(bytes.as_slice()).map_err(io::Error::other)?;
-            match (header.command, header.addresses) {
-                (v2::Command::Local, _)
-                | (_, v2::Addresses::Unspecified | v2::Addresses::Unix(_)) => peer,
-                (_, v2::Addresses::IPv4(it)) => (it.source_address, it.source_port).into(),
-                (_, v2::Addresses::IPv6(it)) => {
-                    (it.source_address.to_canonical(), it.source_port).into()
-                }
-            }
-        }
+    let client = match first {
+        [b'P'] => read_v1_header(tcp, peer).await?,
+        [b'\r'] => read_v2_header(tcp, peer).await?,
         _ => return Ok(None),
-    }))
+    };
+    Ok(Some(client))
+}
+
+/// Reads a text header, and returns the client's address.
+async fn read_v1_header(tcp: &mut TcpStream, peer: SocketAddr) -> io::Result<SocketAddr> {
+    let mut line = Vec::new();
+    while !line.ends_with(b"\n") && line.len() < V1_HEADER_BYTES_MAX {
+        let byte = tcp.read_u8().await?;
+        line.push(byte);
+    }
+    if !line.is_ascii() || !line.ends_with(b"\r\n") {
+        return Err(io::Error::other("invalid PROXY header"));
+    }
+
+    let header = v1::Header::try_from(line.as_slice()).map_err(io::Error::other)?;
+    let client = match header.addresses {
+        v1::Addresses::Tcp4(ipv4) => (ipv4.source_address, ipv4.source_port).into(),
+        v1::Addresses::Tcp6(ipv6) => (ipv6.source_address.to_canonical(), ipv6.source_port).into(),
+        v1::Addresses::Unknown => peer,
+    };
+    Ok(client)
+}
+
+/// Reads a binary header, and returns the client's address.
+async fn read_v2_header(tcp: &mut TcpStream, peer: SocketAddr) -> io::Result<SocketAddr> {
+    let mut start = [0; 16];
+    tcp.read_exact(&mut start).await?;
+
+    let [.., high, low] = start;
+    let rest_len = usize::from(u16::from_be_bytes([high, low])).min(V2_HEADER_BYTES_MAX);
+    let mut rest = vec![0; rest_len];
+    tcp.read_exact(&mut rest).await?;
+
+    let bytes = [&start[..], &rest].concat();
+    let header = v2::Header::try_from(bytes.as_slice()).map_err(io::Error::other)?;
+    let client = match (header.command, header.addresses) {
+        (v2::Command::Local, _) | (_, v2::Addresses::Unspecified | v2::Addresses::Unix(_)) => peer,
+        (_, v2::Addresses::IPv4(ipv4)) => (ipv4.source_address, ipv4.source_port).into(),
+        (_, v2::Addresses::IPv6(ipv6)) => {
+            (ipv6.source_address.to_canonical(), ipv6.source_port).into()
+        }
+    };
+    Ok(client)
 }

@@ -151,7 +151,8 @@ impl EdgeComponents {
     ) -> Result<watch::Receiver<Arc<EdgeConfig>>, StartError> {
         let Self { config, ports, databases, drain, .. } = &*self;
         let identity = NodeIdentity::clone(&self.identity.borrow());
-        let followed = start_follower(node, identity, self.build_follower_ports(sockets))?;
+        let follower_ports = self.build_follower_ports(sockets);
+        let followed = start_follower(node, identity, follower_ports)?;
         let config_seen = followed.config.clone();
         databases.note_control_plane_contact(*followed.last_contact.borrow());
 
@@ -160,7 +161,8 @@ impl EdgeComponents {
             drain.handle_removal_from_fleet(removal);
         }
 
-        let process = process_name(config.name.as_str(), (ports.new_session_id)().as_str());
+        let unique_id = (ports.new_session_id)();
+        let process = process_name(config.name.as_str(), unique_id.as_str());
         let usage = SharedUsage::open(
             &config.data_dir,
             process,
@@ -187,12 +189,12 @@ impl EdgeComponents {
         let mcp_url = config.mcp.as_ref().map(|mcp| mcp.settings.url.clone()).unwrap_or_default();
         let drain = Arc::clone(drain);
         let shipping = self.ship_status.subscribe();
-        let served = Arc::clone(databases);
+        let heartbeat_databases = Arc::clone(databases);
         let databases = Arc::clone(databases);
         let sessions = Arc::clone(sessions);
         let metrics = Arc::clone(metrics);
         let spool = spool.clone();
-        let swept = Arc::clone(&sessions);
+        let rechecked_sessions = Arc::clone(&sessions);
         let last_gap = last_audit_gap_time_getter(Arc::clone(&metrics), Arc::clone(&ports.clock));
         let lag = backlog::LagMeter::default();
         let clock = Arc::clone(&ports.clock);
@@ -201,12 +203,12 @@ impl EdgeComponents {
             clock: Arc::clone(&ports.clock),
             apply: Arc::new(move |config| {
                 databases.apply_config(&config).map_err(|error| error.to_string())?;
-                swept.end_revoked_sessions(&config);
-                swept.broadcast(|| SessionEvent::Recheck);
+                rechecked_sessions.end_revoked_sessions(&config);
+                rechecked_sessions.broadcast(|| SessionEvent::Recheck);
                 Ok(())
             }),
             heartbeat: Arc::new(move || {
-                let (epoch, mut unreachable_databases) = unready_databases(&served);
+                let (epoch, mut unreachable_databases) = unready_databases(&heartbeat_databases);
                 unreachable_databases.truncate(REPORTED_UNREACHABLE_MAX);
                 let stats = spool.stats();
                 let now = clock();
@@ -219,8 +221,11 @@ impl EdgeComponents {
                     draining: drain.new_session_refusal_reason().is_some(),
                     diverged: shipping.borrow().divergence_description(),
                     epoch,
-                    database_errors: database_errors(&served, &unreachable_databases),
-                    behind_pooler: databases_behind_pooler(&served, &unreachable_databases),
+                    database_errors: database_errors(&heartbeat_databases, &unreachable_databases),
+                    behind_pooler: databases_behind_pooler(
+                        &heartbeat_databases,
+                        &unreachable_databases,
+                    ),
                     unreachable_databases,
                     credential_digests: sessions.credential_digests(),
                     listeners: listeners.clone(),

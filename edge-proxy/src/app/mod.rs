@@ -134,11 +134,8 @@ impl RunningEdge {
     pub async fn shutdown(mut self) {
         // The listener stays open during the drain, so that new clients learn why they are refused.
         self.drain.drain_for_shutdown(self.restart.drain_timeout).await;
-        let _ = tokio::time::timeout(
-            self.restart.flush_timeout,
-            backlog::wait_until_shipped(&self.spool),
-        )
-        .await;
+        let shipped = backlog::wait_until_shipped(&self.spool);
+        let _ = tokio::time::timeout(self.restart.flush_timeout, shipped).await;
 
         self.stop.send_replace(true);
         self.stop_shipping.cancel();
@@ -223,13 +220,14 @@ async fn start_accepting_clients(
     let health = Arc::new(edge.build_health_source());
     let EdgeComponents { config, drain, mut tasks, .. } = edge;
     let (stop, stopped) = watch::channel(false);
-    let metrics_address = sockets.metrics.as_ref().and_then(|l| l.local_addr().ok());
+    let metrics_address = sockets.metrics.as_ref().and_then(|listener| listener.local_addr().ok());
 
-    if let Some(offered) = sockets.handover.offer
-        && let Some(before) = offered.complete_takeover(|| health.takeover_readiness()).await?
-    {
-        let cancels = Arc::clone(&acceptor.cancels);
-        tasks.spawn(async move { cancels.forward_cancels_to_predecessor(before).await });
+    if let Some(offer) = sockets.handover.offer {
+        let predecessor = offer.complete_takeover(|| health.takeover_readiness()).await?;
+        if let Some(predecessor) = predecessor {
+            let cancels = Arc::clone(&acceptor.cancels);
+            tasks.spawn(async move { cancels.forward_cancels_to_predecessor(predecessor).await });
+        }
     }
 
     if let Some(listener) = sockets.metrics {
@@ -247,12 +245,13 @@ async fn start_accepting_clients(
     }
 
     let (retired, retired_seen) = watch::channel(false);
+    let takeover_server = TakeoverServer::new(
+        config.name.to_string(),
+        sockets.handover.descriptors,
+        Arc::new(move || health.takeover_readiness()),
+    );
     let retiring = RetirementTask {
-        server: Arc::new(TakeoverServer::new(
-            config.name.to_string(),
-            sockets.handover.descriptors,
-            Arc::new(move || health.takeover_readiness()),
-        )),
+        server: Arc::new(takeover_server),
         socket: publish_control_socket(sockets.control),
         cancels: Arc::clone(&acceptor.cancels),
         stop: stop.clone(),

@@ -38,17 +38,21 @@ pub(super) struct Handover {
 impl EdgeSockets {
     /// Locks the data directory, and opens every configured socket.
     pub(super) async fn open(config: &EdgeProcessConfig) -> Result<Self, StartError> {
-        let mut offer = match config.restart.take_over {
-            true => successor::request_takeover(&config.data_dir, config.name.as_str()).await?,
-            false => None,
-        };
-        let serving = match offer.as_mut().and_then(TakeoverOffer::take_serving_lock) {
-            Some(serving) => serving,
-            None => directories::try_serving_lock(&config.data_dir)?
-                .ok_or_else(|| StartError::Busy(config.data_dir.clone()))?,
+        let mut offer = if config.restart.take_over {
+            successor::request_takeover(&config.data_dir, config.name.as_str()).await?
+        } else {
+            None
         };
 
-        let mut handover = Handover { offer, descriptors: HandoverDescriptors::new(serving) };
+        let mut serving_lock = offer.as_mut().and_then(TakeoverOffer::take_serving_lock);
+        if serving_lock.is_none() {
+            serving_lock = directories::try_serving_lock(&config.data_dir)?;
+        }
+        let Some(serving_lock) = serving_lock else {
+            return Err(StartError::Busy(config.data_dir.clone()));
+        };
+
+        let mut handover = Handover { offer, descriptors: HandoverDescriptors::new(serving_lock) };
         let mut clients = Vec::new();
         for port in engines::client_ports(config.listen, &config.transport) {
             let role = match port.database {

@@ -52,23 +52,28 @@ pub(crate) async fn run_command_loop(
     usage: SharedUsage,
 ) {
     let CommandTargets { identity, databases, sessions, drain, shipping, queries } = targets;
-    let mut asked = JoinSet::new();
-    let mut tell = tokio::time::interval(USAGE_REPORT_INTERVAL);
-    let mut expiry = tokio::time::interval(EXPIRY_CHECK_INTERVAL);
+    let mut listing_tasks = JoinSet::new();
+    let mut usage_timer = tokio::time::interval(USAGE_REPORT_INTERVAL);
+    let mut expiry_timer = tokio::time::interval(EXPIRY_CHECK_INTERVAL);
     let mut checked_at = databases.now();
 
     loop {
-        while asked.try_join_next().is_some() {}
+        // Forget the listings that have finished.
+        while listing_tasks.try_join_next().is_some() {}
         tokio::select! {
-            () = usage.urgent_signal.notified() => tell.reset_immediately(),
-            _ = tell.tick() => {
+            () = usage.urgent_signal.notified() => usage_timer.reset_immediately(),
+            _ = usage_timer.tick() => {
                 if let Some(report) = usage.save_and_build_report() {
                     followed.replies.send_usage(report);
                 }
             }
-            _ = expiry.tick() => {
-                let period = std::mem::replace(&mut checked_at, databases.now())..=checked_at;
-                if databases.config().is_some_and(|config| any_membership_expires_during(&config, &period)) {
+            _ = expiry_timer.tick() => {
+                let now = databases.now();
+                let period = checked_at..=now;
+                checked_at = now;
+                if let Some(config) = databases.config()
+                    && any_membership_expires_during(&config, &period)
+                {
                     sessions.broadcast(|| SessionEvent::Recheck);
                 }
             }
@@ -97,13 +102,17 @@ pub(crate) async fn run_command_loop(
                     // Run in a separate task, so that listing sessions cannot delay a revocation.
                     let sessions = Arc::clone(&sessions);
                     let answers = followed.replies.clone();
-                    asked.spawn(async move { answers.send_sessions(listing::list_sessions(&sessions, ask).await) });
+                    listing_tasks.spawn(async move {
+                        let list = listing::list_sessions(&sessions, ask).await;
+                        answers.send_sessions(list)
+                    });
                 }
                 Some(NodeCommand::Drain(order)) => drain.apply_drain_or_resume(order),
                 Some(NodeCommand::Usage(report)) => usage.merge_report(&report),
                 Some(NodeCommand::Templates(changes)) => databases.set_approved_templates(changes),
                 Some(NodeCommand::EndSession(order)) => {
-                    followed.replies.send_session_ended(listing::end_session(&sessions, order));
+                    let outcome = listing::end_session(&sessions, order);
+                    followed.replies.send_session_ended(outcome);
                 }
                 // If the queue is full, the control plane asks another edge.
                 Some(NodeCommand::OfferQuery(offer)) => drop(queries.try_send(offer)),

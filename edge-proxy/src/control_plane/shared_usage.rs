@@ -53,12 +53,7 @@ impl SharedUsage {
         let shared =
             Self { process, path, ledger, clock, sync_state: Mutex::default(), urgent_signal };
 
-        let before =
-            files::read(&shared.path).map_err(|error| error.to_string()).and_then(|bytes| {
-                v1::UsageReport::decode(bytes.unwrap_or_default().as_slice())
-                    .map_err(|e| e.to_string())
-            });
-        match before {
+        match load_saved_report(&shared.path) {
             Ok(report) => shared.merge_report(&report),
             Err(error) => {
                 tracing::warn!(%error, "could not load the budget usage that was saved before the restart");
@@ -81,33 +76,42 @@ impl SharedUsage {
     /// Returns `None` if there are none.
     pub(crate) fn save_and_build_report(&self) -> Option<v1::UsageReport> {
         let now = (self.clock)();
-        let counts = self.ledger.local_usage(now).into_iter().flat_map(|(principal, of, steps)| {
-            let wire =
-                |(minute, usage)| count_to_wire(&self.process, &principal, &of, minute, usage);
-            steps.into_iter().map(wire).collect::<Vec<_>>()
-        });
-        let own = v1::UsageReport { counts: counts.collect() };
+        let mut counts = Vec::new();
+        for (principal, budget, steps) in self.ledger.local_usage(now) {
+            for (minute, usage) in steps {
+                counts.push(count_to_wire(&self.process, &principal, &budget, minute, usage));
+            }
+        }
+        let local_usage = v1::UsageReport { counts };
 
-        let mut known = self.sync_state.lock();
-        let is_new = known.table.merge(&own, now);
-        let after = if known.report_count.is_multiple_of(REPORTS_PER_FULL_REPORT) {
-            0
-        } else {
-            known.last_reported
-        };
-        known.report_count = known.report_count.wrapping_add(1);
-        let report = known.table.changes_since(after, Some(&self.process)).map(|(report, last)| {
-            known.last_reported = last;
-            report
-        });
+        let mut state = self.sync_state.lock();
+        let is_new = state.table.merge(&local_usage, now);
+        let is_full_report = state.report_count.is_multiple_of(REPORTS_PER_FULL_REPORT);
+        let after = if is_full_report { 0 } else { state.last_reported };
+        state.report_count = state.report_count.wrapping_add(1);
 
-        if is_new
-            && let Err(error) = files::write(&self.path, &known.table.to_report().encode_to_vec())
+        let mut report = None;
+        if let Some((changes, last_change)) = state.table.changes_since(after, Some(&self.process))
         {
-            tracing::warn!(%error, "could not save budget usage; it will be lost on restart");
+            state.last_reported = last_change;
+            report = Some(changes);
+        }
+
+        if is_new {
+            let bytes = state.table.to_report().encode_to_vec();
+            if let Err(error) = files::write(&self.path, &bytes) {
+                tracing::warn!(%error, "could not save budget usage; it will be lost on restart");
+            }
         }
         report
     }
+}
+
+/// Reads the usage that is saved at `path`. A missing file gives an empty report.
+fn load_saved_report(path: &Path) -> Result<v1::UsageReport, String> {
+    let contents = files::read(path).map_err(|error| error.to_string())?;
+    let bytes = contents.unwrap_or_default();
+    v1::UsageReport::decode(bytes.as_slice()).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

@@ -115,19 +115,20 @@ impl<C: SampleConnection> TableSamplerTask<C> {
     async fn run(mut self) {
         let mut ticks = tokio::time::interval(GROWTH_CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut trouble = false;
+        let mut was_failing = false;
 
         loop {
             let is_tick = tokio::select! {
                 _ = ticks.tick() => true,
-                wanted = self.catalogs.changed() => match wanted {
+                changed = self.catalogs.changed() => match changed {
                     Ok(()) => false,
                     Err(_) => return,
                 },
             };
 
-            let Some(catalog) = self.catalogs.borrow_and_update().clone() else {
-                self.done.send_if_modified(|it| it.take().is_some());
+            let wanted_catalog = self.catalogs.borrow_and_update().clone();
+            let Some(catalog) = wanted_catalog else {
+                self.done.send_if_modified(|done| done.take().is_some());
                 if let Some(upstream) = self.connection.take() {
                     self.findings.lock().schedule_empty_table_resampling();
                     upstream.close().await;
@@ -138,18 +139,18 @@ impl<C: SampleConnection> TableSamplerTask<C> {
             let is_tick = is_tick || self.done.borrow().is_none();
             // The connection may have been lost while idle, so retry once on a new one.
             let was_open = self.connection.is_some();
-            let mut looked = self.run_sampling_round(&catalog, is_tick).await;
-            if looked.is_err() && was_open {
-                looked = self.run_sampling_round(&catalog, is_tick).await;
+            let mut round = self.run_sampling_round(&catalog, is_tick).await;
+            if round.is_err() && was_open {
+                round = self.run_sampling_round(&catalog, is_tick).await;
             }
 
-            if let Err(error) = &looked
-                && !trouble
+            if let Err(error) = &round
+                && !was_failing
             {
                 let database = self.database.name.as_str();
                 tracing::warn!(database, %error, "could not sample tables; new columns stay unclassified");
             }
-            trouble = looked.is_err();
+            was_failing = round.is_err();
         }
     }
 
@@ -167,14 +168,11 @@ impl<C: SampleConnection> TableSamplerTask<C> {
             }
         };
 
-        let before = self.findings.lock().revision();
+        let revision_before = self.findings.lock().revision();
         if is_tick {
             let counts = upstream.row_counts(catalog).await?;
-            self.findings.lock().schedule_grown_table_resampling(
-                &counts,
-                catalog,
-                self.done.borrow().is_none(),
-            );
+            let was_away = self.done.borrow().is_none();
+            self.findings.lock().schedule_grown_table_resampling(&counts, catalog, was_away);
         }
 
         if self.empty_sampled_at.elapsed() >= EMPTY_TABLE_RESAMPLE_INTERVAL {
@@ -182,19 +180,19 @@ impl<C: SampleConnection> TableSamplerTask<C> {
             self.findings.lock().schedule_empty_table_resampling();
         }
 
-        let wanted = &self.catalogs;
-        let is_over = || wanted.has_changed().unwrap_or(true);
+        let catalogs = &self.catalogs;
+        let is_over = || catalogs.has_changed().unwrap_or(true);
         sample_due_tables(&self.findings, &mut upstream, catalog, &self.classifier, is_over)
             .await?;
         // Reuse the connection only after success: an error leaves it in an unknown state.
         self.connection = Some(upstream);
 
         if !self.catalogs.has_changed().unwrap_or(true) {
-            let looks = self.findings.lock().revision();
+            let revision = self.findings.lock().revision();
             self.done.send_if_modified(|done| {
                 let is_new = !done.as_ref().is_some_and(|done| Arc::ptr_eq(done, catalog));
                 *done = Some(Arc::clone(catalog));
-                is_new || looks != before
+                is_new || revision != revision_before
             });
         }
         Ok(())

@@ -54,11 +54,12 @@ impl ViewPublisher {
         catalog: Arc<Catalog>,
         engine_details: impl FnOnce() -> D,
     ) -> Arc<DatabaseView> {
-        let known = self.latest();
+        let previous = self.latest();
         let revision = self.sampler.revision();
-        let same = known.clone().filter(|view| Arc::ptr_eq(&view.catalog, &catalog));
+        let same_catalog_view =
+            previous.clone().filter(|view| Arc::ptr_eq(&view.catalog, &catalog));
         if revision == self.findings_revision
-            && let Some(view) = &same
+            && let Some(view) = &same_catalog_view
         {
             return Arc::clone(view);
         }
@@ -68,13 +69,14 @@ impl ViewPublisher {
         propagate_tags(&mut findings, &catalog);
         // Unchanged findings must not create a new view, which would invalidate results cached for
         // the old one.
-        if let Some(view) =
-            same.filter(|it| *it.findings == findings && it.is_classified == is_classified)
+        if let Some(view) = same_catalog_view
+            && *view.findings == findings
+            && view.is_classified == is_classified
         {
             return view;
         }
 
-        let version = known.map_or(0, |view| view.version) + 1;
+        let version = previous.map_or(0, |view| view.version) + 1;
         let view = Arc::new(DatabaseView {
             version,
             catalog,

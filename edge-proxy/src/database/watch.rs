@@ -217,15 +217,19 @@ impl<S: CatalogSource> WatchTask<S> {
 
             let is_sampled = self.source.sampler().has_sampled_catalog();
             let answer = self.source.current_view().await;
-            let pause = answer.as_ref().map(|view| self.source.pause_after_poll(&view.catalog));
-            if let Some(pause) = pause.ok().filter(|it| *it > POLL_INTERVAL) {
-                ticks.reset_after(pause.min(POLL_INTERVAL_MAX));
+            if let Ok(view) = &answer {
+                let pause = self.source.pause_after_poll(&view.catalog);
+                if pause > POLL_INTERVAL {
+                    ticks.reset_after(pause.min(POLL_INTERVAL_MAX));
+                }
             }
 
-            let now = answer.as_ref().err().cloned();
-            if now != std::mem::replace(&mut *self.observations.error.lock(), now.clone()) {
+            let current_error = answer.as_ref().err().cloned();
+            let previous_error =
+                std::mem::replace(&mut *self.observations.error.lock(), current_error.clone());
+            if current_error != previous_error {
                 let database = self.database.as_str();
-                match &now {
+                match &current_error {
                     Some(error) => tracing::warn!(database, error, "the database cannot be read"),
                     None => tracing::info!(database, "the database can be read again"),
                 }

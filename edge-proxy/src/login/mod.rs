@@ -315,15 +315,16 @@ impl LoginService {
         let cancel_key = Secret::new(cancel_key);
 
         let opened_at = (self.services.clock)();
-        let reach = SessionHandle {
+        let handle = SessionHandle {
             cancel_key: cancel_key.clone(),
             identity: Arc::clone(&admitted.identity),
             profile: Arc::new(profile.clone()),
             opened_at,
             events: events.clone(),
         };
-        let newest = || self.databases.config();
-        let registration = self.sessions.register(reach, &newest).ok_or_else(revoked_refusal)?;
+        let latest_config = || self.databases.config();
+        let registration =
+            self.sessions.register(handle, &latest_config).ok_or_else(revoked_refusal)?;
 
         if let Some(event) = self.drain.current_drain_or_removal_event() {
             let _ = events.send(event);
@@ -365,25 +366,24 @@ impl LoginService {
         self.services.metrics.sessions_opened.add(1);
         self.services.metrics.login.observe_since(trace.started_at());
 
-        let ending =
-            identity.delegation().map(|it| self.spawn_delegation_expiry_task(it, events.clone()));
+        let expiry_task = identity
+            .delegation()
+            .map(|delegation| self.spawn_delegation_expiry_task(delegation, events.clone()));
         let buffers = BufferShare::new(self.limits.buffer_budget());
         let journal = self.services.journal.for_session(profile, database.database().engine);
         let mut supervisor =
             SessionSupervisor::new(Arc::clone(&self.services), journal, events, incoming, buffers);
         supervisor.start_time_limits(terms, opened_at);
 
-        (
-            RecordedSession {
-                id: profile.session.clone(),
-                opened_at,
-                _registration: registration,
-                _guards: guards,
-                slot,
-                _delegation_expiry: ending,
-            },
-            supervisor,
-        )
+        let recorded = RecordedSession {
+            id: profile.session.clone(),
+            opened_at,
+            _registration: registration,
+            _guards: guards,
+            slot,
+            _delegation_expiry: expiry_task,
+        };
+        (recorded, supervisor)
     }
 
     /// Records the end of a session, and then gives up its places.

@@ -117,14 +117,12 @@ impl EdgeGateway {
 
     fn to_held_request(&self, approval: v1::Approval) -> HeldRequest {
         let is_local = approval.sessions.iter().any(|session| session.edge == self.name);
+        let may_have_successor =
+            [BASIS_CHANGED_REASON, MORE_ROWS_REASON].contains(&approval.ended_reason.as_str());
         let stage = match approval.status() {
             ApprovalStatus::Pending | ApprovalStatus::Granted => RequestStage::Open { is_local },
             // A revoked grant may have been used, and a cancelled request may have a successor.
-            _ if approval.sessions_executed > 0
-                || [BASIS_CHANGED_REASON, MORE_ROWS_REASON].contains(&&*approval.ended_reason) =>
-            {
-                RequestStage::MayHaveRun
-            }
+            _ if approval.sessions_executed > 0 || may_have_successor => RequestStage::MayHaveRun,
             ApprovalStatus::Used | ApprovalStatus::Revoked | ApprovalStatus::Unspecified => {
                 RequestStage::MayHaveRun
             }
@@ -159,24 +157,32 @@ impl Gateway for EdgeGateway {
     }
 
     fn authenticate(&self, token: &str, address: SocketAddr) -> Result<Caller, Refusal> {
-        let config = self
-            .acceptor
-            .login
-            .databases
-            .config()
-            .ok_or_else(|| to_mcp_refusal(no_config_refusal().into()))?;
+        let Some(config) = self.acceptor.login.databases.config() else {
+            return Err(to_mcp_refusal(no_config_refusal().into()));
+        };
 
         let verified = self.acceptor.authenticator.verify_token(&config, token);
-        let verified = verified.map_err(|error| match error {
-            TokenError::Ended => Refusal::invalid_token("the delegation has ended: it was stopped, or its person logged out or was disabled"),
-            // The rest of the message tells a person how to log in.
-            other => Refusal::invalid_token(other.to_string().split(';').next().unwrap_or_default()),
-        })?;
+        let verified = match verified {
+            Ok(verified) => verified,
+            Err(TokenError::Ended) => {
+                let reason = "the delegation has ended: it was stopped, or its person logged out or was disabled";
+                return Err(Refusal::invalid_token(reason));
+            }
+            Err(error) => {
+                // The rest of the message tells a person how to log in.
+                let message = error.to_string();
+                let reason = message.split(';').next().unwrap_or_default();
+                return Err(Refusal::invalid_token(reason));
+            }
+        };
 
-        let delegation = verified.delegation().filter(|it| it.deployment.is_none()).cloned();
+        let delegation = verified.delegation().filter(|delegation| delegation.deployment.is_none());
+        let Some(delegation) = delegation.cloned() else {
+            return Err(Refusal::invalid_token("the token is not for a delegation"));
+        };
+
         Ok(Caller {
-            delegation: delegation
-                .ok_or_else(|| Refusal::invalid_token("the token is not for a delegation"))?,
+            delegation,
             agent: verified.principal().clone(),
             authentication: verified.authentication().cloned(),
             token: Secret::new(token.to_owned()),
@@ -273,7 +279,8 @@ impl Gateway for EdgeGateway {
 
         let client = self.connector.connect(database, login).await.map_err(to_mcp_refusal)?;
 
-        let time_limit = (is_query && !client.enforces_time_limit()).then_some(CALL_TIME_MAX);
+        let needs_own_timer = is_query && !client.enforces_time_limit();
+        let time_limit = if needs_own_timer { Some(CALL_TIME_MAX) } else { None };
         Ok(Box::new(ToolSession { client, time_limit }))
     }
 

@@ -52,13 +52,14 @@ impl GatewaySession for ToolSession {
         let result =
             tokio::select! { result = running => result, never = cancel_when_late => never };
 
-        result.map(|command| Completed { command, rows: sink.rows }).map_err(|error| {
-            match error.kind {
-                FailureKind::Rejected => Failed::Rejected(to_mcp_refusal(error)),
-                FailureKind::NeedsApproval => Failed::NeedsApproval(to_mcp_refusal(error)),
-                FailureKind::Lost => Failed::Lost(to_mcp_refusal(error)),
-            }
-        })
+        match result {
+            Ok(command) => Ok(Completed { command, rows: sink.rows }),
+            Err(error) => match error.kind {
+                FailureKind::Rejected => Err(Failed::Rejected(to_mcp_refusal(error))),
+                FailureKind::NeedsApproval => Err(Failed::NeedsApproval(to_mcp_refusal(error))),
+                FailureKind::Lost => Err(Failed::Lost(to_mcp_refusal(error))),
+            },
+        }
     }
 
     fn is_usable(&mut self) -> bool {

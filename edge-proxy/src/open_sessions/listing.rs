@@ -90,22 +90,26 @@ fn to_live_session(
     };
 
     let Some(ActivityReport { session: _, activity, held_since }) = described else { return row };
-    let ActivitySnapshot { state: doing, statement_count, text } = activity;
-    let (state, forwarded_at, request) = match doing {
-        SessionState::Idle => (v1::SessionState::Idle, None, None),
-        SessionState::InTransaction => (v1::SessionState::InTransaction, None, None),
-        SessionState::FailedTransaction => (v1::SessionState::FailedTransaction, None, None),
-        SessionState::Running { forwarded_at } => {
-            (v1::SessionState::Running, Some(*forwarded_at), None)
-        }
-        SessionState::Held { request } => (v1::SessionState::Held, *held_since, request.as_ref()),
-        SessionState::Recording => (v1::SessionState::Recording, None, None),
-        SessionState::WaitingForConnection => (v1::SessionState::WaitingForConnection, None, None),
+    let ActivitySnapshot { state, statement_count, text } = activity;
+    let wire_state = match state {
+        SessionState::Idle => v1::SessionState::Idle,
+        SessionState::InTransaction => v1::SessionState::InTransaction,
+        SessionState::FailedTransaction => v1::SessionState::FailedTransaction,
+        SessionState::Running { .. } => v1::SessionState::Running,
+        SessionState::Held { .. } => v1::SessionState::Held,
+        SessionState::Recording => v1::SessionState::Recording,
+        SessionState::WaitingForConnection => v1::SessionState::WaitingForConnection,
     };
+    row.set_state(wire_state);
 
-    row.set_state(state);
-    row.since_micros = forwarded_at.unwrap_or_default().0;
-    row.approval = request.map(ToString::to_string).unwrap_or_default();
+    if let SessionState::Running { forwarded_at } = state {
+        row.since_micros = forwarded_at.0;
+    }
+    if let SessionState::Held { request } = state {
+        row.since_micros = held_since.unwrap_or_default().0;
+        row.approval = request.as_ref().map(ToString::to_string).unwrap_or_default();
+    }
+
     row.statements = *statement_count;
     if shows_text {
         row.statement_text.clone_from(text);

@@ -119,8 +119,8 @@ impl ScriptJob {
         let verified = &self.caller.verified;
         let key = session_and_rate_limit_key(verified.principal(), verified.delegation());
         let name = self.caller.database.as_str();
-        let (_slot, database) =
-            login.take_session_slot(&key, name, self.connector.engine(name)).await?;
+        let engine = self.connector.engine(name);
+        let (_slot, database) = login.take_session_slot(&key, name, engine).await?;
         let (gate, plan) = self.plan(&database, sql, is_transaction).await?;
 
         // The check can wait long for its turn. A start after the caller has left would only spend the approval.
@@ -148,7 +148,7 @@ impl ScriptJob {
             let id = approvals
                 .propose_script(&submission, &requester)
                 .await
-                .map_err(|it| refusal(it, ""))?;
+                .map_err(|reason| refusal(reason, ""))?;
             return Ok(ScriptStage::Requested(id));
         }
 

@@ -115,8 +115,8 @@ impl<'a> ScriptRunner<'a> {
             never = watch_approval => never,
         };
 
-        let is_lost = |it: &StatementError| {
-            it.kind == FailureKind::Lost || it.sqlstate == sqlstate::OUTCOME_UNKNOWN.0
+        let is_lost = |error: &StatementError| {
+            error.kind == FailureKind::Lost || error.sqlstate == sqlstate::OUTCOME_UNKNOWN.0
         };
         let status = match &outcome {
             Ok(()) => ScriptStatus::Succeeded,
@@ -130,17 +130,14 @@ impl<'a> ScriptRunner<'a> {
         let Err(error) = outcome else {
             return Ok(v1::QueryResult { command: summary, ..v1::QueryResult::default() });
         };
-        Err(StatementError {
-            kind: if status == ScriptStatus::Unknown {
-                FailureKind::Lost
-            } else {
-                FailureKind::Rejected
-            },
-            message: revocation
-                .map_or(error.message, |it| format!("the script's approval has ended: {it}")),
-            hint: summary,
-            ..error
-        })
+
+        let kind =
+            if status == ScriptStatus::Unknown { FailureKind::Lost } else { FailureKind::Rejected };
+        let message = match revocation {
+            Some(reason) => format!("the script's approval has ended: {reason}"),
+            None => error.message,
+        };
+        Err(StatementError { kind, message, hint: summary, ..error })
     }
 
     async fn run_in_new_session(
@@ -203,16 +200,20 @@ impl<'a> ScriptRunner<'a> {
         id: &ApprovalId,
     ) -> Result<(), StatementError> {
         let approvals = &self.job.connector.acceptor.login.services.approvals;
-        let first_ddl = self.statements.iter().position(|it| it.is_ddl).unwrap_or(usize::MAX);
+        let first_ddl =
+            self.statements.iter().position(|statement| statement.is_ddl).unwrap_or(usize::MAX);
 
         for index in 0..self.statements.len() {
             // If this edge stops, the request must say which statement was running.
-            let progress =
-                ScriptProgress { status: ScriptStatus::Running, committed: self.committed };
-            if index > 0 && !approvals.report_script_progress(id, progress).await {
-                return Err(StatementError::unavailable(
-                    "the control plane did not record the script's progress",
-                ));
+            if index > 0 {
+                let progress =
+                    ScriptProgress { status: ScriptStatus::Running, committed: self.committed };
+                let is_recorded = approvals.report_script_progress(id, progress).await;
+                if !is_recorded {
+                    return Err(StatementError::unavailable(
+                        "the control plane did not record the script's progress",
+                    ));
+                }
             }
             if index > 0 && index <= first_ddl {
                 self.check_definitions(index..index + 1).await?;

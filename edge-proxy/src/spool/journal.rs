@@ -210,14 +210,12 @@ impl SpoolJournal {
             return;
         }
 
-        match unwritten.swap(0, Ordering::Relaxed) {
-            0 => {}
-            more => {
-                let more = format!(
-                    "; before it {more} others were refused, and the spool had no room for them"
-                );
-                refused.reason.push_str(&more);
-            }
+        let unwritten_count = unwritten.swap(0, Ordering::Relaxed);
+        if unwritten_count > 0 {
+            let note = format!(
+                "; before it {unwritten_count} others were refused, and the spool had no room for them"
+            );
+            refused.reason.push_str(&note);
         }
         self.write_record(at, RecordBody::ConnectionRefused(refused));
     }
@@ -306,29 +304,35 @@ impl JournalState {
             return;
         }
 
-        let named_at = self.last_gap_at.load(Ordering::Relaxed);
-        let is_due = at.0.saturating_sub(named_at) >= GAP_RECORD_INTERVAL_US;
+        let previous_gap_at = self.last_gap_at.load(Ordering::Relaxed);
+        let is_due = at.0.saturating_sub(previous_gap_at) >= GAP_RECORD_INTERVAL_US;
+        if !is_due {
+            return;
+        }
+
         // Only one thread writes the gap record.
-        let relaxed = Ordering::Relaxed;
-        if !is_due || self.last_gap_at.compare_exchange(named_at, at.0, relaxed, relaxed).is_err() {
+        let claim = self.last_gap_at.compare_exchange(
+            previous_gap_at,
+            at.0,
+            Ordering::Relaxed,
+            Ordering::Relaxed,
+        );
+        if claim.is_err() {
             return;
         }
 
         let count = self.lost_since_gap.swap(0, Ordering::Relaxed);
         let text = "the spool had no room; statements among them were refused".to_owned();
         let body = RecordBody::Gap(RecordGap::unnumbered(count, text));
-        let written = self.spool.append_leaving_free_bytes(
-            self.bytes_reserved_for_outcomes(),
-            at,
-            |header, out| {
-                Record { source: header.source.to_owned(), seq: header.seq, at, body }
-                    .encode(NO_SALT, out);
-            },
-        );
+        let reserve_bytes = self.bytes_reserved_for_outcomes();
+        let written = self.spool.append_leaving_free_bytes(reserve_bytes, at, |header, out| {
+            let record = Record { source: header.source.to_owned(), seq: header.seq, at, body };
+            record.encode(NO_SALT, out);
+        });
 
         if written.is_err() {
             self.lost_since_gap.fetch_add(count, Ordering::Relaxed);
-            self.last_gap_at.store(named_at, Ordering::Relaxed);
+            self.last_gap_at.store(previous_gap_at, Ordering::Relaxed);
         }
     }
 
@@ -344,33 +348,33 @@ impl Journal for SpoolJournal {
     fn write_intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull> {
         self.shared.write_gap_record(at);
         let reserve = self.shared.bytes_reserved_for_outcomes();
-        let counts = SpoolQuotas::are_enforced(&self.shared.spool);
-        if counts && !self.quota.has_room(&self.shared.spool) {
+        let is_quota_enforced = SpoolQuotas::are_enforced(&self.shared.spool);
+        if is_quota_enforced && !self.quota.has_room(&self.shared.spool) {
             return Err(self.shared.count_spool_full_refusal());
         }
 
-        match self.append_intent(at, intent, reserve, counts) {
-            Ok(seq) => {
-                self.shared.metrics.statements.add(1);
-                let decided = match intent.decision_label {
-                    "mask" => &self.statement_metrics.masked,
-                    "hold" => &self.statement_metrics.held,
-                    "deny" => &self.statement_metrics.denied,
-                    _ => &self.statement_metrics.allowed,
-                };
-                decided.add(1);
+        let Ok(seq) = self.append_intent(at, intent, reserve, is_quota_enforced) else {
+            return Err(self.shared.count_spool_full_refusal());
+        };
 
-                if let Some(trace) = &mut self.trace {
-                    trace.record_intent(at, intent);
-                }
-                if let Some(report) = &self.masked_columns_report {
-                    let profile = intent.profile.decode_profile();
-                    report.send_replace(profile.map(|it| it.masked_columns).unwrap_or_default());
-                }
-                Ok(seq)
-            }
-            Err(_full) => Err(self.shared.count_spool_full_refusal()),
+        self.shared.metrics.statements.add(1);
+        let decision_counter = match intent.decision_label {
+            "mask" => &self.statement_metrics.masked,
+            "hold" => &self.statement_metrics.held,
+            "deny" => &self.statement_metrics.denied,
+            _ => &self.statement_metrics.allowed,
+        };
+        decision_counter.add(1);
+
+        if let Some(trace) = &mut self.trace {
+            trace.record_intent(at, intent);
         }
+        if let Some(report) = &self.masked_columns_report {
+            let profile = intent.profile.decode_profile();
+            let masked_columns = profile.map(|profile| profile.masked_columns).unwrap_or_default();
+            report.send_replace(masked_columns);
+        }
+        Ok(seq)
     }
 
     fn write_outcome(&mut self, at: Timestamp, outcome: &OutcomeRef<'_>) {

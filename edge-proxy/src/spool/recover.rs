@@ -61,7 +61,7 @@ pub(super) fn lock_and_recover(config: &SpoolConfig) -> Result<RecoveredSpool, S
     let files = segment_files(dir)?;
     let next_index = files.last().map_or(0, |(index, _)| index.saturating_add(1));
 
-    let mut walk = RecoveryScan {
+    let mut scan = RecoveryScan {
         source: &config.source,
         dir,
         segments: VecDeque::new(),
@@ -71,10 +71,11 @@ pub(super) fn lock_and_recover(config: &SpoolConfig) -> Result<RecoveredSpool, S
         torn_bytes: 0,
     };
     for (_, path) in files {
-        walk.scan_segment_file(path)?;
+        scan.scan_segment_file(path)?;
     }
 
-    walk.finish(remembered).map(|found| RecoveredSpool {
+    let found = scan.finish(remembered)?;
+    Ok(RecoveredSpool {
         lock,
         state,
         state_file,
@@ -111,13 +112,13 @@ struct RecoveryScanResult {
 
 impl RecoveryScan<'_> {
     fn scan_segment_file(&mut self, path: PathBuf) -> Result<(), SpoolError> {
-        let Some(blank) = UnplacedSegment::open(path.clone()).map_err(io_error_mapper(&path))?
-        else {
+        let opened = UnplacedSegment::open(path.clone()).map_err(io_error_mapper(&path))?;
+        let Some(segment) = opened else {
             return fs::remove_file(&path).map_err(io_error_mapper(&path));
         };
 
-        match blank.check_header(self.source) {
-            SegmentHeaderCheck::Unused => blank.discard().map_err(io_error_mapper(&path)),
+        match segment.check_header(self.source) {
+            SegmentHeaderCheck::Unused => segment.discard().map_err(io_error_mapper(&path)),
             SegmentHeaderCheck::OtherSource => {
                 Err(SpoolError::OtherSource { path, source_name: self.source.to_owned() })
             }
@@ -128,21 +129,21 @@ impl RecoveryScan<'_> {
                 // The process died while starting this segment, so it holds no record.
                 self.torn = true;
                 self.torn_bytes = self.torn_bytes.saturating_add(bytes);
-                blank.discard().map_err(io_error_mapper(&path))
+                segment.discard().map_err(io_error_mapper(&path))
             }
             SegmentHeaderCheck::Damaged(bytes) => self.quarantine_segment(&path, bytes),
-            SegmentHeaderCheck::Placed(before)
-                if self.torn || self.last.is_some_and(|last| last != before) =>
+            SegmentHeaderCheck::Placed(chain_before)
+                if self.torn || self.last.is_some_and(|last| last != chain_before) =>
             {
-                self.quarantine_segment(&path, blank.size_bytes())
+                self.quarantine_segment(&path, segment.size_bytes())
             }
-            SegmentHeaderCheck::Placed(before) => {
-                let walked = blank.verify_and_truncate(before);
-                self.torn_bytes = self.torn_bytes.saturating_add(walked.torn_bytes);
-                self.torn |= walked.torn_bytes > 0;
-                self.last = Some(walked.last);
-                self.active = Some(walked.active);
-                self.segments.push_back(walked.indexed);
+            SegmentHeaderCheck::Placed(chain_before) => {
+                let verified = segment.verify_and_truncate(chain_before);
+                self.torn_bytes = self.torn_bytes.saturating_add(verified.torn_bytes);
+                self.torn |= verified.torn_bytes > 0;
+                self.last = Some(verified.last);
+                self.active = Some(verified.active);
+                self.segments.push_back(verified.indexed);
                 Ok(())
             }
         }
@@ -160,17 +161,19 @@ impl RecoveryScan<'_> {
         mut self,
         remembered: Option<PersistedSpoolState>,
     ) -> Result<RecoveryScanResult, SpoolError> {
-        let first = self.segments.front().map(|held| held.chain_before);
+        let first = self.segments.front().map(|segment| segment.chain_before);
         let acked = match (remembered, first) {
             (Some(state), _) => state.acked,
-            (None, Some(before)) => before,
+            (None, Some(chain_before)) => chain_before,
             (None, None) => ChainState::default(),
         };
 
-        if let Some(before) = first.filter(|before| before.seq > acked.seq) {
+        if let Some(chain_before) = first
+            && chain_before.seq > acked.seq
+        {
             // L1: records that the lake never received are missing. Continuing would hide the loss.
             let dir = self.dir.to_owned();
-            return Err(SpoolError::Hole { dir, acked: acked.seq, first: before.seq + 1 });
+            return Err(SpoolError::Hole { dir, acked: acked.seq, first: chain_before.seq + 1 });
         }
 
         let last = match self.last {
@@ -182,8 +185,9 @@ impl RecoveryScan<'_> {
             }
         };
 
-        let known = self.segments.iter().rev().find_map(|held| held.chain_hash_at(acked.seq));
-        if known.is_some_and(|chain| chain != acked.chain) {
+        let local_hash =
+            self.segments.iter().rev().find_map(|segment| segment.chain_hash_at(acked.seq));
+        if local_hash.is_some_and(|chain| chain != acked.chain) {
             return Err(SpoolError::Forked { dir: self.dir.to_owned(), seq: acked.seq });
         }
 

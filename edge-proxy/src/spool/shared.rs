@@ -103,21 +103,17 @@ impl SpoolCore {
         } = recover::lock_and_recover(&config)?;
         let SpoolConfig { dir, source, bytes_max, segment_bytes } = config;
 
-        let used = segments.iter().map(|segments| segments.segment.bytes).sum();
+        let used = segments.iter().map(|indexed| indexed.segment.bytes).sum();
         let allocator =
             SegmentAllocator::new(dir.clone(), segment_bytes, bytes_max, used, next_index);
 
         let active = match active {
             Some(active) => active,
             None => {
-                let disk = |full: SpoolFull| SpoolError::File {
-                    path: dir.clone(),
-                    source: io::Error::other(full),
-                };
-                let (first, active) = allocator
-                    .take_segment()
-                    .map_err(disk)?
-                    .write_header_and_activate(last, &source);
+                let segment = allocator.take_segment().map_err(|full: SpoolFull| {
+                    SpoolError::File { path: dir.clone(), source: io::Error::other(full) }
+                })?;
+                let (first, active) = segment.write_header_and_activate(last, &source);
                 segments.push_back(first);
                 active
             }
@@ -146,10 +142,8 @@ impl SpoolCore {
 
         shared.appended.set(last.seq);
         shared.inner.lock().persist();
-        shared
-            .sync_records()
-            .and_then(|()| shared.sync.sync(&shared.state_file))
-            .map_err(shared.io_error_mapper())?;
+        shared.sync_records().map_err(shared.io_error_mapper())?;
+        shared.sync.sync(&shared.state_file).map_err(shared.io_error_mapper())?;
         shared.maintenance_signal.notify();
         Ok((shared, report))
     }
@@ -256,17 +250,17 @@ impl SpoolCore {
         seq: u64,
         limits: ReadLimits,
     ) -> Result<Vec<ChainedRecord>, SpoolError> {
-        let (segments, mut at) = self.segments_after(seq, limits.bytes_max)?;
+        let (segments, mut offset) = self.segments_after(seq, limits.bytes_max)?;
 
         let mut records = Vec::new();
         let mut bytes = 0_usize;
         for segment in segments {
             let published = segment.map.published_bytes();
-            while let Some((record, next)) = entry_at(published, at) {
+            while let Some((record, next_offset)) = entry_at(published, offset) {
                 bytes = bytes.saturating_add(record.bytes.len());
-                let enough = records.len() >= limits.records_max
+                let is_batch_full = records.len() >= limits.records_max
                     || (bytes > limits.bytes_max && !records.is_empty());
-                if record.seq > limits.up_to || enough {
+                if record.seq > limits.up_to || is_batch_full {
                     return Ok(records);
                 }
                 let framed = ChainedRecord {
@@ -275,9 +269,9 @@ impl SpoolCore {
                     chain: record.chain,
                 };
                 records.push(framed);
-                at = next;
+                offset = next_offset;
             }
-            at = SEGMENT_HEADER_BYTES;
+            offset = SEGMENT_HEADER_BYTES;
         }
         Ok(records)
     }
@@ -291,27 +285,30 @@ impl SpoolCore {
         bytes_max: usize,
     ) -> Result<(Vec<Arc<Segment>>, usize), SpoolError> {
         let inner = self.inner.lock();
-        let freed = inner.segments.front().map_or(inner.last.seq, |held| held.chain_before.seq);
+        let freed =
+            inner.segments.front().map_or(inner.last.seq, |indexed| indexed.chain_before.seq);
         if seq < freed {
             return Err(SpoolError::Freed { freed });
         }
 
-        let from = inner.segments.partition_point(|held| held.last_seq <= seq);
+        let first_index = inner.segments.partition_point(|indexed| indexed.last_seq <= seq);
         let mut bytes = 0;
         let mut segments = Vec::new();
-        for held in inner.segments.range(from..) {
-            segments.push(Arc::clone(&held.segment));
+        for indexed in inner.segments.range(first_index..) {
+            segments.push(Arc::clone(&indexed.segment));
             // The first segment does not count, because only its last record may be read.
             if bytes > bytes_max as u64 {
                 break;
             }
-            bytes = if segments.len() == 1 { 0 } else { bytes + held.segment.bytes };
+            bytes = if segments.len() == 1 { 0 } else { bytes + indexed.segment.bytes };
         }
 
         let next = seq.saturating_add(1);
-        let place =
-            inner.segments.get(from).map_or(SEGMENT_HEADER_BYTES, |held| held.offset_of(next));
-        Ok((segments, place))
+        let offset = inner
+            .segments
+            .get(first_index)
+            .map_or(SEGMENT_HEADER_BYTES, |indexed| indexed.offset_of(next));
+        Ok((segments, offset))
     }
 
     pub(super) fn acknowledge(&self, seq: u64) {
@@ -413,9 +410,11 @@ impl SpoolCore {
         // E6: only now, after every file up to `target` is on the disk.
         if let Some(durable) = &*self.durable.lock() {
             durable.send_if_modified(|seq| {
-                let more = target > *seq;
-                *seq = target.max(*seq);
-                more
+                let has_advanced = target > *seq;
+                if has_advanced {
+                    *seq = target;
+                }
+                has_advanced
             });
             self.durability_waiters.mark_durable(target);
         }

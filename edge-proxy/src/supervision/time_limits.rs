@@ -137,10 +137,11 @@ impl SessionSupervisor {
             return None;
         }
         let timer = self.timer.as_mut()?;
-        if !matches!(
+        let is_idle = matches!(
             state,
             SessionState::Idle | SessionState::InTransaction | SessionState::FailedTransaction
-        ) {
+        );
+        if !is_idle {
             timer.active_at = now;
         }
 
@@ -153,31 +154,35 @@ impl SessionSupervisor {
             let is_extended =
                 is_long_work && matches!(limit, TimeLimit::Statement | TimeLimit::IdleTransaction);
             let duration = if is_extended { ordinary.max(LONG_WORK_TIMEOUT) } else { ordinary };
-            match (timer.deadline(limit, duration, state), limit, state) {
-                (None, ..) => {}
-                (Some(deadline), ..) if now < deadline => next_check = next_check.min(deadline),
-                (Some(_), TimeLimit::Statement, SessionState::Running { forwarded_at })
-                    if timer.cancelled_statement != Some(*forwarded_at) =>
-                {
-                    timer.cancelled_statement = Some(*forwarded_at);
-                    next_check = next_check.min(now.plus(CANCEL_GRACE));
-                    action = Some(TimeLimitAction::CancelStatement);
-                }
-                (Some(_), ..) => {
-                    return Some(TimeLimitAction::EndSession(Box::new(
-                        limit.session_end(duration),
-                    )));
-                }
+            let Some(deadline) = timer.deadline(limit, duration, state) else { continue };
+            if now < deadline {
+                next_check = next_check.min(deadline);
+                continue;
+            }
+
+            // A statement is cancelled first. The session ends only if that does not stop it.
+            if matches!(limit, TimeLimit::Statement)
+                && let SessionState::Running { forwarded_at } = state
+                && timer.cancelled_statement != Some(*forwarded_at)
+            {
+                timer.cancelled_statement = Some(*forwarded_at);
+                next_check = next_check.min(now.plus(CANCEL_GRACE));
+                action = Some(TimeLimitAction::CancelStatement);
+            } else {
+                let end = limit.session_end(duration);
+                return Some(TimeLimitAction::EndSession(Box::new(end)));
             }
         }
 
         let events = self.events.clone();
         // On the session's own thread, so that setting and dropping the alarm wake no other.
-        timer.alarm = Some(AbortOnDropHandle::new(tokio::spawn(async move {
-            tokio::time::sleep(Duration::from_millis(next_check.since(now).0 + 1)).await;
+        let alarm = tokio::spawn(async move {
+            let delay = Duration::from_millis(next_check.since(now).0 + 1);
+            tokio::time::sleep(delay).await;
             // Sending fails only if the session has ended.
             let _ = events.send(SessionEvent::TimeLimit);
-        })));
+        });
+        timer.alarm = Some(AbortOnDropHandle::new(alarm));
         action
     }
 }

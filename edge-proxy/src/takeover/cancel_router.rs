@@ -98,20 +98,21 @@ impl CancelRouter {
         let mut running = JoinSet::new();
         loop {
             let (number, outcome) = tokio::select! {
-                received = wire.receive::<SuccessorMessage>() => match received? {
-                    None => return Ok(()),
-                    Some((SuccessorMessage::Cancel { number, process_id, key }, _)) => {
-                        if running.len() < REQUESTS_MAX {
-                            let this = Arc::clone(&self);
-                            let request = CancelRequest { process_id, key: Secret::new(key) };
-                            running.spawn(async move { (number, this.cancel(&request).await) });
-                            continue;
-                        }
-                        (number, CancelRequestOutcome::TooMany)
-                    }
+                received = wire.receive::<SuccessorMessage>() => {
+                    let Some((message, _)) = received? else { return Ok(()) };
                     // Other messages from a newer process need no action here.
-                    Some(_) => continue,
-                },
+                    let SuccessorMessage::Cancel { number, process_id, key } = message else {
+                        continue;
+                    };
+
+                    if running.len() < REQUESTS_MAX {
+                        let router = Arc::clone(&self);
+                        let request = CancelRequest { process_id, key: Secret::new(key) };
+                        running.spawn(async move { (number, router.cancel(&request).await) });
+                        continue;
+                    }
+                    (number, CancelRequestOutcome::TooMany)
+                }
                 Some(done) = running.join_next() => match done {
                     Ok(done) => done,
                     Err(_) => continue,
@@ -132,16 +133,15 @@ async fn relay_cancels(
 
     loop {
         tokio::select! {
-            received = wire.receive::<PredecessorMessage>() => match received? {
-                None => return Ok(()),
-                Some((PredecessorMessage::Cancelled { number, outcome }, _)) => {
-                    if let Some(answer) = waiting.remove(&number) {
-                        // Whoever asked may have given up.
-                        let _ = answer.send(outcome);
-                    }
+            received = wire.receive::<PredecessorMessage>() => {
+                let Some((message, _)) = received? else { return Ok(()) };
+                if let PredecessorMessage::Cancelled { number, outcome } = message
+                    && let Some(answer) = waiting.remove(&number)
+                {
+                    // Whoever asked may have given up.
+                    let _ = answer.send(outcome);
                 }
-                Some(_) => {}
-            },
+            }
             Some((request, answer)) = asked.recv() => {
                 waiting.retain(|_, answer| !answer.is_closed());
                 number += 1;

@@ -55,15 +55,15 @@ impl RetirementTask {
             "another process has taken over; this one exits when its sessions have ended"
         );
 
-        let passed_on = Arc::clone(&self.cancels).serve_cancels_from_successor(wire);
+        let forwarded_cancels = Arc::clone(&self.cancels).serve_cancels_from_successor(wire);
         let drained = async {
             wait_for_logins_to_finish(&self.login).await;
             let _ =
                 tokio::time::timeout(self.keep_sessions, self.drain.wait_until_no_sessions()).await;
             self.drain.drain_for_shutdown(self.drain_timeout).await;
         };
-        let cancelled = async {
-            if let Err(error) = passed_on.await {
+        let serve_cancels = async {
+            if let Err(error) = forwarded_cancels.await {
                 tracing::warn!(%error, "cancel requests from the new process can no longer be received");
             }
             std::future::pending::<()>().await;
@@ -71,7 +71,7 @@ impl RetirementTask {
 
         tokio::select! {
             () = drained => {}
-            () = cancelled => {}
+            () = serve_cancels => {}
         }
         self.retired.send_replace(true);
     }

@@ -64,12 +64,27 @@ pub(super) async fn request_takeover_as_uid(
     };
     wire.send(&hello, &[]).await.map_err(|error| TakeOverError::Silent(error.to_string()))?;
 
-    let answer = tokio::time::timeout(REPLY_TIMEOUT, wire.receive()).await;
-    match answer {
-        Ok(Ok(Some((
-            PredecessorMessage::Accepted { version, listeners, readiness },
-            descriptors,
-        )))) if PROTOCOL_VERSIONS.contains(&version) => {
+    let Ok(received) =
+        tokio::time::timeout(REPLY_TIMEOUT, wire.receive::<PredecessorMessage>()).await
+    else {
+        let reason = format!("timed out after {} s", REPLY_TIMEOUT.as_secs());
+        return Err(TakeOverError::Silent(reason));
+    };
+    let reply = match received {
+        Ok(reply) => reply,
+        Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+            return Err(TakeOverError::Protocol(error.to_string()));
+        }
+        Err(error) => return Err(TakeOverError::Silent(error.to_string())),
+    };
+    let Some((message, descriptors)) = reply else {
+        return Err(TakeOverError::Silent("it closed the connection".to_owned()));
+    };
+
+    match message {
+        PredecessorMessage::Accepted { version, listeners, readiness }
+            if PROTOCOL_VERSIONS.contains(&version) =>
+        {
             let (listeners, serving) = match_fds_to_listeners_and_lock(listeners, descriptors)?;
             Ok(Some(TakeoverOffer {
                 wire,
@@ -78,18 +93,8 @@ pub(super) async fn request_takeover_as_uid(
                 predecessor_readiness: readiness,
             }))
         }
-        Ok(Ok(Some((PredecessorMessage::Refused { reason }, _)))) => {
-            Err(TakeOverError::Refused(reason))
-        }
-        Ok(Ok(Some((other, _)))) => Err(TakeOverError::Protocol(format!("{other:?}"))),
-        Ok(Ok(None)) => Err(TakeOverError::Silent("it closed the connection".to_owned())),
-        Ok(Err(error)) if error.kind() == std::io::ErrorKind::InvalidData => {
-            Err(TakeOverError::Protocol(error.to_string()))
-        }
-        Ok(Err(error)) => Err(TakeOverError::Silent(error.to_string())),
-        Err(_) => {
-            Err(TakeOverError::Silent(format!("timed out after {} s", REPLY_TIMEOUT.as_secs())))
-        }
+        PredecessorMessage::Refused { reason } => Err(TakeOverError::Refused(reason)),
+        other => Err(TakeOverError::Protocol(format!("{other:?}"))),
     }
 }
 
@@ -158,24 +163,28 @@ impl TakeoverOffer {
 
         // If sending fails, the old process is gone, which the next read detects.
         let _ = self.wire.send(&SuccessorMessage::Ready, &[]).await;
-        match tokio::time::timeout(REPLY_TIMEOUT, self.wire.receive()).await {
-            Ok(Ok(Some((PredecessorMessage::HandedOver, _)))) => Ok(Some(self.wire)),
-            Ok(Ok(Some((PredecessorMessage::Refused { reason }, _)))) => {
-                Err(TakeOverError::Refused(reason))
-            }
-            Ok(Ok(Some((other, _)))) => Err(TakeOverError::Protocol(format!("{other:?}"))),
-            Ok(Err(error)) if error.kind() == std::io::ErrorKind::InvalidData => {
-                Err(TakeOverError::Protocol(error.to_string()))
+        let reply = self.wire.receive::<PredecessorMessage>();
+        let Ok(received) = tokio::time::timeout(REPLY_TIMEOUT, reply).await else {
+            let reason = format!("timed out after {} s", REPLY_TIMEOUT.as_secs());
+            return Err(TakeOverError::Silent(reason));
+        };
+        let message = match received {
+            Ok(Some((message, _))) => message,
+            Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+                return Err(TakeOverError::Protocol(error.to_string()));
             }
             // An old process that keeps serving would have sent a refusal. It has exited, so the
             // sockets are ours.
-            Ok(Ok(None) | Err(_)) => {
+            Ok(None) | Err(_) => {
                 tracing::warn!("the running edge exited during the takeover; serving in its place");
-                Ok(None)
+                return Ok(None);
             }
-            Err(_) => {
-                Err(TakeOverError::Silent(format!("timed out after {} s", REPLY_TIMEOUT.as_secs())))
-            }
+        };
+
+        match message {
+            PredecessorMessage::HandedOver => Ok(Some(self.wire)),
+            PredecessorMessage::Refused { reason } => Err(TakeOverError::Refused(reason)),
+            other => Err(TakeOverError::Protocol(format!("{other:?}"))),
         }
     }
 }

@@ -71,9 +71,11 @@ impl SpanExporter {
         dropped: Counter,
     ) -> Result<Self, TracingSettingsError> {
         let shutdown = CancellationToken::new();
+        let channel = settings.collector_endpoint()?.connect_lazy();
+        let headers = settings.grpc_metadata()?;
         let sending = SpanExportTask {
-            client: TraceServiceClient::new(settings.collector_endpoint()?.connect_lazy()),
-            headers: settings.grpc_metadata()?,
+            client: TraceServiceClient::new(channel),
+            headers,
             timeout: settings.timeout,
             delay: settings.delay,
             resource: resource.into(),
@@ -86,7 +88,9 @@ impl SpanExporter {
             last_logged: None,
             dropped_spans: 0,
         };
-        Ok(Self { shutdown, task: tokio::spawn(sending.run()) })
+
+        let task = tokio::spawn(sending.run());
+        Ok(Self { shutdown, task })
     }
 
     /// Flushes the remaining spans and stops the task. Waits at most [`FLUSH_WAIT_MAX`].

@@ -408,30 +408,36 @@ pub fn render(metrics: &EdgeMetrics, health: &dyn HealthSource) -> String {
 
 /// Returns the routes of the metrics listener.
 pub fn router(metrics: Arc<EdgeMetrics>, health: Arc<dyn HealthSource>) -> Router {
-    let ready = Arc::clone(&health);
+    let readiness_source = Arc::clone(&health);
+    let serve_metrics = move || {
+        let text = render(&metrics, health.as_ref());
+        async move { ([(header::CONTENT_TYPE, CONTENT_TYPE)], text) }
+    };
+    let serve_readiness = move |uri: axum::http::Uri| {
+        let response = readiness_response(readiness_source.as_ref(), &uri);
+        async move { response }
+    };
+
     Router::new()
-        .route(
-            "/metrics",
-            get(move || {
-                let text = render(&metrics, health.as_ref());
-                async move { ([(header::CONTENT_TYPE, CONTENT_TYPE)], text) }
-            }),
-        )
+        .route("/metrics", get(serve_metrics))
         .route("/livez", get(|| async { "ok\n" }))
-        .route(
-            "/readyz",
-            get(move |uri: axum::http::Uri| {
-                // A load balancer must not drop every edge because one database is down.
-                let needs_databases = uri.query() != Some("exclude=databases");
-                let database = || if needs_databases { ready.unreached_database() } else { None };
-                let unread = |name| format!("the catalog of {name} has not been read yet");
-                let answer = match ready.not_ready_reason().or_else(|| database().map(unread)) {
-                    None => (StatusCode::OK, "ok\n".to_owned()),
-                    Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
-                };
-                async move { answer }
-            }),
-        )
+        .route("/readyz", get(serve_readiness))
+}
+
+/// Answers a request for `/readyz`.
+fn readiness_response(health: &dyn HealthSource, uri: &axum::http::Uri) -> (StatusCode, String) {
+    if let Some(reason) = health.not_ready_reason() {
+        return (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"));
+    }
+
+    // A load balancer must not drop every edge because one database is down.
+    let needs_databases = uri.query() != Some("exclude=databases");
+    if needs_databases && let Some(name) = health.unreached_database() {
+        let reason = format!("the catalog of {name} has not been read yet\n");
+        return (StatusCode::SERVICE_UNAVAILABLE, reason);
+    }
+
+    (StatusCode::OK, "ok\n".to_owned())
 }
 
 #[cfg(test)]

@@ -127,13 +127,11 @@ impl SessionTrace {
         let context = trace_context::from_sql_comment(intent.text);
         let Some(ids) = self.telemetry.new_span_ids_if_sampled(context.as_ref()) else { return };
 
-        phases.retain(|part| part.interval.to >= arrived_at);
+        phases.retain(|phase| phase.interval.to >= arrived_at);
         let decided = self.telemetry.now();
-        phases.push(decision_phase_timing(
-            arrived_at.max(self.last_outcome.min(at)),
-            decided,
-            &phases,
-        ));
+        let started_at = arrived_at.max(self.last_outcome.min(at));
+        let decision_phase = decision_phase_timing(started_at, decided, &phases);
+        phases.push(decision_phase);
 
         self.pending.push_back(PendingStatementSpan {
             ids,
@@ -152,37 +150,36 @@ impl SessionTrace {
     /// Records a statement's outcome and queues its spans.
     pub fn record_outcome(&mut self, at: Timestamp, outcome: &OutcomeRef<'_>) {
         self.last_outcome = at;
-        let Some(index) = self.pending.iter().position(|open| open.id == outcome.statement) else {
+        let Some(index) = self.pending.iter().position(|span| span.id == outcome.statement) else {
             return;
         };
-        let Some(mut open) = self.pending.remove(index) else { return };
+        let Some(mut span) = self.pending.remove(index) else { return };
 
-        open.phases.append(&mut self.finished_waits);
-        if open.effect == StatementEffect::Forwarded {
-            add_execution_phases(&mut open, at, outcome.duration_us);
+        span.phases.append(&mut self.finished_waits);
+        if span.effect == StatementEffect::Forwarded {
+            add_execution_phases(&mut span, at, outcome.duration_us);
         }
 
-        self.telemetry.queue_for_export(FinishedOperation::Statement(Box::new(
-            StatementSpanData {
-                ids: open.ids,
-                session: Arc::clone(&self.session),
-                engine: self.engine,
-                server: self.server.clone(),
-                id: open.id,
-                interval: TimeInterval { from: open.arrived_at, to: at },
-                phases: open.phases,
-                decision: open.decision,
-                effect: open.effect,
-                protocol: open.protocol,
-                approval: open.approval,
-                epoch: open.epoch,
-                tag: outcome.command_tag.to_owned(),
-                sqlstate: outcome.sqlstate.map(str::to_owned),
-                rows: outcome.rows,
-                bytes_out: outcome.bytes_out,
-                cancelled: outcome.cancelled,
-            },
-        )));
+        let finished = StatementSpanData {
+            ids: span.ids,
+            session: Arc::clone(&self.session),
+            engine: self.engine,
+            server: self.server.clone(),
+            id: span.id,
+            interval: TimeInterval { from: span.arrived_at, to: at },
+            phases: span.phases,
+            decision: span.decision,
+            effect: span.effect,
+            protocol: span.protocol,
+            approval: span.approval,
+            epoch: span.epoch,
+            tag: outcome.command_tag.to_owned(),
+            sqlstate: outcome.sqlstate.map(str::to_owned),
+            rows: outcome.rows,
+            bytes_out: outcome.bytes_out,
+            cancelled: outcome.cancelled,
+        };
+        self.telemetry.queue_for_export(FinishedOperation::Statement(Box::new(finished)));
     }
 }
 

@@ -117,8 +117,8 @@ impl TracingSettings {
     ) -> Result<Option<Self>, TracingSettingsError> {
         let non_empty = |name: &str| variable(name).filter(|value| !value.trim().is_empty());
         let of_traces = |what: &str| {
-            let own = non_empty(&format!("OTEL_EXPORTER_OTLP_TRACES_{what}"));
-            own.or_else(|| non_empty(&format!("OTEL_EXPORTER_OTLP_{what}")))
+            let for_traces = non_empty(&format!("OTEL_EXPORTER_OTLP_TRACES_{what}"));
+            for_traces.or_else(|| non_empty(&format!("OTEL_EXPORTER_OTLP_{what}")))
         };
 
         let Some(endpoint) = endpoint.or_else(|| of_traces("ENDPOINT")) else { return Ok(None) };
@@ -151,25 +151,25 @@ impl TracingSettings {
             None => Vec::new(),
         };
 
+        let ca_file = of_traces("CERTIFICATE").map(PathBuf::from);
+        let timeout = parse_milliseconds("OTEL_EXPORTER_OTLP_TIMEOUT", of_traces("TIMEOUT"))?;
+        let delay =
+            parse_milliseconds("OTEL_BSP_SCHEDULE_DELAY", non_empty("OTEL_BSP_SCHEDULE_DELAY"))?;
+        let sampler =
+            parse_sampler(non_empty("OTEL_TRACES_SAMPLER"), non_empty("OTEL_TRACES_SAMPLER_ARG"))?;
+
         let settings = Self {
-            ca_file: of_traces("CERTIFICATE").map(PathBuf::from),
+            ca_file,
             headers: headers.into_iter().map(|(key, value)| (key, Secret::new(value))).collect(),
-            timeout: parse_milliseconds("OTEL_EXPORTER_OTLP_TIMEOUT", of_traces("TIMEOUT"))?
-                .map_or(EXPORT_TIMEOUT, |some| some.min(EXPORT_TIMEOUT_MAX)),
-            delay: parse_milliseconds(
-                "OTEL_BSP_SCHEDULE_DELAY",
-                non_empty("OTEL_BSP_SCHEDULE_DELAY"),
-            )?
-            .map_or(EXPORT_DELAY, |some| some.min(EXPORT_DELAY_MAX)),
-            sampler: parse_sampler(
-                non_empty("OTEL_TRACES_SAMPLER"),
-                non_empty("OTEL_TRACES_SAMPLER_ARG"),
-            )?,
+            timeout: timeout.map_or(EXPORT_TIMEOUT, |timeout| timeout.min(EXPORT_TIMEOUT_MAX)),
+            delay: delay.map_or(EXPORT_DELAY, |delay| delay.min(EXPORT_DELAY_MAX)),
+            sampler,
             resource,
             include_identities,
             ..Self::new(endpoint)
         };
 
+        // Only check that these can be built.
         settings.collector_endpoint()?;
         settings.grpc_metadata()?;
         Ok(Some(settings))

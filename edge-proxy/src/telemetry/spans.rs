@@ -194,8 +194,12 @@ fn statement_spans(
         int_attr("writ.rows", facts.rows),
         int_attr("writ.bytes_out", facts.bytes_out),
     ]);
-    attributes.extend(facts.approval.map(|approval| KeyValue::new("writ.approval.id", approval)));
-    attributes.extend(facts.cancelled.then(|| KeyValue::new("writ.cancelled", true)));
+    if let Some(approval) = facts.approval {
+        attributes.push(KeyValue::new("writ.approval.id", approval));
+    }
+    if facts.cancelled {
+        attributes.push(KeyValue::new("writ.cancelled", true));
+    }
     let sqlstate = facts.sqlstate.as_deref();
     attributes.extend(error_attributes(sqlstate));
 
@@ -203,20 +207,22 @@ fn statement_spans(
         Some(operation) => format!("{operation} {}", facts.session.database),
         None => facts.session.database.clone(),
     };
-    let whole = SpanData {
+    let root_span = SpanData {
         attributes,
         status: error_status(sqlstate),
         ..build_span(facts.ids, name, SpanKind::Server, facts.interval)
     };
 
-    let mut spans = vec![whole];
-    for part in facts.phases.iter().filter(|part| should_export_phase_as_span(part)) {
-        let mut span = phase_span(facts.ids, *part, id());
-        if part.kind == PhaseKind::Database {
+    let mut spans = vec![root_span];
+    for phase in facts.phases.iter().filter(|phase| should_export_phase_as_span(phase)) {
+        let mut span = phase_span(facts.ids, *phase, id());
+        if phase.kind == PhaseKind::Database {
             let dbname = facts.server.as_ref().map_or("", |server| server.dbname.as_str());
             span.span_kind = SpanKind::Client;
             span.attributes = database_attributes(facts.engine, dbname, operation);
-            span.attributes.extend(facts.server.as_deref().into_iter().flat_map(server_attributes));
+            if let Some(server) = &facts.server {
+                span.attributes.extend(server_attributes(server));
+            }
             span.attributes.extend(error_attributes(sqlstate));
             span.status = error_status(sqlstate);
         }
@@ -245,15 +251,23 @@ fn login_spans(
         }
         None => {}
     }
-    attributes.extend(facts.method.map(|method| KeyValue::new("writ.authentication", method)));
+    if let Some(method) = facts.method {
+        attributes.push(KeyValue::new("writ.authentication", method));
+    }
     attributes.extend(error_attributes(facts.sqlstate));
-    let whole = SpanData {
+    let root_span = SpanData {
         attributes,
         status: error_status(facts.sqlstate),
         ..build_span(facts.ids, "login".to_owned(), SpanKind::Server, facts.interval)
     };
-    let parts = facts.phases.iter().filter(|part| should_export_phase_as_span(part));
-    std::iter::once(whole).chain(parts.map(|part| phase_span(facts.ids, *part, id()))).collect()
+
+    let mut spans = vec![root_span];
+    for phase in &facts.phases {
+        if should_export_phase_as_span(phase) {
+            spans.push(phase_span(facts.ids, *phase, id()));
+        }
+    }
+    spans
 }
 
 fn phase_span(whole: SpanIds, part: TimedPhase, id: [u8; 8]) -> SpanData {

@@ -153,23 +153,25 @@ fn check_chain(
     let roots: Vec<_> = roots.iter().flat_map(parse).collect();
 
     let mut current = own;
-    for below in 0..=CHAIN_DEPTH_MAX {
+    for depth in 0..=CHAIN_DEPTH_MAX {
         check_validity_and_extensions(current, now)?;
         if roots.contains(current) {
             return Ok(());
         }
 
         // Version 1 has no extensions, so only the CA file can make such a certificate a CA.
-        let is_old_root = |it: &X509Certificate<'_>| {
-            it.version() == X509Version::V1 && it.subject() == it.issuer() && roots.contains(it)
+        let is_old_root = |candidate: &X509Certificate<'_>| {
+            candidate.version() == X509Version::V1
+                && candidate.subject() == candidate.issuer()
+                && roots.contains(candidate)
         };
-        let issuers = roots.iter().chain(&sent).filter(|it| {
-            (is_ca_within_path_length(it, below) || is_old_root(it))
-                && is_verified_issuer_of(it, current)
+        let issuers = roots.iter().chain(&sent).filter(|candidate| {
+            (is_ca_within_path_length(candidate, depth) || is_old_root(candidate))
+                && is_verified_issuer_of(candidate, current)
         });
         // The file may also have an expired certificate of the same CA.
         current = issuers
-            .min_by_key(|it| check_validity_and_extensions(it, now).is_err())
+            .min_by_key(|candidate| check_validity_and_extensions(candidate, now).is_err())
             .ok_or(CertificateError::UnknownIssuer)?;
     }
 
@@ -186,33 +188,39 @@ fn check_host_name(
 
     let alternatives = own.subject_alternative_name().map_err(|_| CertificateError::BadEncoding)?;
     let mut names = Vec::new();
-    let mut has_kind = false;
-    for name in alternatives.iter().flat_map(|it| &it.value.general_names) {
+    let mut has_name_of_host_kind = false;
+    for name in alternatives.iter().flat_map(|extension| &extension.value.general_names) {
         match name {
             GeneralName::DNSName(name) => {
                 names.push(*name);
-                has_kind |= !is_address;
+                has_name_of_host_kind |= !is_address;
             }
-            GeneralName::IPAddress(_) => has_kind |= is_address,
+            GeneralName::IPAddress(_) => has_name_of_host_kind |= is_address,
             _ => {}
         }
     }
-    if !has_kind {
-        names.extend(own.subject().iter_common_name().next().and_then(|it| it.as_str().ok()));
+    if !has_name_of_host_kind
+        && let Some(attribute) = own.subject().iter_common_name().next()
+        && let Ok(common_name) = attribute.as_str()
+    {
+        names.push(common_name);
     }
 
-    let parent =
-        if is_address { None } else { host.split_once('.').map(|it| format!("*.{}", it.1)) };
-    if names.iter().any(|it| {
-        it.eq_ignore_ascii_case(&host)
-            || parent.as_ref().is_some_and(|own| it.eq_ignore_ascii_case(own))
-    }) {
-        return Ok(());
+    let wildcard = match host.split_once('.') {
+        Some((_, parent_domain)) if !is_address => Some(format!("*.{parent_domain}")),
+        _ => None,
+    };
+    for name in &names {
+        let matches_wildcard =
+            wildcard.as_ref().is_some_and(|wildcard| name.eq_ignore_ascii_case(wildcard));
+        if name.eq_ignore_ascii_case(&host) || matches_wildcard {
+            return Ok(());
+        }
     }
 
     Err(CertificateError::NotValidForNameContext {
         expected: expected.to_owned(),
-        presented: names.iter().map(|it| format!("{it:?}")).collect(),
+        presented: names.iter().map(|name| format!("{name:?}")).collect(),
     })
 }
 
@@ -225,47 +233,46 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let has_name = || {
-            if self.checks_name {
-                verify_server_name(&ParsedCertificate::try_from(own)?, host)
-            } else {
-                Ok(())
+        let check_name_as_on_the_web = || -> Result<(), Error> {
+            if !self.checks_name {
+                return Ok(());
             }
+            let certificate = ParsedCertificate::try_from(own)?;
+            verify_server_name(&certificate, host)
         };
 
-        let as_on_the_web = |roots: &[CertificateDer<'static>]| {
+        let check_as_on_the_web = |roots: &[CertificateDer<'static>]| {
             let mut store = RootCertStore::empty();
             store.add_parsable_certificates(roots.iter().cloned());
+            let certificate = ParsedCertificate::try_from(own)?;
             verify_server_cert_signed_by_trust_anchor(
-                &ParsedCertificate::try_from(own)?,
+                &certificate,
                 &store,
                 sent,
                 now,
                 self.algorithms.all,
             )?;
-            has_name()
+            check_name_as_on_the_web()
         };
 
         match &self.issuers {
-            TrustedIssuers::Any => {}
-            TrustedIssuers::System(roots) => as_on_the_web(roots)?,
-            TrustedIssuers::Private(roots)
-                if as_on_the_web(&eligible_trust_anchors(roots, sent, now)).is_ok() => {}
+            TrustedIssuers::Any => return Ok(ServerCertVerified::assertion()),
+            TrustedIssuers::System(roots) => check_as_on_the_web(roots)?,
             TrustedIssuers::Private(roots) => {
-                let own = parse(own)?;
-                check_chain(&own, sent, roots, now).map_err(|error| match error {
-                    CertificateError::UnknownIssuer if own.signature_algorithm.algorithm == OID_PKCS1_RSASSAPSS => Error::General(
-                        "the certificate's issuer is unknown, or its RSA-PSS signature has a salt that is not as long as the digest, which is not supported".to_owned(),
-                    ),
-                    error => error.into(),
-                })?;
-                has_name().or_else(|_| check_host_name(&own, host))?;
+                let anchors = eligible_trust_anchors(roots, sent, now);
+                if check_as_on_the_web(&anchors).is_err() {
+                    let certificate = parse(own)?;
+                    check_chain(&certificate, sent, roots, now)
+                        .map_err(|error| chain_error(error, &certificate))?;
+                    if check_name_as_on_the_web().is_err() {
+                        check_host_name(&certificate, host)?;
+                    }
+                }
             }
         }
 
-        if !matches!(self.issuers, TrustedIssuers::Any) {
-            check_key_usage(&parse(own)?)?;
-        }
+        let certificate = parse(own)?;
+        check_key_usage(&certificate)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -306,4 +313,14 @@ impl ServerCertVerifier for ServerVerifier {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
     }
+}
+
+/// Converts an error of `check_chain`, and names an unsupported signature as a possible cause.
+fn chain_error(error: CertificateError, certificate: &X509Certificate<'_>) -> Error {
+    let is_rsa_pss = certificate.signature_algorithm.algorithm == OID_PKCS1_RSASSAPSS;
+    if is_rsa_pss && matches!(error, CertificateError::UnknownIssuer) {
+        let reason = "the certificate's issuer is unknown, or its RSA-PSS signature has a salt that is not as long as the digest, which is not supported";
+        return Error::General(reason.to_owned());
+    }
+    error.into()
 }

@@ -64,13 +64,16 @@ async fn build_client_config(
 
     let checks_name = database.tls == UpstreamTls::VerifyFull;
     let issuers = match database.tags.get(CA_FILE_TAG) {
-        Some(file) => TrustedIssuers::Private(load_root_certificates(file).await?),
-        None if checks_name => TrustedIssuers::System(
-            load_root_certificates(
-                std::env::var("SSL_CERT_FILE").as_deref().unwrap_or(SYSTEM_CA_FILE),
-            )
-            .await?,
-        ),
+        Some(file) => {
+            let roots = load_root_certificates(file).await?;
+            TrustedIssuers::Private(roots)
+        }
+        None if checks_name => {
+            let configured_file = std::env::var("SSL_CERT_FILE");
+            let file = configured_file.as_deref().unwrap_or(SYSTEM_CA_FILE);
+            let roots = load_root_certificates(file).await?;
+            TrustedIssuers::System(roots)
+        }
         None if database.tls == UpstreamTls::Require => TrustedIssuers::Any,
         None => return Err(CA_FILE_HINT.to_owned()),
     };
@@ -82,14 +85,14 @@ async fn build_client_config(
     };
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
 
-    let Some(shown) = &database.client_certificate else {
+    let Some(files) = &database.client_certificate else {
         return Ok(builder.with_no_client_auth());
     };
-    let (chain, key) = load_client_certificate(credentials, shown, used).await?;
+    let (chain, key) = load_client_certificate(credentials, files, used).await?;
     builder.with_client_auth_cert(chain, key).map_err(|error| {
         format!(
             "{} and {} are not a matching certificate and key ({error}); replace both files",
-            shown.certificate_file, shown.key_file
+            files.certificate_file, files.key_file
         )
     })
 }
@@ -112,10 +115,13 @@ async fn load_client_certificate(
 
     let pem = read(certificate_file).await?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    let chain = chain.ok().filter(|chain| !chain.is_empty());
-    let chain = chain.ok_or_else(|| format!("{certificate_file} holds no certificate; {next}"))?;
+    let chain = chain.unwrap_or_default();
+    if chain.is_empty() {
+        return Err(format!("{certificate_file} holds no certificate; {next}"));
+    }
 
-    let key = PrivateKeyDer::from_pem_slice(&read(key_file).await?)
+    let key_pem = read(key_file).await?;
+    let key = PrivateKeyDer::from_pem_slice(&key_pem)
         .map_err(|_| format!("{key_file} holds no key; {next}"))?;
 
     if let Some(used) = used {

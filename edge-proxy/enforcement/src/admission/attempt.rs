@@ -100,44 +100,40 @@ pub fn abandon_pending_admission<E: Engine>(
     reason: &'static str,
 ) -> Option<DiagnosticMessage> {
     let pending = engine.context().enforcer.admission.pending.take()?;
-    let run = match pending {
+    let held = match pending {
+        PendingAdmission::Held(held) => held,
         PendingAdmission::Recorded { run, .. } => {
-            RunningStatement { refusal: None, is_refused_for_audit: false, ..run }
-        }
-        PendingAdmission::Held(held) => {
-            engine.emit(AdmissionEvent::AbandonDryRun);
-            engine.emit(AdmissionEvent::CancelApproval { id: held.id.clone(), reason });
-
+            let run = RunningStatement { refusal: None, is_refused_for_audit: false, ..run };
             let cx = engine.context();
-            let approval = held.id.as_ref();
-            // The engine's current message is no longer the held statement.
-            let parts = IntentParts {
-                number: held.number,
-                protocol: ProtocolKind::Simple,
-                effect: StatementEffect::Withheld,
-                approval,
-                values: None::<E::Values>,
-                is_masked: held.decision.is_masked(),
-            };
-            let error = messages::approval_ended_error(&held.decision, approval, reason);
-
-            if cx
-                .enforcer
-                .recorder
-                .write_intent(&held.decision, &parts, cx.journal, cx.now)
-                .is_err()
-            {
-                return Some(error);
-            }
-
-            RunningStatement {
-                refusal: Some(Box::new(error)),
-                ..RunningStatement::new(held.number, &held.decision, cx.now)
-            }
+            cx.enforcer.record_outcome_and_charge(&run, true, cx.budgets, cx.journal, cx.now);
+            return None;
         }
     };
 
+    engine.emit(AdmissionEvent::AbandonDryRun);
+    engine.emit(AdmissionEvent::CancelApproval { id: held.id.clone(), reason });
+
     let cx = engine.context();
+    let approval = held.id.as_ref();
+    // The engine's current message is no longer the held statement.
+    let parts = IntentParts {
+        number: held.number,
+        protocol: ProtocolKind::Simple,
+        effect: StatementEffect::Withheld,
+        approval,
+        values: None::<E::Values>,
+        is_masked: held.decision.is_masked(),
+    };
+    let error = messages::approval_ended_error(&held.decision, approval, reason);
+    let written = cx.enforcer.recorder.write_intent(&held.decision, &parts, cx.journal, cx.now);
+    if written.is_err() {
+        return Some(error);
+    }
+
+    let run = RunningStatement {
+        refusal: Some(Box::new(error)),
+        ..RunningStatement::new(held.number, &held.decision, cx.now)
+    };
     cx.enforcer.record_outcome_and_charge(&run, true, cx.budgets, cx.journal, cx.now);
     run.refusal.map(|error| *error)
 }
@@ -352,35 +348,33 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
 
     #[cold]
     pub(super) fn deny_or_propose_template(&mut self, number: u64, denial: &Denial) -> Outcome<E> {
-        let error = match self.engine.proposed_template(self.decision) {
+        let decision = self.decision;
+        let proposal = self.engine.proposed_template(decision);
+        let mut error = match proposal {
             Some(Ok(submission)) => {
                 return self.propose_template(number, submission.content, submission.decision);
             }
             Some(Err(error)) => error,
-            None => {
-                DiagnosticMessage::error(self.decision.sqlstate, &denial.reason, &denial.next_step)
-            }
+            None => DiagnosticMessage::error(decision.sqlstate, &denial.reason, &denial.next_step),
         };
         // A refusal without a next step imitates the server's own error, so it names no rule.
-        let error =
-            if error.hint.is_empty() { error } else { error.with_decision(self.decision, None) };
+        if !error.hint.is_empty() {
+            error = error.with_decision(decision, None);
+        }
 
-        let decision = self.decision;
         let cx = self.engine.context();
-        let is_suspicious = (decision.facts.has_side_effects()
-            || !decision.facts.opaque.is_empty())
-            && !error.hint.is_empty()
-            && cx.budgets.has_read_untrusted_text(cx.now);
-        let marked = is_suspicious.then(|| {
+        let may_do_harm = decision.facts.has_side_effects() || !decision.facts.opaque.is_empty();
+        let is_suspicious =
+            may_do_harm && !error.hint.is_empty() && cx.budgets.has_read_untrusted_text(cx.now);
+        let marked = if is_suspicious {
             decision.overridden_by(READ_UNTRUSTED_TEXT_RULE, Verdict::Deny(denial.clone()))
-        });
+        } else {
+            None
+        };
 
-        AdmissionOutcome::Refuse(self.record_refusal(
-            number,
-            marked.flatten().as_ref().unwrap_or(decision),
-            None,
-            error,
-        ))
+        let recorded: &StatementDecision = marked.as_ref().unwrap_or(decision);
+        let run = self.record_refusal(number, recorded, None, error);
+        AdmissionOutcome::Refuse(run)
     }
 
     #[cold]

@@ -179,37 +179,39 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     /// Advances the dry run of a request that has not been sent, and then sends it with its impact.
     fn send_request_after_dry_run(&mut self, held: &mut Held<E>, measured: Option<DryRunResult>) {
         let Some(mut request) = held.unsent_request.take() else { return };
-        if held.kind != HoldKind::Claim {
-            let mut dry_run = None;
-            let mut limit = None;
-            let digest = request.binding.digest_without_session();
-            if request.terms.dry_run {
-                dry_run = measured.or_else(|| self.engine.dry_run(self.decision, digest, false));
-                if dry_run.is_none() {
-                    held.unsent_request = Some(request);
-                    return;
-                }
-            }
-
-            let approved = &mut self.engine.context().enforcer.admission.approved;
-            if let Some(DryRunResult::Measured { tables }) = &mut dry_run {
-                // The real run may differ from a dry run for good, as under another time zone.
-                if let Some(counts) = approved.last_over_limit_row_counts(digest) {
-                    tables.raise_to_at_least(counts);
-                }
-                let margin = request.terms.row_margin.unwrap_or_default();
-                limit = Some(margin.row_limits_with_margin(
-                    tables,
-                    &fallback_counts_for_empty_dry_run(&self.decision.facts, tables),
-                ));
-                held.limit = limit.clone().map(|limit| RowLimit::Measured(limit, digest));
-            }
-
-            approved.forget_over_limit_statement();
-            request.impact =
-                self.engine.impact(self.decision).map(|impact| Impact { dry_run, limit, ..impact });
+        if held.kind == HoldKind::Claim {
+            self.engine.emit(AdmissionEvent::RequestApproval(request));
+            return;
         }
 
+        let digest = request.binding.digest_without_session();
+        let mut dry_run = None;
+        if request.terms.dry_run {
+            dry_run = measured.or_else(|| self.engine.dry_run(self.decision, digest, false));
+            if dry_run.is_none() {
+                // The dry run is not over yet.
+                held.unsent_request = Some(request);
+                return;
+            }
+        }
+
+        let approved = &mut self.engine.context().enforcer.admission.approved;
+        let mut limit = None;
+        if let Some(DryRunResult::Measured { tables }) = &mut dry_run {
+            // The real run may differ from a dry run for good, as under another time zone.
+            if let Some(counts) = approved.last_over_limit_row_counts(digest) {
+                tables.raise_to_at_least(counts);
+            }
+            let margin = request.terms.row_margin.unwrap_or_default();
+            let fallback = fallback_counts_for_empty_dry_run(&self.decision.facts, tables);
+            let row_limits = margin.row_limits_with_margin(tables, &fallback);
+            held.limit = Some(RowLimit::Measured(row_limits.clone(), digest));
+            limit = Some(row_limits);
+        }
+        approved.forget_over_limit_statement();
+
+        let impact = self.engine.impact(self.decision);
+        request.impact = impact.map(|impact| Impact { dry_run, limit, ..impact });
         self.engine.emit(AdmissionEvent::RequestApproval(request));
     }
 
@@ -223,11 +225,13 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
 
         if held.is_template_claim_rejected() {
             // The statement needs its own approval.
-            if let (Some(template), HoldStage::Ended(reason)) = (held.template(), &held.stage) {
+            if let Some(template) = held.template()
+                && let HoldStage::Ended(reason) = &held.stage
+            {
                 let text = format!("template {} does not apply: {reason}", template.terms.name);
-                self.send_client_notice(
-                    DiagnosticMessage::notice(text, "").with_decision(&held.decision, None),
-                );
+                let notice =
+                    DiagnosticMessage::notice(text, "").with_decision(&held.decision, None);
+                self.send_client_notice(notice);
             }
             return self.replace_approval_request(false, 0, None);
         }
@@ -249,27 +253,23 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
                     return outcome;
                 }
             }
-            HoldStage::Used => match self.engine.recheck(&mut held, decision) {
-                None => {}
-                Some(Ok(())) => return self.record_approved(&held),
-                Some(Err(reason)) => {
-                    return self.record_and_refuse(
-                        held.number,
-                        held.id(),
-                        messages::approved_but_not_run_error(decision, held.id(), &reason),
-                    );
+            HoldStage::Used => {
+                let Some(rechecked) = self.engine.recheck(&mut held, decision) else {
+                    return self.keep_waiting(held);
+                };
+                if let Err(reason) = rechecked {
+                    let error = messages::approved_but_not_run_error(decision, held.id(), &reason);
+                    return self.record_and_refuse(held.number, held.id(), error);
                 }
-            },
+                return self.record_approved(&held);
+            }
             HoldStage::Left | HoldStage::Ended(_) => {
                 // A proposal is recorded as held, not as denied.
                 let decision =
                     if held.kind == HoldKind::Proposal { &held.decision } else { decision };
+                let error = held.final_error(decision);
                 let mut attempt = AdmissionAttempt { engine: &mut *self.engine, decision };
-                return attempt.record_and_refuse(
-                    held.number,
-                    held.id(),
-                    held.final_error(decision),
-                );
+                return attempt.record_and_refuse(held.number, held.id(), error);
             }
         }
 
@@ -306,20 +306,20 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         if let Some(RowLimit::Measured(approved, _)) = &held.limit
             && held.voided_requests < REPEATED_REQUESTS_MAX
         {
-            let result =
-                self.engine.dry_run(self.decision, binding.digest_without_session(), true)?;
-            if result.counts().is_some_and(|counts| !counts.is_within(approved)) {
+            let digest = binding.digest_without_session();
+            let dry_run = self.engine.dry_run(self.decision, digest, true)?;
+            let has_grown = dry_run.counts().is_some_and(|counts| !counts.is_within(approved));
+            if has_grown {
                 self.cancel_request(held, MORE_ROWS_REASON);
+                let text = format!("{MORE_ROWS_REASON}; asking again");
                 let hint = "nothing was changed; if rows keep arriving, exclude new ones in the WHERE clause";
-                self.send_client_notice(
-                    DiagnosticMessage::notice(format!("{MORE_ROWS_REASON}; asking again"), hint)
-                        .with_decision(self.decision, Some(&id)),
-                );
-                return Some(self.replace_approval_request(
-                    false,
-                    held.voided_requests + 1,
-                    Some(result),
-                ));
+                let notice =
+                    DiagnosticMessage::notice(text, hint).with_decision(self.decision, Some(&id));
+                self.send_client_notice(notice);
+
+                let repeats = held.voided_requests + 1;
+                let outcome = self.replace_approval_request(false, repeats, Some(dry_run));
+                return Some(outcome);
             }
         }
 

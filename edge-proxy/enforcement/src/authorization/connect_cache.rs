@@ -32,20 +32,21 @@ impl PolicyInputs<'_> {
         actor: &Actor,
         context: &RequestContext,
     ) -> Result<Limits, Denial> {
-        let lock = || self.connect_cache.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let time_and_usage = (
-            self.policies.depends_on_time().then(|| context.now.seconds()),
-            self.policies.needs_usage_counters().then_some(context.usage),
-        );
-        if let Some(cached) = lock().get(client)
-            && (&cached.actor, cached.time_and_usage) == (actor, time_and_usage)
+        let lock_cache = || self.connect_cache.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // Time and usage outdate an entry only if a rule reads them.
+        let time = self.policies.depends_on_time().then(|| context.now.seconds());
+        let usage = self.policies.needs_usage_counters().then_some(context.usage);
+        let time_and_usage = (time, usage);
+        if let Some(cached) = lock_cache().get(client)
+            && cached.actor == *actor
+            && cached.time_and_usage == time_and_usage
         {
             return Ok(cached.limits.clone());
         }
 
         let limits = authorize_connection(self.policies, &self.subject(actor), context)?;
 
-        let mut cache = lock();
+        let mut cache = lock_cache();
         if cache.len() >= CLIENTS_MAX {
             cache.clear();
         }

@@ -196,12 +196,13 @@ impl Authorization {
             .client
             .check_may_connect(inputs, now, usage)
             .map_err(|denial| AuthorizationError::Denied(denial.reason))?;
-
         if limits.read_only && !self.is_read_only {
             return Err(AuthorizationError::ReadOnly);
         }
-        let role = mapped_role(inputs.database, &actor, self.client.delegated.as_deref());
-        if role.map_err(|denial| AuthorizationError::Denied(denial.reason))? != self.role {
+
+        let role = mapped_role(inputs.database, &actor, self.client.delegated.as_deref())
+            .map_err(|denial| AuthorizationError::Denied(denial.reason))?;
+        if role != self.role {
             return Err(AuthorizationError::RoleChanged);
         }
 

@@ -43,7 +43,7 @@ impl CutoffReason {
     /// Returns the error for the client.
     #[must_use]
     pub fn message(&self, decision: &StatementDecision) -> DiagnosticMessage {
-        let (what, next) = match self {
+        let (what, next_step) = match self {
             Self::Approved(limit) => return limit.error(decision),
             Self::Engine(error) | Self::Refused(error) | Self::NeedsApproval(error) => {
                 return DiagnosticMessage::clone(error);
@@ -63,25 +63,25 @@ impl CutoffReason {
                 let what = "the statement was rolled back: it changes more rows than the delegation's budget has left";
                 return delegation_limit_error(what.to_owned(), decision);
             }
-            Self::Affected { max, cascade_rows, holds_retry } => (
-                match cascade_rows {
-                    0 => format!(
-                        "the statement changes more than {max} rows, the limit set by policy"
-                    ),
-                    cascade_rows => format!(
-                        "the statement changes more than {max} rows, the limit set by policy: foreign keys can cascade to {cascade_rows} more rows for each"
-                    ),
-                },
-                if *holds_retry {
+            Self::Affected { max, cascade_rows, holds_retry } => {
+                let mut what =
+                    format!("the statement changes more than {max} rows, the limit set by policy");
+                if *cascade_rows != 0 {
+                    what = format!(
+                        "{what}: foreign keys can cascade to {cascade_rows} more rows for each"
+                    );
+                }
+                let next_step = if *holds_retry {
                     RUN_AGAIN_HINT
                 } else {
                     "nothing was changed; narrow the WHERE clause"
-                },
-            ),
+                };
+                (what, next_step)
+            }
         };
 
         let holds_retry = matches!(self, Self::Affected { holds_retry: true, .. });
-        limit_reached_error(what, next, decision).with_held_retry(holds_retry)
+        limit_reached_error(what, next_step, decision).with_held_retry(holds_retry)
     }
 }
 

@@ -208,19 +208,27 @@ impl<S: Default> SessionUsage<S> {
             }
             _ => None,
         };
-        if let Some(RowLimit::Template(template)) = approved.map(|it| &it.limit) {
+        if let Some(statement) = approved
+            && let RowLimit::Template(template) = &statement.limit
+        {
             limits.rows_max = tighter_limit(limits.rows_max, Some(template.terms.rows_max));
-            portal.into_iter().for_each(|portal| self.open_cursor(portal, &limits, false));
+            if let Some(portal) = portal {
+                self.open_cursor(portal, &limits, false);
+            }
         }
 
+        // What a cursor has already returned counts against its limits.
+        let remaining = |max: Option<u64>, used: u64| max.map(|max| max.saturating_sub(used));
         let mut rows_left = limits.rows_max;
         let mut bytes_left = limits.bytes_max;
-        let names: Vec<Box<[u8]>> = self.cursors_used_by(facts, portal).map(Into::into).collect();
-        for cursor in names.iter().filter_map(|name| self.cursors.get(name)) {
+        let cursor_names: Vec<Box<[u8]>> =
+            self.cursors_used_by(facts, portal).map(Into::into).collect();
+        for name in &cursor_names {
+            let Some(cursor) = self.cursors.get(name) else { continue };
             limits.tighten(&cursor.limits);
-            let rest = |max: Option<u64>, used: u64| max.map(|max| max.saturating_sub(used));
-            rows_left = tighter_limit(rows_left, rest(cursor.limits.rows_max, cursor.rows));
-            bytes_left = tighter_limit(bytes_left, rest(cursor.limits.bytes_max, cursor.bytes));
+            rows_left = tighter_limit(rows_left, remaining(cursor.limits.rows_max, cursor.rows));
+            bytes_left =
+                tighter_limit(bytes_left, remaining(cursor.limits.bytes_max, cursor.bytes));
         }
 
         let balances = accounts.remaining(&limits.budgets, now);
@@ -232,7 +240,7 @@ impl<S: Default> SessionUsage<S> {
             bytes_left,
             balances,
             rows_affected: 0,
-            cursors: names,
+            cursors: cursor_names,
             rows: 0,
             bytes: 0,
             has_exhausted_budget: false,

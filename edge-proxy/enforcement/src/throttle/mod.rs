@@ -98,10 +98,11 @@ impl StatementThrottle {
 
         if let ThrottleStage::Waits { until, refused, ref mut was_woken } = self.stage {
             if now < until {
-                return match std::mem::take(was_woken) {
-                    true => ThrottleOutcome::Wake { at: until, refused },
-                    false => ThrottleOutcome::Wait,
-                };
+                if !*was_woken {
+                    return ThrottleOutcome::Wait;
+                }
+                *was_woken = false;
+                return ThrottleOutcome::Wake { at: until, refused };
             }
             self.stage = if refused { ThrottleStage::Refused } else { ThrottleStage::Due };
         }
@@ -116,10 +117,8 @@ impl StatementThrottle {
             DELAY_MAX_US / 1_000_000
         );
         let next_step = "send fewer statements at once, or ask the edge's operator to raise statements_per_second";
-        ThrottleOutcome::Refuse(
-            RATE_LIMIT_SQLSTATE,
-            Denial { reason, next_step: next_step.to_owned() },
-        )
+        let denial = Denial { reason, next_step: next_step.to_owned() };
+        ThrottleOutcome::Refuse(RATE_LIMIT_SQLSTATE, denial)
     }
 
     /// Makes the next request count. Admission calls this, so an engine does only for a request that it answers without one.

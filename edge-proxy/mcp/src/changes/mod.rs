@@ -75,35 +75,48 @@ impl Changes {
         sql: String,
     ) -> Result<(Handle, bool), Refusal> {
         let is_in_memory = self.attempts.lock().contains_key(&key);
-        if !is_in_memory && let Some(SavedAttempt { session, done }) = self.load_attempt(&key)? {
+        let saved = if is_in_memory { None } else { self.load_attempt(&key)? };
+        if let Some(SavedAttempt { session, done }) = saved {
             let handle = Handle { key: key.clone(), session };
-            let stands = match done {
-                Some((_, at)) => at.plus(RESULT_TTL) > self.gateway.now(),
-                None => !self.recover_attempt_state(caller, &handle).await.did_not_run(),
+            let still_stands = if let Some((_, done_at)) = done {
+                done_at.plus(RESULT_TTL) > self.gateway.now()
+            } else {
+                let state = self.recover_attempt_state(caller, &handle).await;
+                !state.did_not_run()
             };
-            if stands {
+            if still_stands {
                 return Ok((handle, true));
             }
         }
 
         let mut attempts = self.attempts.lock();
-        if let Some(earlier) = attempts.get(&key).filter(|it| !it.state.borrow().did_not_run()) {
+        if let Some(earlier) = attempts.get(&key)
+            && !earlier.state.borrow().did_not_run()
+        {
             return Ok((Handle { session: earlier.session.clone(), key }, true));
         }
 
-        let own = attempts.iter().filter(|(other, _)| other.delegation == key.delegation);
-        if own.filter(|(_, it)| it.finished_at.lock().is_none()).count() >= OPEN_PER_DELEGATION_MAX
-        {
+        let unfinished_count = attempts
+            .iter()
+            .filter(|(other, _)| other.delegation == key.delegation)
+            .filter(|(_, attempt)| attempt.finished_at.lock().is_none())
+            .count();
+        if unfinished_count >= OPEN_PER_DELEGATION_MAX {
             let message =
                 format!("{OPEN_PER_DELEGATION_MAX} changes of this delegation are unfinished");
             return Err(Refusal::too_many_requests(&message, "wait for them, or cancel some"));
         }
 
+        // Make room by forgetting the attempt that finished first.
         if attempts.len() >= ATTEMPTS_IN_MEMORY_MAX {
-            let finished =
-                attempts.iter().filter_map(|(key, it)| Some(((*it.finished_at.lock())?, key)));
-            let oldest = finished.min_by_key(|(at, _)| *at).map(|(_, key)| key.clone());
-            oldest.and_then(|key| attempts.remove(&key));
+            let finished = attempts.iter().filter_map(|(key, attempt)| {
+                let finished_at = *attempt.finished_at.lock();
+                finished_at.map(|at| (at, key))
+            });
+            let oldest_key = finished.min_by_key(|(at, _)| *at).map(|(_, key)| key.clone());
+            if let Some(oldest_key) = oldest_key {
+                attempts.remove(&oldest_key);
+            }
         }
 
         let attempt = Arc::new(Attempt {
@@ -117,10 +130,11 @@ impl Changes {
 
         let changes = Arc::clone(self);
         let caller = caller.clone();
-        let own = handle.clone();
+        let task_handle = handle.clone();
         tokio::spawn(async move {
-            let state = changes.run_change_attempt(&caller, &own, &attempt, &database, &sql).await;
-            changes.finish_attempt(&own, &attempt, state).await;
+            let state =
+                changes.run_change_attempt(&caller, &task_handle, &attempt, &database, &sql).await;
+            changes.finish_attempt(&task_handle, &attempt, state).await;
         });
 
         Ok((handle, false))
@@ -135,9 +149,8 @@ impl Changes {
         sql: &str,
     ) -> ChangeState {
         let channel = SessionChannel::ProposeChange;
-        let session = handle.session.clone();
-        let opening = self.gateway.connect(caller, SessionRequest { database, channel, session });
-        let mut connection = match opening.await {
+        let request = SessionRequest { database, channel, session: handle.session.clone() };
+        let mut connection = match self.gateway.connect(caller, request).await {
             Ok(connection) => connection,
             Err(refusal) => return ChangeState::NotRun(refusal),
         };
@@ -146,23 +159,30 @@ impl Changes {
             return ChangeState::NotRun(refusal);
         }
 
-        let cancel = connection.cancel_handle();
-        let cancelling = async {
+        // This never finishes: the result always comes from the statement.
+        let send_cancel = connection.cancel_handle();
+        let cancel_when_asked = async {
             attempt.cancelled.cancelled().await;
             loop {
-                cancel();
+                send_cancel();
                 tokio::time::sleep(CANCEL_RETRY_INTERVAL).await;
             }
         };
 
-        let on_held = |id: &str| drop(attempt.state.send_replace(ChangeState::Held(id.to_owned())));
-        let running = async {
-            match connection.run(sql, 0, &on_held).await {
+        let on_held = |id: &str| {
+            attempt.state.send_replace(ChangeState::Held(id.to_owned()));
+        };
+        let run_statement = async {
+            let first_result = connection.run(sql, 0, &on_held).await;
+            match first_result {
                 Err(Failed::NeedsApproval(_)) => connection.run(sql, 0, &on_held).await,
                 result => result,
             }
         };
-        let result = tokio::select! { result = running => result, never = cancelling => never };
+        let result = tokio::select! {
+            result = run_statement => result,
+            never = cancel_when_asked => never,
+        };
 
         match result {
             Ok(completed) => ChangeState::Done(completed),
@@ -170,7 +190,8 @@ impl Changes {
                 ChangeState::NotRun(refusal)
             }
             Err(Failed::Lost(refusal)) => {
-                match self.state_from_control_plane(caller, &handle.session).await {
+                let recorded_state = self.state_from_control_plane(caller, &handle.session).await;
+                match recorded_state {
                     ChangeState::NotRun(_) => ChangeState::NotRun(refusal),
                     _ => ChangeState::Unknown,
                 }

@@ -1,6 +1,6 @@
 //! The state of a change, and the result that reports it.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::Refusal;
 use crate::gateway::Completed;
@@ -90,11 +90,18 @@ fn awaiting_approval_output(
     request: Option<&HeldRequest>,
     console: Option<&str>,
 ) -> ToolOutput {
-    let approval = request.filter(|it| !it.approvers.is_empty());
-    let approval = approval.map(|it| format!("approval by {}", it.approvers));
-    let confirmer = request.and_then(|it| it.confirmer.as_deref());
-    let steps: Vec<_> =
-        confirmer.map(|id| format!("confirmation by {id}")).into_iter().chain(approval).collect();
+    let confirmer = request.and_then(|request| request.confirmer.as_deref());
+    let mut steps = Vec::new();
+    if let Some(confirmer) = confirmer {
+        steps.push(format!("confirmation by {confirmer}"));
+    }
+    if let Some(request) = request
+        && !request.approvers.is_empty()
+    {
+        steps.push(format!("approval by {}", request.approvers));
+    }
+    let waiting_for =
+        if steps.is_empty() { "a decision".to_owned() } else { steps.join(", then ") };
 
     let next_step = match confirmer {
         Some(_) => format!(
@@ -102,14 +109,22 @@ fn awaiting_approval_output(
         ),
         None => "call wait with this handle".to_owned(),
     };
-    let waiting_for =
-        if steps.is_empty() { "a decision".to_owned() } else { steps.join(", then ") };
 
-    let link = console.map_or(Value::Null, |url| json!({ "url": format!("{url}/approvals/{id}") }));
-    let fields = json!({ "status": "waiting", "request": id, "waiting_for": waiting_for, "next_step": next_step });
-    let terms = request.map_or(
-        Value::Null,
-        |it| json!({ "reason": truncate_text(&it.reason, 600), "expires_in_seconds": it.seconds_left, "impact": it.impact }),
-    );
-    ToolOutput(fields).with_fields(link).with_fields(terms)
+    let mut output = ToolOutput(json!({
+        "status": "waiting",
+        "request": id,
+        "waiting_for": waiting_for,
+        "next_step": next_step,
+    }));
+    if let Some(url) = console {
+        output = output.with_fields(json!({ "url": format!("{url}/approvals/{id}") }));
+    }
+    if let Some(request) = request {
+        output = output.with_fields(json!({
+            "reason": truncate_text(&request.reason, 600),
+            "expires_in_seconds": request.seconds_left,
+            "impact": request.impact,
+        }));
+    }
+    output
 }

@@ -88,34 +88,36 @@ pub(super) fn screening_of(
     let mut rules = ScreenedColumns::default();
     let mut screened = Vec::new();
     for used in relations {
+        let Some(relation) = database.catalog.shared.relation_by_oid(used.oid) else { continue };
         // A view's columns come from its tables, which are also listed.
-        let Some(relation) =
-            database.catalog.shared.relation_by_oid(used.oid).filter(|it| it.definition.is_none())
-        else {
+        if relation.definition.is_some() {
             continue;
-        };
+        }
 
-        for column in relation.columns.iter().filter(|it| used.columns.contains(&it.name)) {
-            let name = ColumnRef {
-                schema: used.schema.clone(),
-                relation: used.name.clone(),
-                column: column.name.clone(),
-            };
+        for column in relation.columns.iter().filter(|column| used.columns.contains(&column.name)) {
             let is_json = column.type_name == "json";
-            if (is_json || column.type_category == 'S')
+            let holds_text = is_json || column.type_category == 'S';
+            let needs_screening = holds_text
                 && is_screened(
                     relation,
                     column,
                     &database.sensitive,
                     &database.known,
                     request.masks,
-                )
-            {
-                rules.json.extend(is_json.then(|| column.name.clone()));
-                screened.push(name);
-            } else {
+                );
+            if !needs_screening {
                 rules.exempt.insert(column.name.clone());
+                continue;
             }
+
+            if is_json {
+                rules.json.insert(column.name.clone());
+            }
+            screened.push(ColumnRef {
+                schema: used.schema.clone(),
+                relation: used.name.clone(),
+                column: column.name.clone(),
+            });
         }
     }
 
@@ -123,10 +125,14 @@ pub(super) fn screening_of(
         return None;
     }
 
-    rules.exempt.retain(|name| screened.iter().all(|it| it.column != *name));
+    // A name is exempt only if no relation has a screened column of that name.
+    rules.exempt.retain(|name| screened.iter().all(|column| column.column != *name));
     let PolicyContext { policies, subject, context, .. } = request.policy;
     rules.masked_tags = masked_detector_tags(policies, &subject, context, &screened, detect);
-    Some(rules).filter(|it| !it.masked_tags.is_empty())
+    if rules.masked_tags.is_empty() {
+        return None;
+    }
+    Some(rules)
 }
 
 /// Returns true if the SQL contains [`VERBATIM_COMMENT`].

@@ -170,22 +170,27 @@ impl MysqlGate {
         undone: Option<&WriteMeasurement>,
         now: Timestamp,
     ) -> Arc<MysqlDecision> {
-        let rows_undone = undone.map(|it| it.rows);
+        let rows_undone = undone.map(|measurement| measurement.rows);
         let context = RequestContext { rows_undone, ..self.authorization().request_context(now) };
         let request = self.request(&context, names);
 
         let is_cacheable = rows_undone.is_none();
         let mut details = FactDetails::default();
-        let mut added = None;
+        let mut new_entry = None;
         let mut outcome = request.decide(text, |facts| {
-            let corrected = undone.and_then(|it| it.correct_facts(facts));
+            let corrected = undone.and_then(|measurement| measurement.correct_facts(facts));
             let facts = corrected.as_ref().unwrap_or(facts);
-            let known =
-                if is_cacheable { self.decisions.get_by_facts(facts).cloned() } else { None };
-            let entry =
-                known.unwrap_or_else(|| added.insert(self.evaluate(&request, facts)).clone());
-            details = entry.1;
-            entry.0
+            if is_cacheable
+                && let Some((policy, cached_details)) = self.decisions.get_by_facts(facts)
+            {
+                details = cached_details.clone();
+                return Arc::clone(policy);
+            }
+
+            let (policy, new_details) = self.evaluate(&request, facts);
+            details = new_details.clone();
+            new_entry = Some((Arc::clone(&policy), new_details));
+            policy
         });
         if self.stale_refusal(&outcome.analysis.facts).is_some() {
             outcome.sqlstate = sqlstate::UNAVAILABLE;
@@ -193,15 +198,17 @@ impl MysqlGate {
 
         let actor = self.authorization().actor();
         let sensitive = self.state().tables.sensitive.list();
-        let scope = || DisclosureScope::new(&self.state().config, actor, sensitive, &self.masks);
-        let indexed = self.disclosures.get_or_init(|| scope().map(Box::new)).as_deref();
-        let decision = Arc::new(MysqlDecision::new(text, outcome, details, &request, indexed));
+        let scope = self.disclosures.get_or_init(|| {
+            DisclosureScope::new(&self.state().config, actor, sensitive, &self.masks).map(Box::new)
+        });
+        let decision =
+            Arc::new(MysqlDecision::new(text, outcome, details, &request, scope.as_deref()));
 
-        if is_cacheable && let Some(entry) = added {
+        if is_cacheable && let Some((policy, details)) = new_entry {
             // The facts are in memory once as the key, and once in their recorded form.
-            let recorded = entry.1.inputs.as_ref().map_or(0, |it| it.len_bytes());
-            let bytes = 2 * recorded + DECISION_OVERHEAD_BYTES;
-            self.decisions.insert_by_facts(Arc::clone(&decision.facts), entry, bytes);
+            let recorded_bytes = details.inputs.as_ref().map_or(0, |inputs| inputs.len_bytes());
+            let bytes = 2 * recorded_bytes + DECISION_OVERHEAD_BYTES;
+            self.decisions.insert_by_facts(Arc::clone(&decision.facts), (policy, details), bytes);
         }
 
         decision

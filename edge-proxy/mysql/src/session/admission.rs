@@ -58,7 +58,8 @@ impl MysqlSession {
         cx: &mut MysqlStep<'_>,
     ) -> bool {
         let kind = request_kind(&request.form);
-        let ready = match self.enforcer.begin_request(&mut self.gate, kind, cx.now) {
+        let start = self.enforcer.begin_request(&mut self.gate, kind, cx.now);
+        let mut readiness = match start {
             RequestStart::Ready(ready) => Ok(ready),
             RequestStart::Refuse(error) => Err(*error),
             RequestStart::Wait => return self.keep_admitting(request),
@@ -78,18 +79,25 @@ impl MysqlSession {
         }
 
         let decision = self.decide(&mut request, cx.now);
-        let has_unknown_table =
-            decision.facts.opaque.iter().any(|it| matches!(it, OpaqueReason::UnknownRelation(_)));
-        if (has_unknown_table || self.gate.source().ddl_progress() == DdlProgress::Unread)
-            && !std::mem::replace(&mut request.has_reloaded, true)
-        {
+        let has_unknown_table = decision
+            .facts
+            .opaque
+            .iter()
+            .any(|reason| matches!(reason, OpaqueReason::UnknownRelation(_)));
+        let may_be_stale =
+            has_unknown_table || self.gate.source().ddl_progress() == DdlProgress::Unread;
+        if may_be_stale && !request.has_reloaded {
+            request.has_reloaded = true;
             self.reload_catalog(cx);
             return self.keep_admitting(request);
         }
 
-        let checked =
-            ready.and_then(|it| self.find_obstacle(&request, &decision).map_or(Ok(it), Err));
-        let ready = match checked {
+        if readiness.is_ok()
+            && let Some(obstacle) = self.find_obstacle(&request, &decision)
+        {
+            readiness = Err(obstacle);
+        }
+        let ready = match readiness {
             Ok(ready) => ready,
             Err(error) => {
                 let mut engine = self.engine(&request, cx);
@@ -99,7 +107,8 @@ impl MysqlSession {
             }
         };
 
-        if let (RequestForm::Prepare, Some(permit)) = (&request.form, PreparePermit::new(&decision))
+        if matches!(request.form, RequestForm::Prepare)
+            && let Some(permit) = PreparePermit::new(&decision)
         {
             self.enforcer.throttle.end_request();
             self.start_prepare(request, permit);
@@ -107,7 +116,7 @@ impl MysqlSession {
         }
 
         if let Some(query) = &decision.data_check
-            && request.data_check.as_ref().is_none_or(|it| it.0 != *query)
+            && request.data_check.as_ref().is_none_or(|(checked, _)| checked != query)
             && !self.enforcer.admission.is_pending()
         {
             request.data_check = Some((query.clone(), false));
@@ -166,8 +175,6 @@ impl MysqlSession {
         request: &StatementRequest,
         decision: &MysqlDecision,
     ) -> Option<DiagnosticMessage> {
-        let error =
-            |code, reason: &str, hint: &str| Some(DiagnosticMessage::error(code, reason, hint));
         if decision.is_denied() {
             return None;
         }
@@ -179,23 +186,17 @@ impl MysqlSession {
         }
 
         let names = &self.server.names;
-        match &request.form {
-            RequestForm::Execute(id, _)
-                if self.prepared.get(id).is_some_and(|it| {
-                    it.sent.forwarded_text() != decision.forwarded_text()
-                        && it.scope != (names.database.clone(), names.is_latin1)
-                }) =>
-            {
-                error(
-                    NEEDS_PREPARE,
-                    "the statement's masks have changed since it was prepared in another database",
-                    "prepare it again",
-                )
-            }
-            RequestForm::Query | RequestForm::Prepare | RequestForm::Execute(..) => {
-                self.find_routing_obstacle(request, decision)
-            }
+        if let RequestForm::Execute(id, _) = &request.form
+            && let Some(prepared) = self.prepared.get(id)
+            && prepared.sent.forwarded_text() != decision.forwarded_text()
+            && prepared.scope != (names.database.clone(), names.is_latin1)
+        {
+            let reason =
+                "the statement's masks have changed since it was prepared in another database";
+            return Some(DiagnosticMessage::error(NEEDS_PREPARE, reason, "prepare it again"));
         }
+
+        self.find_routing_obstacle(request, decision)
     }
 
     /// Does the same for the statements that the edge answers itself, or runs on the main login.
@@ -204,45 +205,37 @@ impl MysqlSession {
         request: &StatementRequest,
         decision: &MysqlDecision,
     ) -> Option<DiagnosticMessage> {
-        let error =
-            |code, reason: &str, hint: &str| Some(DiagnosticMessage::error(code, reason, hint));
         let effects = &decision.session;
-        let moves = self.gate.moves_to_main_login(decision);
+        let uses_main_login = self.gate.moves_to_main_login(decision);
 
-        match &request.form {
-            RequestForm::Prepare | RequestForm::Execute(..)
-                if moves || effects.kill.is_some() || effects.call.is_some() =>
-            {
-                error(
-                    sqlstate::NOT_SUPPORTED,
-                    "this statement cannot be prepared in this session",
-                    "send it as a plain query",
-                )
-            }
-            _ if moves
-                && !effects.shows_triggers
-                && (self.server.has_table_locks
-                    || effects.uses_variables
-                    || effects.reads_earlier_values) =>
-            {
-                error(
-                    sqlstate::NOT_SUPPORTED,
-                    "this statement runs on a separate connection, which lacks this session's table locks, variables and temporary tables",
-                    "run UNLOCK TABLES first, and write values into the statement; or use `writ migrate`",
-                )
-            }
-            _ if effects
-                .call
-                .is_some_and(|it| !may_make_call(self.gate.authorization().actor(), it)) =>
-            {
-                error(
-                    sqlstate::REFUSED,
-                    "only a member of admins may make this call",
-                    "ask an administrator",
-                )
-            }
-            RequestForm::Query | RequestForm::Prepare | RequestForm::Execute(..) => None,
+        let is_prepared = matches!(request.form, RequestForm::Prepare | RequestForm::Execute(..));
+        let is_answered_by_edge = effects.kill.is_some() || effects.call.is_some();
+        if is_prepared && (uses_main_login || is_answered_by_edge) {
+            let reason = "this statement cannot be prepared in this session";
+            let hint = "send it as a plain query";
+            return Some(DiagnosticMessage::error(sqlstate::NOT_SUPPORTED, reason, hint));
         }
+
+        let needs_session_state =
+            self.server.has_table_locks || effects.uses_variables || effects.reads_earlier_values;
+        if uses_main_login && !effects.shows_triggers && needs_session_state {
+            let reason = "this statement runs on a separate connection, which lacks this session's table locks, variables and temporary tables";
+            let hint = "run UNLOCK TABLES first, and write values into the statement; or use `writ migrate`";
+            return Some(DiagnosticMessage::error(sqlstate::NOT_SUPPORTED, reason, hint));
+        }
+
+        if let Some(call) = effects.call
+            && !may_make_call(self.gate.authorization().actor(), call)
+        {
+            let reason = "only a member of admins may make this call";
+            return Some(DiagnosticMessage::error(
+                sqlstate::REFUSED,
+                reason,
+                "ask an administrator",
+            ));
+        }
+
+        None
     }
 
     pub(super) fn refuse(
@@ -370,7 +363,9 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
 
     /// C4: an approver cannot see a session's variables and temporary tables, and a later run can have others.
     fn can_hold(&mut self, decision: &MysqlDecision) -> HoldCheck {
-        if matches!(&self.request.data_check, Some((query, true)) if Some(query) == decision.data_check.as_ref())
+        if let Some((checked_query, drops_no_data)) = &self.request.data_check
+            && *drops_no_data
+            && decision.data_check.as_ref() == Some(checked_query)
         {
             return HoldCheck::DropsNoData;
         }
@@ -386,15 +381,11 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
         if !uses_session_state || self.session.enforcer.admission.runs_script() {
             return HoldCheck::Hold;
         }
+
         let reason = "the statement needs an approval, but an approver cannot see the variables, temporary tables or earlier results that it uses";
-        HoldCheck::Refuse(
-            DiagnosticMessage::error(
-                sqlstate::REFUSED,
-                reason,
-                "write the values into the statement",
-            )
-            .with_decision(decision, None),
-        )
+        let hint = "write the values into the statement";
+        let error = DiagnosticMessage::error(sqlstate::REFUSED, reason, hint);
+        HoldCheck::Refuse(error.with_decision(decision, None))
     }
 
     fn plan_hold(&mut self, decision: &MysqlDecision, _: bool) -> HoldPlan {
@@ -406,34 +397,34 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
             waits && (server.has_table_locks || server.status & IN_TRANSACTION != 0);
         let purpose = if waits { ApprovalPurpose::Waits } else { ApprovalPurpose::Retry };
 
-        // An executable comment looks like an ordinary one, so approvers see the SQL without any.
-        let sql = String::from_utf8_lossy(&decision.sql).trim().to_owned();
-        let sql = match server.settings.differences_from(&server.first_settings).join(", ") {
-            changed if changed.is_empty() => sql,
-            changed => format!("SET {changed};\n{sql}"),
-        };
-        let statement = match self
-            .session
-            .default_database(self.request)
-            .filter(|it| **it != self.session.gate.state().database.dbname)
-        {
-            Some(database) => format!("USE {};\n{sql}", quote_name(database)),
-            None => sql,
-        };
         // The first comments have the requester's reason and ticket. Each on one line, they cannot pass for SQL.
-        let comments =
-            writ_model::approval::leading_comments(&String::from_utf8_lossy(&decision.text));
-        let comments =
-            comments.iter().filter(|it| !it.trim_start_matches('M').starts_with(['!', '+']));
-        let comments = comments
-            .map(|it| format!("-- {}\n", it.split_whitespace().collect::<Vec<_>>().join(" ")));
-        let statement = comments.chain([statement]).collect();
+        let mut lines = Vec::new();
+        let text = String::from_utf8_lossy(&decision.text);
+        for comment in writ_model::approval::leading_comments(&text) {
+            let is_code_or_hint = comment.trim_start_matches('M').starts_with(['!', '+']);
+            if !is_code_or_hint {
+                let words: Vec<&str> = comment.split_whitespace().collect();
+                lines.push(format!("-- {}", words.join(" ")));
+            }
+        }
+
+        if let Some(database) = self.session.default_database(self.request)
+            && *database != gate.state().database.dbname
+        {
+            lines.push(format!("USE {};", quote_name(database)));
+        }
+        let changed_settings = server.settings.differences_from(&server.first_settings).join(", ");
+        if !changed_settings.is_empty() {
+            lines.push(format!("SET {changed_settings};"));
+        }
+        // An executable comment looks like an ordinary one, so approvers see the SQL without any.
+        lines.push(String::from_utf8_lossy(&decision.sql).trim().to_owned());
+
         let values = self.request.values().map(BoundValues::describe).unwrap_or_default();
         let settings: Vec<String> = server.settings.behavior_assignments().collect();
-
         HoldPlan {
             purpose,
-            approver_view: ApproverView { statement, values },
+            approver_view: ApproverView { statement: lines.join("\n"), values },
             context: DigestBuilder::new("writ mysql hold context v1").field(&settings).finish(),
             expires_after: blocks_others.then_some(HOLD_TIMEOUT_WITH_LOCKS),
         }

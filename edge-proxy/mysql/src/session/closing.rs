@@ -98,15 +98,16 @@ impl MysqlSession {
     /// Checks the session against the latest configuration. Returns the reason if its running statement has lost its access.
     pub fn find_lost_access(&mut self, cx: &mut MysqlStep<'_>) -> Option<LostAccess> {
         let SessionPhase::Exchanging(exchange) = &self.phase else { return None };
-        let (run, request) = exchange.run.as_ref().zip(exchange.request.as_ref())?;
-        let before = Arc::clone(&run.decision);
-        let columns = exchange.unmasked_columns.clone();
+        let run = exchange.run.as_ref()?;
+        let request = exchange.request.as_ref()?;
+        let old_decision = Arc::clone(&run.decision);
+        let unmasked_columns = exchange.unmasked_columns.clone();
 
         let form = match request.form {
             RequestForm::Execute(id, _) => RequestForm::Execute(id, Default::default()),
             RequestForm::Query | RequestForm::Prepare => RequestForm::Query,
         };
-        let mut copy = StatementRequest {
+        let mut request_copy = StatementRequest {
             undone: request.undone.clone(),
             ..StatementRequest::new(Arc::clone(&request.text), form)
         };
@@ -114,22 +115,21 @@ impl MysqlSession {
         if let Err(error) = self.gate.refresh_inputs(cx.now) {
             return Some(LostAccess::Session(error));
         }
-        if let Some(column) = columns.iter().find(|it| self.gate.is_masked(it)) {
+        if let Some(column) = unmasked_columns.iter().find(|column| self.gate.is_masked(column)) {
             return Some(LostAccess::MaskedColumn(column.clone()));
         }
 
+        let new_decision = self.decide(&mut request_copy, cx.now);
+        let Verdict::Deny(denial) = &new_decision.policy.verdict else { return None };
         // DDL changes the catalog itself, so deciding it again says nothing about access.
-        let now = self.decide(&mut copy, cx.now);
-        match &now.policy.verdict {
-            Verdict::Deny(denial)
-                if now.facts == before.facts
-                    && now.sqlstate == sqlstate::REFUSED
-                    && before.facts.ddl.kinds.is_empty() =>
-            {
-                Some(LostAccess::Denied(denial.reason.clone()))
-            }
-            Verdict::Allow | Verdict::Hold(_) | Verdict::Deny(_) => None,
+        let is_ddl = !old_decision.facts.ddl.kinds.is_empty();
+        if is_ddl
+            || new_decision.facts != old_decision.facts
+            || new_decision.sqlstate != sqlstate::REFUSED
+        {
+            return None;
         }
+        Some(LostAccess::Denied(denial.reason.clone()))
     }
 
     /// Cancels the running statement (C4), and ends the session as soon as its outcome is known. Returns true if the

@@ -147,40 +147,38 @@ impl MysqlSession {
         let mut exchange = Box::<Exchange>::default();
         let facts = &decision.facts;
         if let RequestForm::Execute(id, _) = &request.form
-            && self
-                .prepared
-                .get(id)
-                .is_some_and(|it| it.sent.forwarded_text() != decision.forwarded_text())
+            && let Some(prepared) = self.prepared.get(id)
+            && prepared.sent.forwarded_text() != decision.forwarded_text()
         {
             exchange.steps.push_back(ExchangeStep::PrepareAgain);
         }
 
-        let moves = self.gate.moves_to_main_login(&decision);
-        if moves {
-            exchange
-                .steps
-                .extend((!decision.session.shows_triggers).then_some(ExchangeStep::Commit));
+        if self.gate.moves_to_main_login(&decision) {
+            if !decision.session.shows_triggers {
+                exchange.steps.push_back(ExchangeStep::Commit);
+            }
             exchange.steps.push_back(ExchangeStep::UseMainLogin);
         }
 
-        if self.enforcer.usage.is_metering(run.number)
+        let needs_savepoint = self.enforcer.usage.is_metering(run.number)
             && self.can_undo(&decision)
             && (self.enforcer.has_approved_row_limit(&decision)
-                || measurement::may_need_undo(&decision))
-        {
+                || measurement::may_need_undo(&decision));
+        if needs_savepoint {
             exchange.steps.push_back(ExchangeStep::Savepoint);
         }
         exchange.steps.push_back(ExchangeStep::Statement);
 
-        let mut rules = decision.screening.clone();
-        self.server.screened_tags.extend(rules.iter().flat_map(|it| &it.masked_tags));
-        if (decision.session.uses_variables || decision.session.reads_earlier_values)
-            && !self.server.screened_tags.is_empty()
-        {
-            rules
-                .get_or_insert_with(ScreenedColumns::default)
-                .masked_tags
-                .clone_from(&self.server.screened_tags);
+        let mut screening = decision.screening.clone();
+        if let Some(rules) = &screening {
+            self.server.screened_tags.extend(&rules.masked_tags);
+        }
+        // Variables and earlier results may hold values that an earlier statement read.
+        let reads_session_state =
+            decision.session.uses_variables || decision.session.reads_earlier_values;
+        if reads_session_state && !self.server.screened_tags.is_empty() {
+            let rules = screening.get_or_insert_with(ScreenedColumns::default);
+            rules.masked_tags.clone_from(&self.server.screened_tags);
         }
 
         let form = ReplyForm {
@@ -188,9 +186,9 @@ impl MysqlSession {
             is_utf8: !self.server.names.is_latin1,
             has_exact_origins: decision.has_exact_origins,
         };
-        exchange.screen = rules.map(|it| ResultScreen::new(it, form.is_binary));
+        exchange.screen = screening.map(|rules| ResultScreen::new(rules, form.is_binary));
         exchange.disclosures =
-            decision.disclosure.clone().map(|it| DisclosureReader::new(it, form));
+            decision.disclosure.clone().map(|plan| DisclosureReader::new(plan, form));
 
         exchange.unmasked_columns = self.gate.columns_read_unmasked(facts);
         if facts.rows.retention != ValueRetention::No {
@@ -248,30 +246,31 @@ impl MysqlSession {
             };
 
             // A server that ends a session can send its error with any sequence number.
-            let sequence = if input.get(4) == Some(&0xff) && awaited.sequence == 1 {
-                input.get(3).copied()
-            } else {
-                None
+            let starts_with_error = awaited.sequence == 1 && input.get(4) == Some(&0xff);
+            let expected_sequence = match input.get(3) {
+                Some(received) if starts_with_error => *received,
+                _ => awaited.sequence,
             };
-            let packet =
-                match read_packet(input, sequence.unwrap_or(awaited.sequence), PACKET_BYTES_MAX) {
-                    Ok(Some(packet)) => packet,
-                    Ok(None) => break,
-                    Err(PacketError::OutOfOrder) => return Err(invalid_reply_failure()),
-                    Err(PacketError::TooLarge) => {
-                        let reason = format!("a row has more than {PACKET_BYTES_MAX} bytes");
-                        let hint = "select a part of its values";
-                        let error = DiagnosticMessage::fatal(sqlstate::TOO_LARGE, reason, hint);
-                        return Err(SessionFailure { error, reason: EndReason::Protocol });
-                    }
-                };
+            let packet = match read_packet(input, expected_sequence, PACKET_BYTES_MAX) {
+                Ok(Some(packet)) => packet,
+                Ok(None) => break,
+                Err(PacketError::OutOfOrder) => return Err(invalid_reply_failure()),
+                Err(PacketError::TooLarge) => {
+                    let reason = format!("a row has more than {PACKET_BYTES_MAX} bytes");
+                    let hint = "select a part of its values";
+                    let error = DiagnosticMessage::fatal(sqlstate::TOO_LARGE, reason, hint);
+                    return Err(SessionFailure { error, reason: EndReason::Protocol });
+                }
+            };
 
             if !self.confirm_catalog(exchange, cx)? {
                 break;
             }
 
             let consumed = packet.consumed;
-            exchange.awaited.iter_mut().for_each(|it| it.sequence = packet.next_sequence);
+            if let Some(awaited) = &mut exchange.awaited {
+                awaited.sequence = packet.next_sequence;
+            }
             self.on_reply_packet(exchange, packet.payload, cx)?;
             input.advance(consumed);
         }
@@ -294,16 +293,15 @@ impl MysqlSession {
         }
 
         let query = |sql: &[u8]| [&[command::QUERY], sql].concat();
-        let decided = exchange.request.as_ref().and_then(|it| it.decided.as_ref());
         let payload = match step {
             ExchangeStep::Statement => {
                 self.statement_packet(exchange, cx).ok_or_else(invalid_reply_failure)?
             }
-            ExchangeStep::Prepare | ExchangeStep::PrepareAgain => [
-                &[command::STMT_PREPARE],
-                decided.ok_or_else(invalid_reply_failure)?.decision.forwarded_text(),
-            ]
-            .concat(),
+            ExchangeStep::Prepare | ExchangeStep::PrepareAgain => {
+                let request = exchange.request.as_ref().ok_or_else(invalid_reply_failure)?;
+                let decided = request.decided.as_ref().ok_or_else(invalid_reply_failure)?;
+                [&[command::STMT_PREPARE], decided.decision.forwarded_text()].concat()
+            }
             ExchangeStep::Command(code) => vec![code],
             ExchangeStep::Savepoint => query(b"SAVEPOINT writ_row_limit"),
             ExchangeStep::DisableAutocommit => query(b"SET autocommit = 0"),
@@ -317,8 +315,9 @@ impl MysqlSession {
                 query(self.server.settings.restoring_statement().as_bytes())
             }
             ExchangeStep::CheckData => {
-                let check = exchange.request.as_ref().and_then(|it| it.data_check.as_ref());
-                query(check.ok_or_else(invalid_reply_failure)?.0.as_bytes())
+                let request = exchange.request.as_ref().ok_or_else(invalid_reply_failure)?;
+                let (sql, _) = request.data_check.as_ref().ok_or_else(invalid_reply_failure)?;
+                query(sql.as_bytes())
             }
             ExchangeStep::Commit => query(b"COMMIT AND NO CHAIN NO RELEASE"),
             ExchangeStep::ReloadCatalog
@@ -329,14 +328,11 @@ impl MysqlSession {
             }
         };
 
-        let is_prepare = matches!(step, ExchangeStep::Prepare | ExchangeStep::PrepareAgain);
         let mut sequence = 0;
         put_packet(&mut cx.out.to_server, &mut sequence, &payload);
-        exchange.awaited = Some(AwaitedReply {
-            step,
-            reader: if is_prepare { ReplyReader::Prepare } else { ReplyReader::Result },
-            sequence,
-        });
+        let is_prepare = matches!(step, ExchangeStep::Prepare | ExchangeStep::PrepareAgain);
+        let reader = if is_prepare { ReplyReader::Prepare } else { ReplyReader::Result };
+        exchange.awaited = Some(AwaitedReply { step, reader, sequence });
         Ok(())
     }
 
@@ -407,22 +403,23 @@ impl MysqlSession {
         let Exchange {
             request, run, last_packet, undo, is_cancelled, runs_again, own_status, ..
         } = exchange;
-        let request = if runs_again && self.closing.is_none() { request } else { None };
+        let next_request = if runs_again && self.closing.is_none() { request } else { None };
 
-        match (run.as_ref().and_then(|it| it.refusal.as_deref()), last_packet) {
-            _ if request.is_some() => {}
-            (Some(error), _) => self.send_error(error, cx),
-            (None, Some(mut packet)) => {
+        // A request that runs again gets its reply from that run.
+        if next_request.is_none() {
+            let refusal = run.as_ref().and_then(|run| run.refusal.as_deref());
+            if let Some(error) = refusal {
+                self.send_error(error, cx);
+            } else if let Some(mut packet) = last_packet {
                 if undo == UndoScope::OwnTransaction || own_status.is_some() {
                     set_transaction_flags(&mut packet, self.server.status);
                 }
                 // E3: the choice of a plan can depend on the statistics of masked columns.
-                if run.as_ref().is_some_and(|it| it.decision.is_masked()) {
+                if run.as_ref().is_some_and(|run| run.decision.is_masked()) {
                     clear_plan_flags(&mut packet);
                 }
                 self.send_to_client(&packet, cx);
             }
-            (None, None) => {}
         }
 
         if let Some(mut run) = run {
@@ -438,7 +435,7 @@ impl MysqlSession {
             }
         }
 
-        self.phase = request.map_or(SessionPhase::Idle, SessionPhase::Admitting);
+        self.phase = next_request.map_or(SessionPhase::Idle, SessionPhase::Admitting);
         if let Some(closing) = self.closing.take() {
             self.sequence = 1;
             self.end(&closing.error, closing.reason, cx);

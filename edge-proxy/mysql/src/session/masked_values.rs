@@ -65,7 +65,8 @@ impl ServerSideState {
 
         match part {
             ReplyPart::Error if decision.may_signal_masked_value => {
-                *payload = Cow::Owned(hide_signaled_text(payload)?)
+                let hidden = hide_signaled_text(payload)?;
+                *payload = Cow::Owned(hidden);
             }
             ReplyPart::Error if decision.reads_real_values => {
                 if let Some(hidden) = hide_error_text(payload) {
@@ -73,11 +74,12 @@ impl ServerSideState {
                 }
             }
             ReplyPart::Row if self.hides_warnings(decision) => {
-                *payload =
-                    Cow::Owned(hide_warning_text(payload, self.may_have_signaled_masked_value)?)
+                let hidden = hide_warning_text(payload, self.may_have_signaled_masked_value)?;
+                *payload = Cow::Owned(hidden);
             }
             ReplyPart::Row if maintains_masked_table(decision) => {
-                *payload = Cow::Owned(hide_maintenance_text(payload)?)
+                let hidden = hide_maintenance_text(payload)?;
+                *payload = Cow::Owned(hidden);
             }
             _ => {}
         }

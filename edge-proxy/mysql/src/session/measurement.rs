@@ -31,41 +31,41 @@ pub(super) fn may_need_undo(decision: &MysqlDecision) -> bool {
 /// Divides the affected rows by the way in which they changed. `summary` is the last packet of the reply.
 fn classify_rows(decision: &MysqlDecision, affected: u64, summary: &[u8]) -> RowChanges {
     let facts = &decision.facts;
-    let has = |kind| facts.kinds.contains(&kind);
-    let none = RowChanges::default();
-    if !has(StatementKind::Insert) {
-        return match has(StatementKind::Delete) {
-            true => RowChanges { deleted: affected, ..none },
-            false => RowChanges { updated: affected, ..none },
-        };
+    let inserts = facts.kinds.contains(&StatementKind::Insert);
+    let deletes = facts.kinds.contains(&StatementKind::Delete);
+    let no_changes = RowChanges::default();
+    if !inserts && deletes {
+        return RowChanges { deleted: affected, ..no_changes };
+    }
+    if !inserts {
+        return RowChanges { updated: affected, ..no_changes };
     }
     if !facts.rows.upserts {
-        return RowChanges { inserted: affected, ..none };
+        return RowChanges { inserted: affected, ..no_changes };
     }
 
     // With RETURNING, the server reports only the rows that it has stored.
     if facts.rows.has_returning {
-        return RowChanges { updated: affected, ..none };
+        return RowChanges { updated: affected, ..no_changes };
     }
 
     // The affected rows have each duplicate twice: as a new row, and as the old one. With IGNORE, the server's number
     // of duplicates means the skipped rows instead.
-    let mut first_words =
-        decision.sql.split(|it| !it.is_ascii_alphabetic()).filter(|it| !it.is_empty()).take(4);
-    let may_ignore = first_words.any(|word| word.eq_ignore_ascii_case(b"ignore"));
-    let duplicates = match (duplicate_count(summary), has(StatementKind::Delete)) {
-        (Some(duplicates), _) if !may_ignore => duplicates.min(affected),
-        (_, true) => affected.saturating_sub(1),
-        (_, false) => affected / 2,
+    let words =
+        decision.sql.split(|byte| !byte.is_ascii_alphabetic()).filter(|word| !word.is_empty());
+    let may_ignore = words.take(4).any(|word| word.eq_ignore_ascii_case(b"ignore"));
+    let duplicates = match duplicate_count(summary) {
+        Some(reported) if !may_ignore => reported.min(affected),
+        _ if deletes => affected.saturating_sub(1),
+        _ => affected / 2,
     };
+
     let stored = affected - duplicates;
-    match has(StatementKind::Delete) {
-        true => RowChanges { inserted: stored, updated: 0, deleted: duplicates },
-        false => {
-            let updated = duplicates.min(stored);
-            RowChanges { inserted: stored - updated, updated, deleted: 0 }
-        }
+    if deletes {
+        return RowChanges { inserted: stored, updated: 0, deleted: duplicates };
     }
+    let updated = duplicates.min(stored);
+    RowChanges { inserted: stored - updated, updated, deleted: 0 }
 }
 
 /// Names the tables that a statement changes itself. The server reports one count for all of them.

@@ -355,25 +355,23 @@ impl MysqlSession {
     /// Returns the decision on a request under the current inputs.
     fn decide(&mut self, request: &mut StatementRequest, now: Timestamp) -> Arc<MysqlDecision> {
         let version = self.gate.version();
-        if let Some(known) = request.decided.as_ref().filter(|it| it.version == version) {
-            return Arc::clone(&known.decision);
+        if let Some(decided) = &request.decided
+            && decided.version == version
+        {
+            return Arc::clone(&decided.decision);
         }
 
         let prepared = match &request.form {
             RequestForm::Execute(id, _) => self.prepared.get_mut(id),
             RequestForm::Query | RequestForm::Prepare => None,
         };
-        let own_names = prepared.as_ref().map(|it| NameScope {
-            database: it.scope.0.clone(),
-            is_latin1: it.scope.1,
-            ..self.server.names.clone()
+        // A prepared statement keeps the database and the character set that it was prepared under.
+        let prepared_names = prepared.as_ref().map(|prepared| {
+            let (database, is_latin1) = prepared.scope.clone();
+            NameScope { database, is_latin1, ..self.server.names.clone() }
         });
-        let decision = self.gate.decide(
-            &request.text,
-            own_names.as_ref().unwrap_or(&self.server.names),
-            request.undone.as_ref(),
-            now,
-        );
+        let names = prepared_names.as_ref().unwrap_or(&self.server.names);
+        let decision = self.gate.decide(&request.text, names, request.undone.as_ref(), now);
 
         request.decided = Some(VersionedDecision { version, decision: Arc::clone(&decision) });
         if request.undone.is_none()

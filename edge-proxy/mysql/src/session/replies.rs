@@ -30,36 +30,34 @@ impl MysqlSession {
         exchange: &mut Exchange,
         cx: &mut MysqlStep<'_>,
     ) -> Result<bool, SessionFailure> {
-        let is_statement = exchange.is_awaiting(ExchangeStep::Statement);
-        let (Some(catalog), Some(request), Some(run), true) =
-            (&exchange.decided_under, &mut exchange.request, &mut exchange.run, is_statement)
-        else {
+        if !exchange.is_awaiting(ExchangeStep::Statement) {
             return Ok(true);
-        };
+        }
+        let Some(catalog) = &exchange.decided_under else { return Ok(true) };
+        let Some(request) = &mut exchange.request else { return Ok(true) };
+        let Some(run) = &mut exchange.run else { return Ok(true) };
 
-        if self.gate.source().ddl_progress() != DdlProgress::Loaded
-            && !std::mem::replace(&mut exchange.has_reloaded, true)
-        {
+        if self.gate.source().ddl_progress() != DdlProgress::Loaded && !exchange.has_reloaded {
+            exchange.has_reloaded = true;
             self.reload_catalog(cx);
             return Ok(false);
         }
 
-        if self
-            .gate
-            .source()
-            .latest_state()
-            .is_none_or(|it| !Arc::ptr_eq(&it.tables.catalog, catalog))
-        {
+        let latest_state = self.gate.source().latest_state();
+        let is_same_catalog =
+            latest_state.is_some_and(|state| Arc::ptr_eq(&state.tables.catalog, catalog));
+        if !is_same_catalog {
             self.gate.refresh_inputs(cx.now).map_err(|error| revoked_failure(&error))?;
 
             let decision = self.decide(request, cx.now);
             if decision.is_denied() || decision.forwarded_text() != run.decision.forwarded_text() {
                 let reason = "a table of the statement was altered while the statement ran";
-                run.refusal = Some(Box::new(DiagnosticMessage::error(
+                let error = DiagnosticMessage::error(
                     sqlstate::SERIALIZATION_FAILURE,
                     reason,
                     "run it again",
-                )));
+                );
+                run.refusal = Some(Box::new(error));
             }
         }
 
@@ -183,43 +181,38 @@ impl MysqlSession {
         step: ExchangeStep,
         exchange: &mut Exchange,
     ) -> Result<(), SessionFailure> {
+        let commits_at_once = self.server.status & (AUTOCOMMIT | IN_TRANSACTION) == AUTOCOMMIT;
         match step {
-            ExchangeStep::Savepoint
-                if self.server.status & (AUTOCOMMIT | IN_TRANSACTION) == AUTOCOMMIT =>
-            {
+            ExchangeStep::Savepoint if commits_at_once => {
                 exchange.steps.push_front(ExchangeStep::DisableAutocommit);
             }
             ExchangeStep::Savepoint => exchange.undo = UndoScope::Savepoint,
             ExchangeStep::DisableAutocommit => exchange.undo = UndoScope::OwnTransaction,
             ExchangeStep::CheckData => {
-                let is_empty = exchange.own_row.take().is_some_and(|row| row == ["0"]);
-                exchange
-                    .request
-                    .iter_mut()
-                    .flat_map(|it| &mut it.data_check)
-                    .for_each(|it| it.1 = is_empty);
+                let row = exchange.own_row.take();
+                if let Some(request) = &mut exchange.request
+                    && let Some((_, drops_no_data)) = &mut request.data_check
+                {
+                    *drops_no_data = row.is_some_and(|row| row == ["0"]);
+                }
             }
             ExchangeStep::ReadSettings => {
-                let settings = exchange
-                    .own_row
-                    .take()
-                    .and_then(ReaderSettings::from_row)
-                    .ok_or_else(invalid_reply_failure)?;
-                match settings.check(self.server.allows_latin1) {
-                    Ok(()) => self.apply_settings(settings),
-                    Err(error) => {
-                        // The second reading finds the restored values, and the default database.
-                        if std::mem::replace(&mut exchange.has_restored_settings, true) {
-                            return Err(SessionFailure { error, reason: EndReason::Unavailable });
-                        }
+                let row = exchange.own_row.take().ok_or_else(invalid_reply_failure)?;
+                let settings = ReaderSettings::from_row(row).ok_or_else(invalid_reply_failure)?;
+                let Err(error) = settings.check(self.server.allows_latin1) else {
+                    self.apply_settings(settings);
+                    return Ok(());
+                };
+                if exchange.has_restored_settings {
+                    return Err(SessionFailure { error, reason: EndReason::Unavailable });
+                }
 
-                        exchange.steps.push_front(ExchangeStep::ReadSettings);
-                        exchange.steps.push_front(ExchangeStep::RestoreSettings);
-                        exchange
-                            .run
-                            .iter_mut()
-                            .for_each(|run| run.refusal = Some(Box::new(error.clone())));
-                    }
+                // The second reading finds the restored values, and the default database.
+                exchange.has_restored_settings = true;
+                exchange.steps.push_front(ExchangeStep::ReadSettings);
+                exchange.steps.push_front(ExchangeStep::RestoreSettings);
+                if let Some(run) = &mut exchange.run {
+                    run.refusal = Some(Box::new(error));
                 }
             }
             _ => {}
@@ -237,7 +230,8 @@ impl MysqlSession {
         mut payload: Cow<'_, [u8]>,
         cx: &mut MysqlStep<'_>,
     ) -> Option<()> {
-        self.server.hide_server_message(&exchange.run.as_ref()?.decision, part, &mut payload)?;
+        let run = exchange.run.as_mut()?;
+        self.server.hide_server_message(&run.decision, part, &mut payload)?;
 
         let detect = self.gate.source().value_detector();
         if let Some(screen) = &mut exchange.screen {
@@ -245,45 +239,48 @@ impl MysqlSession {
                 ReplyPart::ColumnCount => screen.start_result(),
                 ReplyPart::Column => screen.add_column(&payload)?,
                 ReplyPart::Row => {
-                    cx.out.values_screened += screen.screen_row(payload.to_mut(), detect)?
+                    let screened_count = screen.screen_row(payload.to_mut(), detect)?;
+                    cx.out.values_screened += screened_count;
                 }
                 ReplyPart::Error => screen.screen_error(payload.to_mut(), detect),
                 ReplyPart::End { .. } | ReplyPart::Metadata | ReplyPart::Prepared { .. } => {}
             }
         }
-        let run = exchange.run.as_mut()?;
+
         match part {
             ReplyPart::Row if run.refusal.is_none() => {
                 let usage = &mut self.enforcer.usage;
-                match usage.meter.as_mut().and_then(|meter| meter.on_row(payload.len() as u64)) {
-                    None => {
-                        run.rows += 1;
-                        usage.rows_seen += u64::from(usage.is_counting);
-                    }
-                    Some(cutoff) => {
-                        run.refusal = Some(Box::new(cutoff.message(&run.decision)));
-                        self.cancel_on_server(cx);
-                    }
+                let cutoff =
+                    usage.meter.as_mut().and_then(|meter| meter.on_row(payload.len() as u64));
+                if let Some(cutoff) = cutoff {
+                    run.refusal = Some(Box::new(cutoff.message(&run.decision)));
+                    self.cancel_on_server(cx);
+                } else {
+                    run.rows += 1;
+                    usage.rows_seen += u64::from(usage.is_counting);
                 }
             }
             ReplyPart::End { changed_rows, .. } => run.rows = run.rows.saturating_add(changed_rows),
             ReplyPart::Error => note_server_error(exchange, &payload),
             _ => {}
         }
+
         // After a refusal, the client gets no more of the reply, but it can still read the warnings.
-        let is_visible = exchange.run.as_ref()?.refusal.is_none() || is_last;
-        if let (Some(reader), Some(run), true) =
-            (&mut exchange.disclosures, &exchange.run, is_visible)
+        let run = exchange.run.as_ref()?;
+        let is_refused = run.refusal.is_some();
+        if (is_last || !is_refused)
+            && let Some(reader) = &mut exchange.disclosures
         {
             let plan = || Some(Arc::clone(&reader.plan));
             let collector =
                 self.enforcer.disclosure_collector(run.number, plan, cx.journal, cx.now)?;
             reader.read_packet(part, &payload, collector)?;
         }
+
         if is_last {
             exchange.last_packet = Some(payload.into_owned());
             self.plan_steps_after_statement(exchange, cx);
-        } else if exchange.run.as_ref()?.refusal.is_none() {
+        } else if !is_refused {
             exchange.has_sent_packets = true;
             self.send_to_client(&payload, cx);
         }
@@ -298,46 +295,52 @@ impl MysqlSession {
         let has_failed = run.error_code().is_some();
         if exchange.undo == UndoScope::OwnTransaction {
             let has_count = !has_failed && !decision.facts.rows.has_returning;
-            self.server.replaced_row_count =
-                Some(if has_count { affected_rows.cast_signed() } else { -1 });
+            let row_count = if has_count { affected_rows.cast_signed() } else { -1 };
+            self.server.replaced_row_count = Some(row_count);
         }
-
-        exchange.steps.extend(exchange.own_status.map(|_| ExchangeStep::LeaveMainLogin));
         if !has_failed && let Some(has_locks) = decision.session.has_table_locks {
             self.server.has_table_locks = has_locks;
         }
-        exchange.steps.extend(match exchange.undo {
-            UndoScope::OwnTransaction if has_failed => {
-                &[ExchangeStep::Rollback, ExchangeStep::EnableAutocommit][..]
+
+        let steps = &mut exchange.steps;
+        if exchange.own_status.is_some() {
+            steps.push_back(ExchangeStep::LeaveMainLogin);
+        }
+        match exchange.undo {
+            UndoScope::OwnTransaction => {
+                if has_failed {
+                    steps.push_back(ExchangeStep::Rollback);
+                }
+                steps.push_back(ExchangeStep::EnableAutocommit);
             }
-            UndoScope::OwnTransaction => &[ExchangeStep::EnableAutocommit],
             // The server has already undone a statement that failed there, and after a deadlock the savepoint too.
             UndoScope::Savepoint if run.refusal.is_some() && run.sqlstate.is_none() => {
-                &[ExchangeStep::RollbackToSavepoint]
+                steps.push_back(ExchangeStep::RollbackToSavepoint);
             }
-            UndoScope::Savepoint | UndoScope::None => &[],
-        });
-        if LOCK_TIMEOUT_VARIABLES.iter().any(|it| decision.facts.settings.contains(*it))
-            && !has_failed
-        {
-            exchange.steps.extend(self.gate.lock_timeout.map(ExchangeStep::CapLockTimeout));
+            UndoScope::Savepoint | UndoScope::None => {}
         }
-        let effects = [
-            (SessionEffect::Names, ExchangeStep::ReadSettings),
-            (SessionEffect::Definitions, ExchangeStep::ReloadCatalog),
-        ];
-        exchange.steps.extend(
-            effects
-                .into_iter()
-                .filter(|(effect, _)| decision.facts.session.contains(effect))
-                .map(|it| it.1),
-        );
+
+        let sets_lock_timeout =
+            LOCK_TIMEOUT_VARIABLES.iter().any(|name| decision.facts.settings.contains(*name));
+        if sets_lock_timeout
+            && !has_failed
+            && let Some(max) = self.gate.lock_timeout
+        {
+            steps.push_back(ExchangeStep::CapLockTimeout(max));
+        }
+        if decision.facts.session.contains(&SessionEffect::Names) {
+            steps.push_back(ExchangeStep::ReadSettings);
+        }
+        if decision.facts.session.contains(&SessionEffect::Definitions) {
+            steps.push_back(ExchangeStep::ReloadCatalog);
+        }
+
         if decision.session.creates.is_some() || !decision.session.drops.is_empty() {
-            let temporary = &mut self.server.names.temporary_tables;
+            let temporary_tables = &mut self.server.names.temporary_tables;
             // A DROP that fails can still have dropped some of its tables.
-            temporary.retain(|it| !decision.session.drops.contains(it));
+            temporary_tables.retain(|table| !decision.session.drops.contains(table));
             if !has_failed {
-                temporary.extend(decision.session.creates.clone());
+                temporary_tables.extend(decision.session.creates.clone());
             }
             self.gate.note_names_changed();
         }

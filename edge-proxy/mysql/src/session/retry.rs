@@ -42,28 +42,30 @@ pub(super) fn explain_retry(
     if error.code != sqlstate::REFUSED {
         return;
     }
-    let id = error.decision.as_ref().and_then(|it| it.request.as_ref());
-    let (Some(id), Verdict::Hold(terms)) = (id, &decision.policy.verdict) else { return };
+    let Some(id) = error.decision.as_ref().and_then(|cited| cited.request.as_ref()) else { return };
+    let Verdict::Hold(terms) = &decision.policy.verdict else { return };
 
-    let details = latest_request.filter(|it| it.id == id.as_str());
-    let link = details.and_then(|it| it.link.clone());
+    let details = latest_request.filter(|details| details.id == id.as_str());
+    let link = details.and_then(|details| details.link.clone());
     let link = link.unwrap_or_else(|| format!("writ approvals show {id}"));
-    let needed = match (terms.confirm, ApprovalStep::describe_all(&terms.steps())) {
-        (true, _) => "a confirmation by the responsible user".to_owned(),
-        (false, approvers) => format!("an approval by {approvers}"),
+    let needed = if terms.confirm {
+        "a confirmation by the responsible user".to_owned()
+    } else {
+        let approvers = ApprovalStep::describe_all(&terms.steps());
+        format!("an approval by {approvers}")
     };
 
-    error.message = match request.is_some_and(|it| it.has_exceeded_approval) {
-        true => format!(
+    let was_rolled_back = request.is_some_and(|request| request.has_exceeded_approval);
+    error.message = if was_rolled_back {
+        format!(
             "the statement was rolled back, because it changed more rows than were approved. It needs {needed} again: {link}"
-        ),
-        false => format!("the statement did not run, because it needs {needed}: {link}"),
+        )
+    } else {
+        format!("the statement did not run, because it needs {needed}: {link}")
     };
 
-    error.hint = match details.and_then(|it| it.earlier_denial.as_ref()) {
+    error.hint = match details.and_then(|details| details.earlier_denial.as_ref()) {
         Some(denial) => format!("this is a new request, because {denial}"),
-        None => {
-            format!("run it again, unchanged, once it is approved. Reason: {}", terms.reason)
-        }
+        None => format!("run it again, unchanged, once it is approved. Reason: {}", terms.reason),
     };
 }

@@ -115,31 +115,29 @@ impl Greeting {
     /// Parses a greeting.
     #[must_use]
     pub fn parse(payload: &[u8]) -> Option<Self> {
-        let mut fields = FieldReader(payload.strip_prefix(&[PROTOCOL_VERSION])?);
+        let after_protocol = payload.strip_prefix(&[PROTOCOL_VERSION])?;
+        let mut fields = FieldReader(after_protocol);
         let version = lossy(fields.terminated()?);
         let connection_id = fields.long()?;
 
-        let first = fields.bytes(9)?.get(..8)?;
-        let low = fields.short()?;
+        // The nonce and the capabilities each come in two parts.
+        let nonce_start = fields.bytes(8)?;
+        let _filler = fields.byte()?;
+        let capabilities_low = fields.short()?;
         let collation = fields.byte()?;
         let status = fields.short()?;
-        let high = fields.short()?;
-        let nonce_bytes = usize::from(fields.byte()?);
+        let capabilities_high = fields.short()?;
+        let nonce_length = usize::from(fields.byte()?);
+        let _reserved = fields.bytes(10)?;
 
-        fields.bytes(10)?;
-        let second =
-            fields.bytes(nonce_bytes.saturating_sub(8).max(13))?.get(..CHALLENGE_BYTES - 8)?;
-        let challenge =
-            AuthChallenge { method: lossy(fields.terminated()?), nonce: [first, second].concat() };
+        let padded_length = nonce_length.saturating_sub(8).max(13);
+        let padded_nonce_end = fields.bytes(padded_length)?;
+        let nonce_end = padded_nonce_end.get(..CHALLENGE_BYTES - 8)?;
+        let method = lossy(fields.terminated()?);
 
-        Some(Self {
-            version,
-            connection_id,
-            capabilities: u32::from(low) | u32::from(high) << 16,
-            collation,
-            status,
-            challenge,
-        })
+        let capabilities = u32::from(capabilities_low) | u32::from(capabilities_high) << 16;
+        let challenge = AuthChallenge { method, nonce: [nonce_start, nonce_end].concat() };
+        Some(Self { version, connection_id, capabilities, collation, status, challenge })
     }
 
     /// Returns the payload.
@@ -198,29 +196,33 @@ impl LoginRequest {
     #[must_use]
     pub fn parse(payload: &[u8]) -> Option<Self> {
         let mut fields = FieldReader(payload);
-        let capabilities = fields.long().filter(|it| it & capability::PROTOCOL_41 != 0)?;
+        let capabilities = fields.long()?;
         let has = |flag: u32| capabilities & flag != 0;
-        let collation = *fields.bytes(TLS_REQUEST_BYTES - 4)?.get(4)?;
+        if !has(capability::PROTOCOL_41) {
+            return None;
+        }
+
+        let rest_of_header = fields.bytes(TLS_REQUEST_BYTES - 4)?;
+        let collation = *rest_of_header.get(4)?;
         let user = lossy(fields.terminated()?);
 
-        let length =
+        let response_length =
             if has(capability::COUNTED_AUTH_DATA) { fields.count()? } else { fields.integer(1)? };
-        let response = fields.bytes(length.try_into().ok()?)?.to_vec();
+        let response_length = usize::try_from(response_length).ok()?;
+        let response = fields.bytes(response_length)?.to_vec();
 
-        let mut optional = |flag| {
-            if has(flag) {
-                fields.terminated().map(lossy).unwrap_or_default()
-            } else {
-                String::new()
-            }
-        };
-        let database = optional(capability::CONNECT_WITH_DB);
-        let method = optional(capability::PLUGIN_AUTH);
+        let database = if has(capability::CONNECT_WITH_DB) { fields.terminated() } else { None };
+        let database = database.map(lossy).unwrap_or_default();
+        let method = if has(capability::PLUGIN_AUTH) { fields.terminated() } else { None };
+        let method = method.map(lossy).unwrap_or_default();
 
         let mut pairs = FieldReader(fields.counted().unwrap_or_default());
-        let attributes =
-            std::iter::from_fn(|| Some((lossy(pairs.counted()?), lossy(pairs.counted()?))))
-                .collect();
+        let attributes = std::iter::from_fn(|| {
+            let name = pairs.counted()?;
+            let value = pairs.counted()?;
+            Some((lossy(name), lossy(value)))
+        });
+        let attributes = attributes.collect();
 
         Some(Self { capabilities, collation, user, response, database, method, attributes })
     }

@@ -39,26 +39,24 @@ pub fn read_packet(
     bytes_max: usize,
 ) -> Result<Option<Packet<'_>>, PacketError> {
     let mut consumed = 0;
-    let mut size = 0;
+    let mut payload_length = 0;
     loop {
-        let Some(&[low, middle, high, number]) =
-            input.get(consumed..).and_then(<[u8]>::first_chunk)
-        else {
-            return Ok(None);
-        };
-        let length = u32::from_le_bytes([low, middle, high, 0]) as usize;
-        consumed += FRAME_HEADER_BYTES + length;
-        size += length;
+        let unread = input.get(consumed..).unwrap_or_default();
+        let &[low, middle, high, frame_sequence, ..] = unread else { return Ok(None) };
+        let frame_length = u32::from_le_bytes([low, middle, high, 0]) as usize;
+        consumed += FRAME_HEADER_BYTES + frame_length;
+        payload_length += frame_length;
 
-        if number != sequence {
+        if frame_sequence != sequence {
             return Err(PacketError::OutOfOrder);
         }
-        if size > bytes_max {
+        if payload_length > bytes_max {
             return Err(PacketError::TooLarge);
         }
 
         sequence = sequence.wrapping_add(1);
-        if length < FRAME_BYTES_MAX {
+        // A full frame means that the packet continues in the next one.
+        if frame_length < FRAME_BYTES_MAX {
             break;
         }
     }
@@ -66,10 +64,11 @@ pub fn read_packet(
     let Some(frames) = input.get(..consumed) else { return Ok(None) };
     let mut parts = frames
         .chunks(FRAME_HEADER_BYTES + FRAME_BYTES_MAX)
-        .filter_map(|it| it.get(FRAME_HEADER_BYTES..));
-    let payload = match size < FRAME_BYTES_MAX {
-        true => parts.next().unwrap_or_default().into(),
-        false => parts.collect::<Vec<_>>().concat().into(),
+        .filter_map(|frame| frame.get(FRAME_HEADER_BYTES..));
+    let payload = if payload_length < FRAME_BYTES_MAX {
+        parts.next().unwrap_or_default().into()
+    } else {
+        parts.collect::<Vec<_>>().concat().into()
     };
 
     Ok(Some(Packet { payload, consumed, next_sequence: sequence }))

@@ -54,33 +54,40 @@ impl ValueEncoding {
 
     pub(crate) fn to_text(self, value: &[u8], is_unsigned: bool) -> Option<Vec<u8>> {
         let mut fields = FieldReader(value);
-        let mut part = |size| fields.integer(size).unwrap_or(0);
+        let mut read_integer = |size| fields.integer(size).unwrap_or(0);
         let text = match self {
-            Self::Integer(size) if is_unsigned => part(size).to_string(),
+            Self::Integer(size) if is_unsigned => read_integer(size).to_string(),
             Self::Integer(size) => {
-                ((part(size) << (64 - 8 * size)).cast_signed() >> (64 - 8 * size)).to_string()
+                // Shifting up and back down extends the sign.
+                let unused_bits = 64 - 8 * size;
+                let shifted = read_integer(size) << unused_bits;
+                (shifted.cast_signed() >> unused_bits).to_string()
             }
-            Self::Float(4) => f32::from_le_bytes(value.try_into().ok()?).to_string(),
-            Self::Float(_) => f64::from_bits(part(8)).to_string(),
-            Self::DateTime => format!(
-                "{:04}-{:02}-{:02} {:02}:{:02}:{:02}.{:06}",
-                part(2),
-                part(1),
-                part(1),
-                part(1),
-                part(1),
-                part(1),
-                part(4)
-            ),
-            Self::Time => {
-                let sign = if part(1) == 0 { "" } else { "-" };
+            Self::Float(4) => {
+                let bytes = value.try_into().ok()?;
+                f32::from_le_bytes(bytes).to_string()
+            }
+            Self::Float(_) => f64::from_bits(read_integer(8)).to_string(),
+            Self::DateTime => {
+                let year = read_integer(2);
+                let month = read_integer(1);
+                let day = read_integer(1);
+                let hour = read_integer(1);
+                let minute = read_integer(1);
+                let second = read_integer(1);
+                let micros = read_integer(4);
                 format!(
-                    "{sign}{:02}:{:02}:{:02}.{:06}",
-                    part(4) * 24 + part(1),
-                    part(1),
-                    part(1),
-                    part(4)
+                    "{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}.{micros:06}"
                 )
+            }
+            Self::Time => {
+                let sign = if read_integer(1) == 0 { "" } else { "-" };
+                let days = read_integer(4);
+                let hours = days * 24 + read_integer(1);
+                let minutes = read_integer(1);
+                let seconds = read_integer(1);
+                let micros = read_integer(4);
+                format!("{sign}{hours:02}:{minutes:02}:{seconds:02}.{micros:06}")
             }
             Self::Text | Self::OtherString => return Some(value.to_vec()),
             Self::Null => return None,
@@ -134,8 +141,9 @@ impl ParameterState {
             return Some(BoundValues::default());
         }
 
-        let mut nulls = fields.bytes(count.div_ceil(8))?.to_vec();
-        if fields.byte()? != 0 {
+        let mut null_bitmap = fields.bytes(count.div_ceil(8))?.to_vec();
+        let has_new_types = fields.byte()? != 0;
+        if has_new_types {
             self.types = fields.bytes(2 * count)?.to_vec();
         }
 
@@ -144,43 +152,40 @@ impl ParameterState {
         let mut numeric = Vec::with_capacity(count);
         for index in 0..self.count {
             let at = usize::from(index);
-            let code = *self.types.get(2 * at)?;
-            let flags = *self.types.get(2 * at + 1)?;
-            let encoding = ValueEncoding::of_type(code)?;
+            let type_code = *self.types.get(2 * at)?;
+            let type_flags = *self.types.get(2 * at + 1)?;
+            let encoding = ValueEncoding::of_type(type_code)?;
+            let is_binary_number =
+                matches!(encoding, ValueEncoding::Integer(_) | ValueEncoding::Float(_));
+            numeric.push(is_binary_number || DECIMAL_TYPES.contains(&type_code));
 
-            let null_byte = nulls.get_mut(at / 8)?;
+            let null_byte = null_bitmap.get_mut(at / 8)?;
             let null_bit = 1 << (at % 8);
             let value = match long_data.get(&index) {
                 Some(_) if encoding != ValueEncoding::Text => return None,
-                Some(data) => Some(data.as_slice()),
-                None if *null_byte & null_bit != 0 || encoding == ValueEncoding::Null => None,
+                Some(data) => data.as_slice(),
+                None if *null_byte & null_bit != 0 || encoding == ValueEncoding::Null => {
+                    *null_byte |= null_bit;
+                    texts.push(None);
+                    continue;
+                }
                 // The servers read these types as strings in parameters, but as integers in rows.
-                None if matches!(code, 9 | 13) => return None,
-                None => Some(encoding.read(&mut fields)?),
+                None if matches!(type_code, 9 | 13) => return None,
+                None => encoding.read(&mut fields)?,
             };
 
-            *null_byte =
-                if value.is_none() { *null_byte | null_bit } else { *null_byte & !null_bit };
-            match (value, encoding) {
-                (None, _) => {}
-                (Some(value), ValueEncoding::Integer(_) | ValueEncoding::Float(_)) => {
-                    values.extend_from_slice(value)
-                }
-                (Some(value), _) => put_counted(&mut values, value),
+            *null_byte &= !null_bit;
+            if is_binary_number {
+                values.extend_from_slice(value);
+            } else {
+                put_counted(&mut values, value);
             }
-
-            numeric.push(
-                matches!(encoding, ValueEncoding::Integer(_) | ValueEncoding::Float(_))
-                    || DECIMAL_TYPES.contains(&code),
-            );
-            texts.push(value.and_then(|it| encoding.to_text(it, flags & 0x80 != 0)));
+            let is_unsigned = type_flags & 0x80 != 0;
+            texts.push(encoding.to_text(value, is_unsigned));
         }
 
-        Some(BoundValues {
-            encoded: [&nulls[..], &[1], &self.types, &values].concat(),
-            texts,
-            numeric,
-        })
+        let encoded = [&null_bitmap[..], &[1], &self.types, &values].concat();
+        Some(BoundValues { encoded, texts, numeric })
     }
 }
 

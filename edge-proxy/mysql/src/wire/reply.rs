@@ -159,15 +159,17 @@ pub enum ReplyReader {
 impl ReplyReader {
     /// Advances past one packet. Returns `None` if it is not valid here, as is a request for a file of the client.
     pub fn advance(&mut self, payload: &[u8]) -> Option<ReplyPart> {
-        let first = *payload.first()?;
+        let header = *payload.first()?;
         let mut fields = FieldReader(payload);
+        let is_ok = header == 0;
+        let is_error = header == 0xff;
         // A row can start with 0xfe too, but only before a value of 16 MiB.
-        let is_eof = first == 0xfe && payload.len() < 9;
+        let is_eof = header == 0xfe && payload.len() < 9;
 
         let (part, next) = match *self {
             Self::Done => return None,
-            _ if first == 0xff => (ReplyPart::Error, Self::Done),
-            Self::Result if first == 0 => Self::read_end(payload)?,
+            _ if is_error => (ReplyPart::Error, Self::Done),
+            Self::Result if is_ok => Self::read_end(payload)?,
             Self::Result => {
                 let count = fields.count()?;
                 if !fields.0.is_empty() {
@@ -175,18 +177,22 @@ impl ReplyReader {
                 }
                 (ReplyPart::ColumnCount, Self::Columns(count))
             }
-            Self::Columns(0) => is_eof.then_some((ReplyPart::Metadata, Self::Rows))?,
+            Self::Columns(0) if is_eof => (ReplyPart::Metadata, Self::Rows),
+            Self::Columns(0) => return None,
             Self::Columns(left) => (ReplyPart::Column, Self::Columns(left - 1)),
             Self::Rows if is_eof => Self::read_end(payload)?,
             Self::Rows => (ReplyPart::Row, Self::Rows),
             Self::Prepare => {
-                let _ = fields.byte().filter(|it| *it == 0)?;
+                if fields.byte()? != 0 {
+                    return None;
+                }
                 let id = fields.long()?;
                 let columns = fields.short()?;
                 let parameters = fields.short()?;
-                let packets =
-                    [columns, parameters].map(|count| u32::from(count) + u32::from(count > 0));
-                (ReplyPart::Prepared { id, parameters }, Self::descriptions(packets.iter().sum()))
+                // Each list of definitions that is not empty ends with an EOF packet.
+                let packets_for = |count: u16| u32::from(count) + u32::from(count > 0);
+                let packet_count = packets_for(columns) + packets_for(parameters);
+                (ReplyPart::Prepared { id, parameters }, Self::descriptions(packet_count))
             }
             Self::Descriptions(left) => {
                 (ReplyPart::Metadata, Self::descriptions(left.saturating_sub(1)))

@@ -102,42 +102,49 @@ pub(super) fn fill_omitted_definitions(
     implicit_code: Option<&mut ImplicitCode>,
     before: Option<&Catalog>,
 ) -> DefinitionOids {
-    let mut unread = DefinitionOids::default();
-    let mut unknown = ImplicitCode::default();
-    let ImplicitCode { functions, versions, .. } = implicit_code.unwrap_or(&mut unknown);
+    let mut omitted = DefinitionOids::default();
+    let mut no_code = ImplicitCode::default();
+    let ImplicitCode { functions, versions, .. } = implicit_code.unwrap_or(&mut no_code);
 
-    for relation in
-        relations.iter_mut().filter(|r| r.definition.as_deref() == Some(OMITTED_DEFINITION))
-    {
-        let oid = relation.oid;
-        unread.views.insert(oid);
-        let known = previous_catalog_if_same_version(before, versions, |v| v.views.get(&oid));
-        let known = known.and_then(|before| before.relation_by_oid(oid)?.definition.clone());
-        relation.definition = known.or_else(|| Some(opaque_placeholder(versions.views.get(&oid))));
-    }
-
-    for function in functions {
-        let oid = function.oid;
-        // An unparsed body is its author's source, which may happen to equal the placeholder.
-        let body = function.parsed && function.body.as_deref() == Some(OMITTED_DEFINITION);
-        let defaults = function.defaults.as_deref() == Some(OMITTED_DEFINITION);
-        if !(body || defaults) {
+    for relation in relations {
+        if relation.definition.as_deref() != Some(OMITTED_DEFINITION) {
             continue;
         }
 
-        unread.functions.insert(oid);
-        let known = previous_catalog_if_same_version(before, versions, |v| v.printed.get(&oid));
-        let known = known.and_then(|before| before.function_body(oid));
-        let closed = || Some(opaque_placeholder(versions.printed.get(&oid)));
-        if body {
-            function.body = known.and_then(|known| known.body.clone()).or_else(closed);
+        let oid = relation.oid;
+        omitted.views.insert(oid);
+        let old_catalog = previous_catalog_if_same_version(before, versions, |v| v.views.get(&oid));
+        let old_view = old_catalog.and_then(|catalog| catalog.relation_by_oid(oid));
+        let old_definition = old_view.and_then(|view| view.definition.clone());
+        let placeholder = || opaque_placeholder(versions.views.get(&oid));
+        relation.definition = Some(old_definition.unwrap_or_else(placeholder));
+    }
+
+    for function in functions {
+        // An unparsed body is its author's source, which may happen to equal the placeholder.
+        let lacks_body = function.parsed && function.body.as_deref() == Some(OMITTED_DEFINITION);
+        let lacks_defaults = function.defaults.as_deref() == Some(OMITTED_DEFINITION);
+        if !lacks_body && !lacks_defaults {
+            continue;
         }
-        if defaults {
-            function.defaults = known.and_then(|known| known.defaults.clone()).or_else(closed);
+
+        let oid = function.oid;
+        omitted.functions.insert(oid);
+        let old_catalog =
+            previous_catalog_if_same_version(before, versions, |v| v.printed.get(&oid));
+        let old_function = old_catalog.and_then(|catalog| catalog.function_body(oid));
+        let placeholder = || opaque_placeholder(versions.printed.get(&oid));
+        if lacks_body {
+            let old_body = old_function.and_then(|old| old.body.clone());
+            function.body = Some(old_body.unwrap_or_else(placeholder));
+        }
+        if lacks_defaults {
+            let old_defaults = old_function.and_then(|old| old.defaults.clone());
+            function.defaults = Some(old_defaults.unwrap_or_else(placeholder));
         }
     }
 
-    unread
+    omitted
 }
 
 /// Returns the previous catalog if it has the same version of the definition.

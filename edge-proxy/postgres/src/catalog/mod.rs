@@ -415,34 +415,42 @@ pub fn parse_name_resolution_row(
     };
 
     let role = decode_hex_column(1, *role)?;
-    let search_path: Vec<String> =
-        serde_json::from_str(&decode_hex_column(2, *search_path)?).map_err(json_error)?;
+    let search_path_json = decode_hex_column(2, *search_path)?;
+    let search_path: Vec<String> = serde_json::from_str(&search_path_json).map_err(json_error)?;
 
     // Most databases have no schema named after the role.
-    let implicit = |s: &str| s == "$user" || s.starts_with("pg_temp") || s == "pg_catalog";
-    let mut missing_schemas = writ_postgres::parse_search_path(&decode_hex_column(5, *setting)?)
-        .ok_or(CatalogError::Text { column: 5 })?;
-    missing_schemas.retain(|schema| !implicit(schema) && !search_path.contains(schema));
+    let is_implicit = |s: &str| s == "$user" || s.starts_with("pg_temp") || s == "pg_catalog";
+    let path_setting = decode_hex_column(5, *setting)?;
+    let mut missing_schemas =
+        writ_postgres::parse_search_path(&path_setting).ok_or(CatalogError::Text { column: 5 })?;
+    missing_schemas.retain(|schema| !is_implicit(schema) && !search_path.contains(schema));
 
-    let login = login
-        .map_or(Ok(DEFAULT_SEARCH_PATH.to_owned()), |login| decode_hex_column(7, Some(login)))?;
+    let login_setting = match login {
+        Some(_) => decode_hex_column(7, *login)?,
+        None => DEFAULT_SEARCH_PATH.to_owned(),
+    };
     let mut login_path =
-        writ_postgres::parse_search_path(&login).ok_or(CatalogError::Text { column: 7 })?;
+        writ_postgres::parse_search_path(&login_setting).ok_or(CatalogError::Text { column: 7 })?;
     for schema in login_path.iter_mut().filter(|schema| *schema == "$user") {
         schema.clone_from(&role);
     }
 
+    let standard_conforming_strings = decode_text_column(3, *strings)? == "on";
+    let temp_relations_json = decode_hex_column(4, *temp_relations)?;
+    let temp_relations = serde_json::from_str(&temp_relations_json).map_err(json_error)?;
+    let temp_with_code_json = decode_hex_column(6, *temp_active)?;
+    let temp_with_code = serde_json::from_str(&temp_with_code_json).map_err(json_error)?;
+    let client_encoding = decode_text_column(8, *encoding)?.to_owned();
+
     Ok(NameResolutionRow {
         role,
         search_path,
-        standard_conforming_strings: decode_text_column(3, *strings)? == "on",
-        temp_relations: serde_json::from_str(&decode_hex_column(4, *temp_relations)?)
-            .map_err(json_error)?,
+        standard_conforming_strings,
+        temp_relations,
         missing_schemas,
         login_path,
-        temp_with_code: serde_json::from_str(&decode_hex_column(6, *temp_active)?)
-            .map_err(json_error)?,
-        client_encoding: decode_text_column(8, *encoding)?.to_owned(),
+        temp_with_code,
+        client_encoding,
     })
 }
 

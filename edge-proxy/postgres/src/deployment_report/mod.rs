@@ -153,36 +153,36 @@ fn describe_object_changes(
     new: Option<&ObjectDefinition>,
     is_owner_renamed: bool,
 ) -> Vec<String> {
-    let line = |it: &ObjectDefinition, verb: &str| match it.display_text.as_str() {
-        "" => format!("{}: {verb}", it.name),
-        shown => format!("{}: {verb} ({shown})", it.name),
+    let describe = |object: &ObjectDefinition, verb: &str| match object.display_text.as_str() {
+        "" => format!("{}: {verb}", object.name),
+        shown => format!("{}: {verb} ({shown})", object.name),
     };
-    let (Some(old), Some(new)) = (old, new) else {
-        return old
-            .map(|it| format!("{}: dropped", it.name))
-            .into_iter()
-            .chain(new.map(|it| line(it, "added")))
-            .collect();
+    let (old, new) = match (old, new) {
+        (Some(old), Some(new)) => (old, new),
+        (Some(old), None) => return vec![format!("{}: dropped", old.name)],
+        (None, Some(new)) => return vec![describe(new, "added")],
+        (None, None) => return Vec::new(),
     };
 
-    let own_name = |it: &ObjectDefinition| {
-        it.name.strip_prefix("column ").and_then(|it| it.rsplit('.').next()).map(str::to_owned)
-    };
-    let is_renamed =
-        if is_owner_renamed { own_name(old) != own_name(new) } else { old.name != new.name };
-    let renamed = is_renamed.then(|| {
-        format!("{}: renamed to {}", old.name, new.name.split_once(' ').unwrap_or_default().1)
-    });
-
-    let was = if old.display_text == new.display_text || old.display_text.is_empty() {
-        String::new()
+    let mut lines = Vec::new();
+    // A new name of the owner does not count as a rename of its parts.
+    let is_renamed = if is_owner_renamed {
+        unqualified_column_name(old) != unqualified_column_name(new)
     } else {
-        format!(", was {}", old.display_text)
+        old.name != new.name
     };
-    let changed = ((&old.display_text, &old.digest) != (&new.display_text, &new.digest))
-        .then(|| line(new, "changed") + &was);
+    if is_renamed {
+        let (_kind, new_name) = new.name.split_once(' ').unwrap_or_default();
+        lines.push(format!("{}: renamed to {new_name}", old.name));
+    }
 
-    renamed.into_iter().chain(changed).collect()
+    let has_new_text = old.display_text != new.display_text;
+    if has_new_text && !old.display_text.is_empty() {
+        lines.push(format!("{}, was {}", describe(new, "changed"), old.display_text));
+    } else if has_new_text || old.digest != new.digest {
+        lines.push(describe(new, "changed"));
+    }
+    lines
 }
 
 impl DatabaseSnapshot {
@@ -243,31 +243,27 @@ impl DatabaseSnapshot {
         used: &UsedColumns,
     ) -> Vec<Vec<ColumnRef>> {
         let written = &used.lock().written;
-        let of_table = |table: &Relation| {
-            let name = |it: &Column| column_ref(table, it);
-            let is_new = |column: &Column| {
-                before.is_some_and(|it| !it.columns.contains(&column_key(table, column)))
-            };
-            table
-                .columns
-                .iter()
-                .filter(|it| {
-                    is_new(it)
-                        || written.contains(&(table.oid, it.name.clone()))
-                        || self.tags.contains_key(&name(it))
-                })
-                .map(name)
-                .collect::<Vec<_>>()
-        };
+        let mut groups = Vec::new();
+        for table in self.catalog.relations().iter().filter(is_user_table) {
+            if groups.len() == SAMPLED_TABLES_MAX {
+                break;
+            }
 
-        self.catalog
-            .relations()
-            .iter()
-            .filter(is_user_table)
-            .map(of_table)
-            .filter(|it| !it.is_empty())
-            .take(SAMPLED_TABLES_MAX)
-            .collect()
+            let mut sampled = Vec::new();
+            for column in &table.columns {
+                let name = column_ref(table, column);
+                let is_new = before
+                    .is_some_and(|before| !before.columns.contains(&column_key(table, column)));
+                let is_written = written.contains(&(table.oid, column.name.clone()));
+                if is_new || is_written || self.tags.contains_key(&name) {
+                    sampled.push(name);
+                }
+            }
+            if !sampled.is_empty() {
+                groups.push(sampled);
+            }
+        }
+        groups
     }
 
     /// Adds the result of [`sample_query`], or of a query from [`Self::copy_source_search_queries`].
@@ -292,32 +288,37 @@ impl DatabaseSnapshot {
     /// and of its copy need not overlap.
     #[must_use]
     pub fn copy_source_search_queries(&self, used: &UsedColumns) -> Vec<(Vec<ColumnRef>, String)> {
-        let untagged = self.samples.iter().filter(|(column, _)| !self.tags.contains_key(column));
-        let sought: Vec<String> = untagged.flat_map(|it| it.1).map(ToString::to_string).collect();
+        let mut sought_hashes: Vec<String> = Vec::new();
+        for (column, hashes) in &self.samples {
+            if !self.tags.contains_key(column) {
+                sought_hashes.extend(hashes.iter().map(ToString::to_string));
+            }
+        }
+        if sought_hashes.is_empty() {
+            return Vec::new();
+        }
 
         let uses = used.lock();
         let mut groups = BTreeMap::<_, Vec<ColumnRef>>::new();
-        for column in
-            self.tags.keys().filter(|it| !sought.is_empty() && self.samples.contains_key(it))
-        {
+        for column in self.tags.keys().filter(|column| self.samples.contains_key(column)) {
             let Some(table) = self.catalog.relation(&column.schema, &column.relation) else {
                 continue;
             };
-            let rows_max = match uses.read.contains(&(table.oid, column.column.clone())) {
-                true => SEARCHED_ROWS_MAX,
-                false if uses.is_incomplete => INDIRECT_READ_SEARCH_ROWS_MAX,
-                false => continue,
-            };
+            let was_read = uses.read.contains(&(table.oid, column.column.clone()));
+            if !was_read && !uses.is_incomplete {
+                continue;
+            }
+            let rows_max = if was_read { SEARCHED_ROWS_MAX } else { INDIRECT_READ_SEARCH_ROWS_MAX };
             groups.entry((table.oid, rows_max)).or_default().push(column.clone());
         }
 
-        let condition = format!("h.hash = ANY ('{{{}}}'::int8[])", sought.join(","));
-        groups
-            .into_iter()
-            .map(|((_, rows_max), columns)| {
-                (columns.clone(), column_value_hashes_query(&columns, rows_max, &condition))
-            })
-            .collect()
+        let condition = format!("h.hash = ANY ('{{{}}}'::int8[])", sought_hashes.join(","));
+        let mut queries = Vec::new();
+        for ((_, rows_max), columns) in groups {
+            let query = column_value_hashes_query(&columns, rows_max, &condition);
+            queries.push((columns, query));
+        }
+        queries
     }
 
     /// Returns the sensitive column that has most of these values.
@@ -337,46 +338,47 @@ impl DatabaseSnapshot {
         use AssignedColumn::{All, AllByName, Named, Position};
         // The values may pass through a table that no longer exists.
         let mut origins = BTreeMap::<&str, BTreeMap<AssignedColumn, _>>::new();
-        for origin @ (column, _) in before.tags.iter().chain(&self.tags) {
-            origins
-                .entry(&column.relation)
-                .or_default()
-                .insert(Named(column.column.clone()), origin);
+        for (column, tag) in before.tags.iter().chain(&self.tags) {
+            let table_origins = origins.entry(&column.relation).or_default();
+            table_origins.insert(Named(column.column.clone()), (column, tag));
         }
 
         let uses = used.lock();
-        let mut found = BTreeMap::new();
+        let mut derived = BTreeMap::new();
         for ColumnAssignment { table, column, source_tables, source_columns } in &uses.assignments {
-            let sources = source_tables.iter().filter_map(|it| origins.get(it.as_str())).flatten();
-            let filled = sources.filter_map(|(source, origin)| match (column, source) {
-                (All, _) | (AllByName, Named(_)) => Some((source.clone(), *origin)),
-                (_, Named(name)) if source_columns.contains(name) => {
-                    Some((column.clone(), *origin))
-                }
-                _ => None,
-            });
+            let mut filled_columns = Vec::new();
+            let source_origins = source_tables.iter().filter_map(|name| origins.get(name.as_str()));
+            for (source, origin) in source_origins.flatten() {
+                let filled = match (column, source) {
+                    (All, _) | (AllByName, Named(_)) => source,
+                    (_, Named(name)) if source_columns.contains(name) => column,
+                    _ => continue,
+                };
+                filled_columns.push((filled.clone(), *origin));
+            }
 
-            for (column, origin) in filled.collect::<Vec<_>>() {
-                let known = origins.entry(table).or_default();
-                for table in self.catalog.relations_named(table).filter(is_user_table) {
-                    let column = match &column {
-                        Named(name) => table.column(name),
-                        Position(position) => table.columns.get(*position),
+            for (filled, origin) in filled_columns {
+                let table_origins = origins.entry(table).or_default();
+                for relation in self.catalog.relations_named(table).filter(is_user_table) {
+                    let target = match &filled {
+                        Named(name) => relation.column(name),
+                        Position(position) => relation.columns.get(*position),
                         All | AllByName => None,
                     };
+                    let Some(target) = target else { continue };
+
                     // A flag such as `has_email` is no copy, and applications rely on the existing columns.
-                    if let Some(column) = column.filter(|it| {
-                        it.type_category != 'B' && !before.columns.contains(&column_key(table, it))
-                    }) {
-                        known.insert(Named(column.name.clone()), origin);
-                        found.insert(column_ref(table, column), origin);
+                    let is_flag = target.type_category == 'B';
+                    if !is_flag && !before.columns.contains(&column_key(relation, target)) {
+                        table_origins.insert(Named(target.name.clone()), origin);
+                        derived.insert(column_ref(relation, target), origin);
                     }
                 }
-                known.insert(column, origin);
+                table_origins.insert(filled, origin);
             }
         }
 
-        found
+        derived
     }
 
     /// Returns the changes since `before`.
@@ -387,58 +389,66 @@ impl DatabaseSnapshot {
         used: &UsedColumns,
         role_problems: Option<BTreeSet<String>>,
     ) -> DeploymentReport {
-        let mut found = DeploymentReport { role_problems, ..DeploymentReport::default() };
+        let mut report = DeploymentReport { role_problems, ..DeploymentReport::default() };
         for (identity, object) in before.objects.iter().chain(&self.objects) {
-            let owner = |it: &Self| it.objects.get(&object.owner).map(|it| it.name.clone());
-            let old_owner = owner(before);
-            let new_owner = owner(self);
+            let old_owner = before.objects.get(&object.owner).map(|owner| &owner.name);
+            let new_owner = self.objects.get(&object.owner).map(|owner| &owner.name);
             // The table's own line stands for its parts.
             if object.owner.starts_with("table ") && old_owner.is_some() != new_owner.is_some() {
                 continue;
             }
 
-            let lines = describe_object_changes(
-                before.objects.get(identity),
-                self.objects.get(identity),
-                old_owner != new_owner,
-            );
-            if object.is_code { &mut found.code } else { &mut found.schema }.extend(lines);
-        }
-
-        let shown = |column: &ColumnRef| display_name(&column.to_string());
-        let tagged = self.tags.iter().filter(|(column, tag)| before.tags.get(column) != Some(tag));
-        found.classified.extend(tagged.map(|(column, tag)| format!("{}: {tag}", shown(column))));
-
-        let computed = self.columns_derived_from_sensitive(before, used);
-        for column in
-            self.samples.keys().chain(computed.keys()).filter(|it| !self.tags.contains_key(it))
-        {
-            let equal = self.samples.get(column).and_then(|it| {
-                before
-                    .find_sensitive_source_column(it)
-                    .or_else(|| self.find_sensitive_source_column(it))
-            });
-            let how = if equal.is_some() { "a copy of" } else { "computed from" };
-            if let Some((source, tag)) = equal.or(computed.get(column).copied()) {
-                found.classified.insert(format!(
-                    "{}: {tag}, {how} {}",
-                    shown(column),
-                    shown(source)
-                ));
-                found.copies.insert((column.clone(), tag.clone()));
+            let old = before.objects.get(identity);
+            let new = self.objects.get(identity);
+            let lines = describe_object_changes(old, new, old_owner != new_owner);
+            if object.is_code {
+                report.code.extend(lines);
+            } else {
+                report.schema.extend(lines);
             }
         }
 
-        let unclassified = self
-            .unclassified
-            .difference(&before.unclassified)
-            .filter(|it| found.copies.iter().all(|copy| copy.0 != **it));
-        found
-            .classified
-            .extend(unclassified.map(|it| format!("{}: masked until it is classified", shown(it))));
+        let shown = |column: &ColumnRef| display_name(&column.to_string());
+        for (column, tag) in &self.tags {
+            if before.tags.get(column) != Some(tag) {
+                report.classified.insert(format!("{}: {tag}", shown(column)));
+            }
+        }
+
+        let computed = self.columns_derived_from_sensitive(before, used);
+        for column in self.samples.keys().chain(computed.keys()) {
+            if self.tags.contains_key(column) {
+                continue;
+            }
+            let copied_from = self.samples.get(column).and_then(|sample| {
+                let old_source = before.find_sensitive_source_column(sample);
+                old_source.or_else(|| self.find_sensitive_source_column(sample))
+            });
+            let computed_from = computed.get(column).copied();
+            let Some((source, tag)) = copied_from.or(computed_from) else { continue };
+
+            let how = if copied_from.is_some() { "a copy of" } else { "computed from" };
+            report.classified.insert(format!("{}: {tag}, {how} {}", shown(column), shown(source)));
+            report.copies.insert((column.clone(), tag.clone()));
+        }
+
+        for column in self.unclassified.difference(&before.unclassified) {
+            let is_copy = report.copies.iter().any(|(copy, _)| copy == column);
+            if !is_copy {
+                report
+                    .classified
+                    .insert(format!("{}: masked until it is classified", shown(column)));
+            }
+        }
 
         let mut bounded = DeploymentReport::default();
-        bounded.merge(found);
+        bounded.merge(report);
         bounded
     }
+}
+
+/// Returns the name of a column without its table, or `None` for any other object.
+fn unqualified_column_name(object: &ObjectDefinition) -> Option<&str> {
+    let qualified = object.name.strip_prefix("column ")?;
+    qualified.rsplit('.').next()
 }

@@ -113,19 +113,28 @@ impl DocumentParser<'_> {
 
         let start = self.position;
         let value = match self.peek()? {
-            b'{' => DocumentValue::Object(self.parse_bracketed_list(b'}', |cursor| {
-                let name = cursor.parse_string()?;
-                cursor.skip_whitespace();
-                if !cursor.consume(b":") {
-                    return None;
-                }
-                cursor.skip_whitespace();
-                Some((name, cursor.parse_json_value(depth + 1)?))
-            })?),
-            b'[' => DocumentValue::List(
-                self.parse_bracketed_list(b']', |cursor| cursor.parse_json_value(depth + 1))?,
-            ),
-            b'"' => self.parse_string().map(|_| DocumentValue::Text)?,
+            b'{' => {
+                let fields = self.parse_bracketed_list(b'}', |cursor| {
+                    let name = cursor.parse_string()?;
+                    cursor.skip_whitespace();
+                    if !cursor.consume(b":") {
+                        return None;
+                    }
+                    cursor.skip_whitespace();
+                    let value = cursor.parse_json_value(depth + 1)?;
+                    Some((name, value))
+                })?;
+                DocumentValue::Object(fields)
+            }
+            b'[' => {
+                let items =
+                    self.parse_bracketed_list(b']', |cursor| cursor.parse_json_value(depth + 1))?;
+                DocumentValue::List(items)
+            }
+            b'"' => {
+                self.parse_string()?;
+                DocumentValue::Text
+            }
             _ if self.consume(b"null") => DocumentValue::Null,
             _ if self.consume(b"true") || self.consume(b"false") => DocumentValue::Plain,
             _ => self.parse_number()?,

@@ -176,31 +176,29 @@ impl MessageRedactor<'_> {
 
     /// Collects the replacements for `text`. Returns false if it cannot be parsed.
     fn collect_replacements(self, text: &str, places: &mut Vec<Replacement>) -> bool {
-        let mut at = 0;
-        let mut prose = 0;
-        let mut misread = 0;
+        let mut search_from = 0;
+        let mut prose_start = 0;
+        let mut failure_count = 0;
 
-        while let Some(found) = text.get(at..).and_then(|rest| rest.find(['{', '[', '(', '"', '<']))
+        while let Some(rest) = text.get(search_from..)
+            && let Some(offset) = rest.find(['{', '[', '(', '"', '<'])
         {
-            let start = at + found;
-            let end = match self.redact_structured(text, start, places) {
-                Some(end) => end,
-                None => {
-                    misread += usize::from(may_start_document(text, start));
-                    if misread > PARSE_FAILURES_MAX {
-                        return false;
-                    }
-                    at = start + 1;
-                    continue;
+            let start = search_from + offset;
+            let Some(end) = self.redact_structured(text, start, places) else {
+                failure_count += usize::from(may_start_document(text, start));
+                if failure_count > PARSE_FAILURES_MAX {
+                    return false;
                 }
+                search_from = start + 1;
+                continue;
             };
 
-            self.redact_prose(text, prose..start, places);
-            at = end;
-            prose = end;
+            self.redact_prose(text, prose_start..start, places);
+            search_from = end;
+            prose_start = end;
         }
 
-        self.redact_prose(text, prose..text.len(), places);
+        self.redact_prose(text, prose_start..text.len(), places);
         true
     }
 
@@ -287,53 +285,52 @@ impl MessageRedactor<'_> {
         all: bool,
         places: &mut Vec<Replacement>,
     ) {
-        let raw = text.get(node.range.clone()).unwrap_or_default();
-        let replaced = |places: &mut Vec<Replacement>| {
-            let text = format!("\"{REDACTION_MARKER}\"");
-            places.push(Replacement { range: node.range.clone(), text });
-        };
+        let source_of = |range: &Range<usize>| text.get(range.clone()).unwrap_or_default();
+        let marker =
+            || Replacement { range: node.range.clone(), text: format!("\"{REDACTION_MARKER}\"") };
 
         match &node.value {
             documents::DocumentValue::Null => {}
-            _ if all && node.is_scalar() => replaced(places),
+            _ if all && node.is_scalar() => places.push(marker()),
             documents::DocumentValue::Plain => {}
             documents::DocumentValue::Text => {
-                let Ok(inner) = serde_json::from_str::<String>(raw) else {
-                    return replaced(places);
+                let Ok(unquoted) = serde_json::from_str::<String>(source_of(&node.range)) else {
+                    places.push(marker());
+                    return;
                 };
-                if let Some(cleared) = self.redact_nested(&inner) {
-                    let quoted = serde_json::Value::String(cleared).to_string();
+                if let Some(redacted) = self.redact_nested(&unquoted) {
+                    let quoted = serde_json::Value::String(redacted).to_string();
                     places.push(Replacement { range: node.range.clone(), text: quoted });
                 }
             }
-            documents::DocumentValue::List(values) => {
-                values.iter().for_each(|value| self.redact_node(text, value, all, places));
+            documents::DocumentValue::List(items) => {
+                for item in items {
+                    self.redact_node(text, item, all, places);
+                }
             }
             documents::DocumentValue::Object(fields) => {
-                let name = |key: &Range<usize>| {
-                    let key = text.get(key.clone()).unwrap_or_default();
-                    serde_json::from_str::<String>(key).unwrap_or_default()
-                };
-                let value = |node: &DocumentNode| {
-                    let raw = text.get(node.range.clone()).unwrap_or_default();
-                    raw.trim_matches('"').to_owned()
+                let is_sensitive = |key: &Range<usize>,
+                                    field: &DocumentNode,
+                                    is_beside_personal: bool| {
+                    let name = serde_json::from_str::<String>(source_of(key)).unwrap_or_default();
+                    let value = source_of(&field.range).trim_matches('"');
+                    self.should_redact(&name, value, is_beside_personal)
                 };
 
                 // As in classification, an unclassified field next to personal data is treated as
                 // sensitive.
-                let personal = fields
-                    .iter()
-                    .any(|(key, node)| self.should_redact(&name(key), &value(node), false));
-                for (key, node) in fields {
-                    let all = all || self.should_redact(&name(key), &value(node), personal);
+                let has_personal_data =
+                    fields.iter().any(|(key, field)| is_sensitive(key, field, false));
+                for (key, field) in fields {
+                    let hides_field = all || is_sensitive(key, field, has_personal_data);
                     // A detector may recognize a value only together with its key, as in `"card":
                     // 4111…`.
-                    let pair = key.start..node.range.end;
-                    let is_detected = node.is_scalar()
+                    let pair = key.start..field.range.end;
+                    let is_detected = field.is_scalar()
                         && self
                             .find_sensitive_ranges(text, pair)
-                            .any(|found| found.end > node.range.start);
-                    self.redact_node(text, node, all || is_detected, places);
+                            .any(|found| found.end > field.range.start);
+                    self.redact_node(text, field, hides_field || is_detected, places);
                 }
             }
         }

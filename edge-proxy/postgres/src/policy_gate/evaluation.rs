@@ -34,48 +34,42 @@ impl StatementEvaluator {
         };
 
         let context = self.request_context(text, expected, now);
-        let question = self.decision_request(&context, masks);
+        let request = self.decision_request(&context, masks);
 
-        let Ok(text) = std::str::from_utf8(text) else {
+        let Ok(sql) = std::str::from_utf8(text) else {
             let mut facts =
                 opaque_facts(OpaqueReason::Syntax("the statement is not valid UTF-8".into()));
             facts.statements = 1;
-            return self.decide_on_facts(text, facts, None, &question, expected);
+            return self.decide_on_facts(text, facts, None, &request, expected);
         };
-        if let Some(decision) = self.decide_call_answered_by_edge(text, &question, expected) {
+        if let Some(decision) = self.decide_call_answered_by_edge(sql, &request, expected) {
             return decision;
         }
 
-        let analysis = question.analyze(text);
-        let mut answered = DecisionSource::default();
-        let decided = question.decide_analyzed(text, &analysis, |facts| {
-            let (policy, from) = self.evaluate_policy(&question, text.as_bytes(), facts);
-            answered = from;
+        let analysis = request.analyze(sql);
+        let mut source = DecisionSource::default();
+        let outcome = request.decide_analyzed(sql, &analysis, |facts| {
+            let (policy, policy_source) = self.evaluate_policy(&request, text, facts);
+            source = policy_source;
             policy
         });
 
         // Different SQL with the same facts may have a different row estimate.
-        let shares = expected.is_none()
+        let may_share = expected.is_none()
             && !self.inputs.state().policies.needs_row_estimates()
-            && question.names.hints == StatementHints::default();
-        if shares
-            && let Some(known) =
-                answered.cached.filter(|known| matches_cached_decision(known, &decided, masks))
-            && let Some(decision) =
-                known.reuse_for_sql(text, decided.qualified.clone().map(sql_bytes))
+            && request.names.hints == StatementHints::default();
+        if may_share
+            && let Some(cached) = &source.cached
+            && matches_cached_decision(cached, &outcome, masks)
         {
-            self.scope.index_sql_with_same_facts(&decision, &known);
-            return decision;
+            let qualified = outcome.qualified.clone().map(sql_bytes);
+            if let Some(decision) = cached.reuse_for_sql(sql, qualified) {
+                self.scope.index_sql_with_same_facts(&decision, cached);
+                return decision;
+            }
         }
 
-        self.build_decision(
-            text.as_bytes(),
-            Some(&analysis),
-            decided,
-            answered.inputs,
-            &question,
-            expected,
-        )
+        self.build_decision(text, Some(&analysis), outcome, source.inputs, &request, expected)
     }
 
     /// Decides a call that the edge answers itself. The server gets SQL that the edge wrote, and nothing of the client's.
@@ -85,33 +79,26 @@ impl StatementEvaluator {
         question: &DecisionRequest<'_>,
         expected: Option<Option<u64>>,
     ) -> Option<PostgresDecision> {
-        let (facts, sent, stops) = if let Some(stop) = stop_session::parse_stop_request(text) {
-            let is_own =
-                self.connection.own_sessions.as_ref().is_some_and(|is_own| is_own(stop.process_id));
-            (
-                stop_session::policy_facts(stop),
-                stop_session::replacement_sql(stop, is_own),
-                Some(stop),
-            )
+        let stop_request = stop_session::parse_stop_request(text);
+        let (facts, replacement) = if let Some(stop) = stop_request {
+            let own_sessions = self.connection.own_sessions.as_ref();
+            let is_own = own_sessions.is_some_and(|is_own| is_own(stop.process_id));
+            (stop_session::policy_facts(stop), stop_session::replacement_sql(stop, is_own))
         } else if text == CATALOG_SNAPSHOT_QUERY {
-            let sent = catalog_export::export_query_if_allowed(
-                self.inputs.authorization().actor(),
-                self.inputs.state(),
-                &self.names,
-            )?;
-            (catalog_export::policy_facts(), sent, None)
+            let actor = self.inputs.authorization().actor();
+            let query =
+                catalog_export::export_query_if_allowed(actor, self.inputs.state(), &self.names)?;
+            (catalog_export::policy_facts(), query)
         } else {
-            let request = RoleCall::parse(text)?;
-            (
-                request.policy_facts(),
-                request.replacement_sql(self.inputs.state(), self.login)?,
-                None,
-            )
+            let call = RoleCall::parse(text)?;
+            let facts = call.policy_facts();
+            let replacement = call.replacement_sql(self.inputs.state(), self.login)?;
+            (facts, replacement)
         };
 
         let mut decision = self.decide_on_facts(text.as_bytes(), facts, None, question, expected);
-        decision.qualified = Some(sql_bytes(sent));
-        decision.stop_request = stops;
+        decision.qualified = Some(sql_bytes(replacement));
+        decision.stop_request = stop_request;
         Some(decision)
     }
 
@@ -194,33 +181,30 @@ impl StatementEvaluator {
         text: &[u8],
         facts: &StatementFacts,
     ) -> (Decision, DecisionSource) {
-        let corrected = self.rolled_back_changes(text).and_then(|it| it.correct_facts(facts));
+        let corrected =
+            self.rolled_back_changes(text).and_then(|changes| changes.correct_facts(facts));
         let facts = corrected.as_ref().unwrap_or(facts);
 
-        if let Some(refusal) =
-            self.refuse_if_stale(facts).or_else(|| self.misconfigured_role_refusal(question, facts))
-        {
+        if let Some(refusal) = self.refuse_if_stale(facts) {
             return (refusal, DecisionSource::default());
         }
-        let RequestContext { rows_expected, rows_undone, .. } = question.policy.context;
-        // A different estimate or rolled-back row count can change the decision for the same facts.
-        let of_text = rows_expected.is_some() || rows_undone.is_some();
-        let cached = if of_text { None } else { self.scope.get_by_facts(facts) };
-        match cached {
-            Some(known) => (
-                Decision::clone(&known.policy),
-                DecisionSource { inputs: known.inputs.clone(), cached: Some(known) },
-            ),
-            None => {
-                let PolicyContext { context, policies, .. } = question.policy;
-                let inputs =
-                    recorded_inputs::encode_inputs(facts, question.sensitive, context, policies);
-                (
-                    question.evaluate_policy(facts),
-                    DecisionSource { inputs: Some(inputs), cached: None },
-                )
-            }
+        if let Some(refusal) = self.misconfigured_role_refusal(question, facts) {
+            return (refusal, DecisionSource::default());
         }
+
+        // A different estimate or rolled-back row count can change the decision for the same facts.
+        let RequestContext { rows_expected, rows_undone, .. } = question.policy.context;
+        let depends_on_text = rows_expected.is_some() || rows_undone.is_some();
+        if !depends_on_text && let Some(cached) = self.scope.get_by_facts(facts) {
+            let policy = Decision::clone(&cached.policy);
+            let source = DecisionSource { inputs: cached.inputs.clone(), cached: Some(cached) };
+            return (policy, source);
+        }
+
+        let PolicyContext { context, policies, .. } = question.policy;
+        let inputs = recorded_inputs::encode_inputs(facts, question.sensitive, context, policies);
+        let policy = question.evaluate_policy(facts);
+        (policy, DecisionSource { inputs: Some(inputs), cached: None })
     }
 
     /// Decides on facts alone. The statement keeps the rewrite of `outer`, if that has one.

@@ -33,41 +33,39 @@ impl SessionLocalCatalog {
         state: &DatabaseState,
     ) -> Result<Self, String> {
         let text = std::str::from_utf8(read.json).map_err(|e| e.to_string())?;
-        let shared = &state.catalog;
+        let shared_catalog = &state.catalog;
         let ParsedCatalog { catalog, created_oids, has_fixed_snapshot, .. } =
-            parse_partial_catalog(text, Some(shared)).map_err(|e| e.to_string())?;
+            parse_partial_catalog(text, Some(shared_catalog)).map_err(|e| e.to_string())?;
 
         // Relations that other sessions have just created are treated as unclassified, as in the
         // shared catalog.
-        let is_own = |relation: &Relation| created_oids.contains(&relation.oid);
-        let is_new = |relation: &&Relation| {
-            has_own_rows(relation.kind)
-                && !is_own(relation)
-                && shared.relation_by_oid(relation.oid).is_none()
-        };
-        // Definitions that this transaction did not change are copied from the shared catalog,
-        // which may not have them yet.
-        let is_closed = |relation: &Relation| {
-            relation.definition.as_deref().is_some_and(|text| text.starts_with(OMITTED_DEFINITION))
-        };
-        let has_new_tables =
-            catalog.relations().iter().any(|relation| is_new(&relation) || is_closed(relation));
+        let is_created_here = |relation: &Relation| created_oids.contains(&relation.oid);
+        let has_new_tables = catalog.relations().iter().any(|relation| {
+            let is_created_elsewhere = has_own_rows(relation.kind)
+                && !is_created_here(relation)
+                && shared_catalog.relation_by_oid(relation.oid).is_none();
+            // Definitions that this transaction did not change are copied from the shared catalog,
+            // which may not have them yet.
+            let definition = relation.definition.as_deref();
+            is_created_elsewhere
+                || definition.is_some_and(|text| text.starts_with(OMITTED_DEFINITION))
+        });
 
-        let carried = state.known_columns.follow_renames(shared, &catalog);
-        let known = carried.as_ref().unwrap_or(&state.known_columns);
-        let list = sensitive_columns(&catalog, known, is_own);
-        let shared = (Arc::clone(&state.catalog), Arc::clone(&state.known_columns));
-        let sensitive = SensitiveColumns::new(list).with_untrusted_text_columns(
+        let renamed_columns = state.known_columns.follow_renames(shared_catalog, &catalog);
+        let known_columns = renamed_columns.as_ref().unwrap_or(&state.known_columns);
+        let tagged = sensitive_columns(&catalog, known_columns, is_created_here);
+        let derived = derived_columns(&catalog);
+        let sensitive = SensitiveColumns::new(tagged).with_untrusted_text_columns(
             &catalog,
-            known,
-            &derived_columns(&catalog),
+            known_columns,
+            &derived,
         );
 
         Ok(Self {
             catalog: Arc::new(catalog),
             sensitive,
             has_new_tables,
-            shared,
+            shared: (Arc::clone(&state.catalog), Arc::clone(&state.known_columns)),
             snapshot_at: has_fixed_snapshot.then_some(read.transaction_start),
         })
     }

@@ -27,27 +27,26 @@ impl PolicyGate {
 impl StatementEvaluator {
     /// Returns the login with the fewest rights that suffice for what the principal may do without an approval.
     pub(super) fn least_privileged_login(&self) -> LoginKind {
-        let database = &self.inputs.state().database;
-        let is_restricted =
-            database.restricted.is_some() && self.inputs.authorization().is_read_only();
-        if !(is_restricted || database.writer.is_some())
-            || self.inputs.authorization().deployment().is_some()
-            || self.inputs.authorization().client().channel.grants_main_login()
+        let state = self.inputs.state();
+        let authorization = self.inputs.authorization();
+        let is_restricted = state.database.restricted.is_some() && authorization.is_read_only();
+        let has_limited_login = is_restricted || state.database.writer.is_some();
+        if !has_limited_login
+            || authorization.deployment().is_some()
+            || authorization.client().channel.grants_main_login()
         {
             return LoginKind::Main;
         }
 
         let key = ScopeKey { login: LoginKind::Main, names: Arc::default(), ..self.scope_key() };
-        let scope = self.inputs.state().get_or_create_scope(
-            key,
-            self.inputs.authorization(),
-            self.inputs.refreshed_at(),
-        );
+        let scope = state.get_or_create_scope(key, authorization, self.inputs.refreshed_at());
         *scope.chosen_login.get_or_init(|| {
             // If the masks cannot be evaluated, every column counts as hidden.
-            let reveals =
-                |masks| !masks_all_sensitive(masks, self.inputs.state().sensitive_columns());
-            if scope.masks.as_deref().is_ok_and(reveals) {
+            let sees_sensitive_data = match scope.masks.as_deref() {
+                Ok(masks) => !masks_all_sensitive(masks, state.sensitive_columns()),
+                Err(_) => false,
+            };
+            if sees_sensitive_data {
                 LoginKind::Main
             } else if is_restricted {
                 LoginKind::Restricted

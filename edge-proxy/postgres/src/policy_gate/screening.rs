@@ -92,24 +92,28 @@ pub(super) fn screened_columns_updated_by(
     now: Timestamp,
 ) -> Option<Arc<Vec<ColumnRef>>> {
     let updates =
-        [StatementKind::Update, StatementKind::Merge].iter().any(|kind| facts.kinds.contains(kind));
+        facts.kinds.contains(&StatementKind::Update) || facts.kinds.contains(&StatementKind::Merge);
     if !updates && !facts.rows.upserts {
         return None;
     }
     let detect = evaluator.detector.as_deref()?;
 
-    let mut columns = Vec::new();
+    let mut screened = Vec::new();
     for write in &facts.writes {
         let Some(relation) = evaluator.catalog().relation(&write.schema, &write.name) else {
             continue;
         };
-        let written = relation.columns.iter().filter(|it| write.columns.contains(&it.name));
-        let screened = written.filter(|it| evaluator.screens_column(relation, it));
-        columns.extend(screened.map(|it| column_ref(relation, &it.name)));
+        for column in &relation.columns {
+            if write.columns.contains(&column.name) && evaluator.screens_column(relation, column) {
+                screened.push(column_ref(relation, &column.name));
+            }
+        }
     }
 
-    (!columns.is_empty() && !evaluator.masked_tags(&columns, detect, now).is_empty())
-        .then(|| Arc::new(columns))
+    if screened.is_empty() || evaluator.masked_tags(&screened, detect, now).is_empty() {
+        return None;
+    }
+    Some(Arc::new(screened))
 }
 
 fn column_ref(relation: &Relation, column: &str) -> ColumnRef {

@@ -137,24 +137,22 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
     ) -> Option<SubmissionResult<PostgresDecision>> {
         let Self { session, cx, .. } = self;
         let Session { gate, enforcer, .. } = session;
-        let call = std::str::from_utf8(&decision.text)
-            .ok()?
-            .trim_end_matches(';')
-            .strip_suffix(PROPOSAL_SQL_SUFFIX)?;
-        let json = call.strip_prefix(PROPOSAL_SQL_PREFIX)?.replace("''", "'");
+        let sql = std::str::from_utf8(&decision.text).ok()?;
+        let call = sql.trim_end_matches(';').strip_suffix(PROPOSAL_SQL_SUFFIX)?;
+        let quoted_json = call.strip_prefix(PROPOSAL_SQL_PREFIX)?;
+        let json = quoted_json.replace("''", "'");
 
-        let change = template::evaluate_proposed_template(gate, &json, cx.now, enforcer);
-        Some(change.map(|change| {
-            let policy = Decision {
-                verdict: Verdict::Hold(change.terms.clone()),
-                rules: change.rules.iter().filter_map(|rule| rule.parse().ok()).collect(),
-                ..Decision::clone(&decision.policy)
-            };
-            TemplateSubmission {
-                content: change,
-                decision: gate.submission_decision(decision, policy),
-            }
-        }))
+        let content = match template::evaluate_proposed_template(gate, &json, cx.now, enforcer) {
+            Ok(content) => content,
+            Err(error) => return Some(Err(error)),
+        };
+        let policy = Decision {
+            verdict: Verdict::Hold(content.terms.clone()),
+            rules: content.rules.iter().filter_map(|rule| rule.parse().ok()).collect(),
+            ..Decision::clone(&decision.policy)
+        };
+        let decision = gate.submission_decision(decision, policy);
+        Some(Ok(TemplateSubmission { content, decision }))
     }
 
     fn can_hold(&mut self, decision: &PostgresDecision) -> HoldCheck {

@@ -71,29 +71,35 @@ pub fn on_upstream_while_closing<G: Gate>(
         return (0, true);
     }
 
-    let mut at =
-        session.protocol.frames.upstream_forward + session.protocol.frames.upstream_discard;
-    let mut completed = 0;
-    while let FrameScan::Frame(header) = frame::scan_header(input.get(at..).unwrap_or_default())
-        && at + header.total_len <= input.len().min(CLOSING_REPLY_BYTES_MAX)
+    let frames = &session.protocol.frames;
+    let mut scanned = frames.upstream_forward + frames.upstream_discard;
+    let scan_limit = input.len().min(CLOSING_REPLY_BYTES_MAX);
+    let mut completed_until = 0;
+    while let FrameScan::Frame(header) =
+        frame::scan_header(input.get(scanned..).unwrap_or_default())
+        && scanned + header.total_len <= scan_limit
     {
-        at += header.total_len;
+        scanned += header.total_len;
         match header.tag {
-            b'C' => completed = at,
+            // CommandComplete.
+            b'C' => completed_until = scanned,
+            // ReadyForQuery.
             b'Z' => {
-                let used = session.on_upstream_bytes(input.get(..at).unwrap_or_default(), cx);
-                return (used, used == at);
+                let replies = input.get(..scanned).unwrap_or_default();
+                let consumed = session.on_upstream_bytes(replies, cx);
+                return (consumed, consumed == scanned);
             }
-            b'E' if completed > 0 => {
-                return (
-                    session.on_upstream_bytes(input.get(..completed).unwrap_or_default(), cx),
-                    false,
-                );
+            // ErrorResponse.
+            b'E' if completed_until > 0 => {
+                let replies = input.get(..completed_until).unwrap_or_default();
+                let consumed = session.on_upstream_bytes(replies, cx);
+                return (consumed, false);
             }
             b'E' => {
                 note_series_failed(&mut session.protocol.replies);
                 return (0, true);
             }
+            // CopyInResponse.
             b'G' => {
                 session.protocol.replies.copy_in = CopyInState::Running;
                 return (0, true);
@@ -123,44 +129,49 @@ fn note_series_failed(replies: &mut ReplyTracker) {
 impl ReplyTracker {
     /// See [`may_commit_in_flight_write`].
     pub(super) fn may_commit_in_flight_write(&self, usage: &PostgresUsage) -> bool {
-        match usage
-            .meter
-            .as_ref()
-            .map_or(&ImplicitTransaction::No, |meter| &meter.engine.implicit_tx)
-        {
-            ImplicitTransaction::No => {}
-            ImplicitTransaction::Commit(_) => {
-                return self
-                    .pending
-                    .iter()
-                    .filter_map(PendingReply::running_statement)
-                    .all(|run| run.sqlstate.is_none());
+        if let Some(meter) = &usage.meter {
+            match &meter.engine.implicit_tx {
+                ImplicitTransaction::No => {}
+                ImplicitTransaction::Commit(_) => {
+                    let mut runs = self.pending.iter().filter_map(PendingReply::running_statement);
+                    return runs.all(|run| run.sqlstate.is_none());
+                }
+                ImplicitTransaction::Begin(_)
+                | ImplicitTransaction::Inside(_)
+                | ImplicitTransaction::Rollback(_) => return false,
             }
-            ImplicitTransaction::Begin(_)
-            | ImplicitTransaction::Inside(_)
-            | ImplicitTransaction::Rollback(_) => return false,
+        }
+        if self.copy_in == CopyInState::Running {
+            return false;
         }
 
         let SeriesProgress { mut has_written, has_ended_transaction } = self.series;
-        let mut is_idle = self.transaction == TransactionStatus::Idle || has_ended_transaction;
-        self.copy_in != CopyInState::Running
-            && self.pending.iter().any(|pending| {
-                let run = pending
-                    .running_statement()
-                    .filter(|run| run.refusal.is_none() && run.sqlstate.is_none());
-                let facts = run.map(|run| &run.decision.facts);
-                let has = |effect| facts.is_some_and(|it| it.session.contains(&effect));
-                has_written |= facts.is_some_and(|it| may_change_data(it));
+        let was_in_transaction = self.transaction != TransactionStatus::Idle;
+        let mut is_idle = !was_in_transaction || has_ended_transaction;
+        for pending in &self.pending {
+            if let Some(run) = pending.running_statement()
+                && run.refusal.is_none()
+                && run.sqlstate.is_none()
+            {
+                let facts = &run.decision.facts;
+                has_written |= may_change_data(facts);
 
-                // An open transaction may have earlier changes.
                 let is_rollback =
-                    has(SessionEffect::Undo) && facts.is_some_and(|it| it.statements == 1);
-                let commits = has(SessionEffect::TransactionEnd)
-                    && !is_rollback
-                    && (has_written || self.transaction != TransactionStatus::Idle);
+                    facts.session.contains(&SessionEffect::Undo) && facts.statements == 1;
+                let commits =
+                    facts.session.contains(&SessionEffect::TransactionEnd) && !is_rollback;
+                // An open transaction may have earlier changes.
+                if commits && (has_written || was_in_transaction) {
+                    return true;
+                }
                 is_idle |= is_rollback;
-                commits || (is_idle && has_written && ends_query_or_series(pending))
-            })
+            }
+
+            if is_idle && has_written && ends_query_or_series(pending) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Returns the error to end the session with in place of `message`, if a change may still commit. The statements'

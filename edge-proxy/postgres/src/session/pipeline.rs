@@ -115,31 +115,41 @@ impl<G: Gate> Session<G> {
         cx: &mut StepContext<'_>,
     ) -> MessageOutcome {
         let body = frame::body(whole);
-        let taken = match tag {
+        match tag {
             b'Q' => {
-                frame::query_text(body).map(|text| {
+                if let Some(text) = frame::query_text(body) {
                     let outcome = self.run_pipeline(QueryMessage::Whole(text), whole, cx);
                     // A query string that is split has been copied.
                     let is_split = self.protocol.split_query.is_some();
-                    if is_split { MessageOutcome::Taken } else { outcome }
-                })
+                    return if is_split { MessageOutcome::Taken } else { outcome };
+                }
             }
             b'P' => {
-                frame::read_parse_message(body).map(|parse| self.run_pipeline(parse, whole, cx))
+                if let Some(parse) = frame::read_parse_message(body) {
+                    return self.run_pipeline(parse, whole, cx);
+                }
             }
-            b'B' => frame::read_bind(body).map(|bind| self.run_pipeline(bind, whole, cx)),
+            b'B' => {
+                if let Some(bind) = frame::read_bind(body) {
+                    return self.run_pipeline(bind, whole, cx);
+                }
+            }
             b'E' => {
-                ExecuteMessage::parse(body).map(|execute| self.run_pipeline(execute, whole, cx))
+                if let Some(execute) = ExecuteMessage::parse(body) {
+                    return self.run_pipeline(execute, whole, cx);
+                }
             }
-            _ => frame::read_function_call(body).map(|call| self.run_pipeline(call, whole, cx)),
-        };
+            _ => {
+                if let Some(call) = frame::read_function_call(body) {
+                    return self.run_pipeline(call, whole, cx);
+                }
+            }
+        }
 
-        taken.unwrap_or_else(|| {
-            if let Some(end) = end_on_malformed_message(tag, &mut self.protocol.replies, cx) {
-                self.end(end, cx);
-            }
-            MessageOutcome::Wait
-        })
+        if let Some(end) = end_on_malformed_message(tag, &mut self.protocol.replies, cx) {
+            self.end(end, cx);
+        }
+        MessageOutcome::Wait
     }
 
     /// Runs the next query of a split query string, if it can. Returns true if the client's further messages must
@@ -162,7 +172,9 @@ impl<G: Gate> Session<G> {
         if lease.must_await_connection(&protocol.replies, enforcer, cx) {
             // Without a connection no transaction is open, so an error ends the query string.
             let has_failed = self.answer_aborted_wait(b'Q', &message, cx);
-            self.protocol.split_query.take_if(|_| has_failed);
+            if has_failed {
+                self.protocol.split_query = None;
+            }
             return !has_failed;
         }
 
@@ -175,7 +187,9 @@ impl<G: Gate> Session<G> {
         } else {
             self.run_pipeline(QueryMessage::Part(&sql), &message, cx)
         };
-        if let (MessageOutcome::Taken, Some(split)) = (outcome, &mut self.protocol.split_query) {
+        if outcome == MessageOutcome::Taken
+            && let Some(split) = &mut self.protocol.split_query
+        {
             split.note_sent();
             self.freshness.reset_per_message_state();
         }

@@ -47,8 +47,8 @@ fn write_value(oid: u32, bytes: &[u8], out: &mut String) -> Option<()> {
             let sign = if micros < 0 { "-" } else { "" };
             let micros = micros.unsigned_abs();
             let seconds = micros / 1_000_000;
-            let part = micros % 1_000_000;
-            write!(out, "P{months}M{days}DT{sign}{seconds}.{part:06}S")
+            let fraction = micros % 1_000_000;
+            write!(out, "P{months}M{days}DT{sign}{seconds}.{fraction:06}S")
         }
         1700 => return write_numeric(bytes, out),
         2950 => return write_uuid(to_fixed_array(bytes)?, out),
@@ -77,7 +77,11 @@ fn write_value(oid: u32, bytes: &[u8], out: &mut String) -> Option<()> {
         // Enums, citext and domains over text types are sent as text.
         FIRST_USER_OID.. => {
             let text = std::str::from_utf8(bytes).ok()?;
-            return (!text.contains(char::is_control)).then(|| out.push_str(text));
+            if text.contains(char::is_control) {
+                return None;
+            }
+            out.push_str(text);
+            Ok(())
         }
         _ => return None,
     };

@@ -81,42 +81,52 @@ impl ApprovalClient {
         served: &Arc<dyn ServedDatabase>,
         databases: &Arc<DatabaseRegistry>,
     ) -> Result<Arc<FollowedDeployment>, String> {
-        let mut stored = None;
-        let new = || {
-            let (before, used) = load_deployment(self.deployments.state_path(&deployment.id))
-                .map(|it| (it.1, it.2))
-                .unzip();
-            stored = before;
+        let mut saved_baseline = None;
+        let load_or_create = || {
+            let saved = load_deployment(self.deployments.state_path(&deployment.id));
+            let used_columns = match saved {
+                Some((_, snapshot, used_columns)) => {
+                    saved_baseline = Some(snapshot);
+                    used_columns
+                }
+                None => Default::default(),
+            };
             Arc::new(FollowedDeployment {
                 database: Arc::clone(served),
                 baseline_read: OnceCell::new(),
                 connections: DeploymentConnections::default(),
-                used_columns: Arc::new(used.unwrap_or_default()),
+                used_columns: Arc::new(used_columns),
             })
         };
         let followed = Arc::clone(
-            self.deployments.running.lock().entry(deployment.id.clone()).or_insert_with(new),
+            self.deployments
+                .running
+                .lock()
+                .entry(deployment.id.clone())
+                .or_insert_with(load_or_create),
         );
 
-        let begin = || async {
-            let before = match stored {
-                Some(before) => before,
+        let read_baseline = || async {
+            let baseline = match saved_baseline {
+                Some(baseline) => baseline,
                 None => served.read_snapshot(None, &followed.used_columns).await?,
             };
             self.deployments
-                .save_deployment(deployment, &before, &followed.used_columns)
+                .save_deployment(deployment, &baseline, &followed.used_columns)
                 .await
                 .map_err(|error| error.to_string())?;
-            self.runtime.spawn(self.clone().report_when_deployment_ends(
+
+            let reporting = self.clone().report_when_deployment_ends(
                 deployment.clone(),
-                before,
+                baseline,
                 Arc::clone(&followed),
                 Arc::clone(databases),
-            ));
+            );
+            self.runtime.spawn(reporting);
             Ok::<(), String>(())
         };
 
-        followed.baseline_read.get_or_try_init(begin).await?;
+        followed.baseline_read.get_or_try_init(read_baseline).await?;
         Ok(followed)
     }
 
@@ -173,35 +183,33 @@ impl ApprovalClient {
         while is_running {
             tokio::time::sleep(POLL_INTERVAL).await;
             is_running = (self.clock)() < deployment.expires_at
-                && !databases.config().is_some_and(|it| it.is_revoked(id));
+                && !databases.config().is_some_and(|config| config.is_revoked(id));
 
             let uses = followed.used_columns.use_count();
-            if uses > stored_uses
-                && self
+            if uses > stored_uses {
+                let saved = self
                     .deployments
                     .save_deployment(&deployment, &before, &followed.used_columns)
-                    .await
-                    .is_ok()
-            {
-                stored_uses = uses;
+                    .await;
+                if saved.is_ok() {
+                    stored_uses = uses;
+                }
             }
         }
 
         self.deployments.running.lock().remove(&deployment.id);
         let mut backoff = RETRY_BACKOFF;
         for _ in 0..ATTEMPTS_MAX {
-            let Some(served) =
-                deployment.deployment.as_ref().and_then(|it| databases.get(&it.database))
-            else {
-                return;
-            };
+            let Some(target) = &deployment.deployment else { return };
+            let Some(served) = databases.get(&target.database) else { return };
             match build_report(&*served, &before, &followed).await {
                 Ok(report) => {
                     for part in report.split() {
                         self.send_report(id, &part).await;
                     }
                     // A file that stays only causes another report.
-                    return drop(std::fs::remove_file(self.deployments.state_path(&deployment.id)));
+                    let _ = std::fs::remove_file(self.deployments.state_path(&deployment.id));
+                    return;
                 }
                 Err(reason) => {
                     tracing::warn!(deployment = id, %reason, "could not read the database after a deployment")
@@ -224,15 +232,14 @@ impl ApprovalClient {
                 outage_backoff.wait().await;
                 continue;
             };
-            let Err(status) = call_with_timeout(client.report_deployment(request.clone())).await
-            else {
-                return;
-            };
+            let answer = call_with_timeout(client.report_deployment(request.clone())).await;
+            let Err(status) = answer else { return };
 
-            if matches!(
+            let is_outage = matches!(
                 status.code(),
                 Code::Unavailable | Code::DeadlineExceeded | Code::Unknown | Code::Cancelled
-            ) {
+            );
+            if is_outage {
                 outage_backoff.wait().await;
                 continue;
             }

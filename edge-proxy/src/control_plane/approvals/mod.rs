@@ -212,8 +212,8 @@ impl ApprovalClient {
         rows_estimate: impl Future<Output = Option<f64>> + Send + 'static,
         news: ApprovalNotifier,
     ) -> Box<ApprovalHandle> {
-        let (instruction, wishes) = watch::channel(WatchInstruction::Follow);
-        let asking = Box::new(ApprovalHandle {
+        let (instruction, instructions) = watch::channel(WatchInstruction::Follow);
+        let handle = Box::new(ApprovalHandle {
             number: ask.number,
             key: ask.statement_id.clone(),
             instruction,
@@ -224,18 +224,18 @@ impl ApprovalClient {
             self.estimates.join_or_start(ask.binding.digest_without_session(), rows_estimate);
         self.runtime.spawn(async move {
             let estimate = rows_estimate.await;
-            if *wishes.borrow() != WatchInstruction::Follow {
+            if *instructions.borrow() != WatchInstruction::Follow {
                 return;
             }
             ask.limit_to_estimate(estimate);
             let request = request::build_approval_request(&ask, &requester, estimate);
-            let ended = approvals.submit_and_watch(request, wishes, &news).await;
+            let ended = approvals.submit_and_watch(request, instructions, &news).await;
             if let Err(reason) = ended {
                 news.notify(ApprovalUpdate::Ended(reason));
             }
         });
 
-        asking
+        handle
     }
 
     async fn submit(&self, request: v1::ApprovalRequest) -> Result<v1::ApprovalTicket, String> {
@@ -252,25 +252,27 @@ impl ApprovalClient {
     ) -> Result<(), String> {
         let key = request.idempotency_key.clone();
         let for_later = request.runs_later();
-        let mut blocks = Box::pin(self.wait_until_deployment_blocks(request.delegation.clone()));
+        let mut deployment_blocks =
+            Box::pin(self.wait_until_deployment_blocks(request.delegation.clone()));
         let ticket = self.submit(request).await?;
         let id = parse_approval_id(&ticket.id)?;
         let expires = self.time_until(ticket.expires_at_micros);
         let granted = ticket.is_granted;
-        match granted {
-            true => news.notify(ApprovalUpdate::Covered(id.clone())),
-            false => news.announce(id.clone(), expires, for_later.then_some(ticket)),
+        if granted {
+            news.notify(ApprovalUpdate::Covered(id.clone()));
+        } else {
+            news.announce(id.clone(), expires, for_later.then_some(ticket));
         }
 
         let deadline = tokio::time::sleep(Duration::from_millis(expires.0) + DEADLINE_GRACE);
-        let at_once = tokio::time::sleep(BLOCKING_HOLD_TIME_MAX);
-        tokio::pin!(deadline, at_once);
-        let mut patient = !for_later;
+        let hold_timeout = tokio::time::sleep(BLOCKING_HOLD_TIME_MAX);
+        tokio::pin!(deadline, hold_timeout);
+        let mut must_report_delay = for_later;
         let mut followed = WatchedApproval { id, key, granted, states: None };
         loop {
             tokio::select! {
-                wish = wait_for_stop_instruction(&mut wishes) => {
-                    if let WatchInstruction::GiveUp(reason) = wish {
+                instruction = wait_for_stop_instruction(&mut wishes) => {
+                    if let WatchInstruction::GiveUp(reason) = instruction {
                         self.withdraw_from_watched_request(&followed, reason).await;
                     }
                     if followed.granted {
@@ -292,16 +294,17 @@ impl ApprovalClient {
                         let left = Duration::from_millis(self.time_until(state.expires_at_micros).0);
                         deadline.as_mut().reset(tokio::time::Instant::now() + left + DEADLINE_GRACE);
                     }
-                    if self.forward_status_to_session(&mut followed, &state, news)? {
+                    let has_ended = self.forward_status_to_session(&mut followed, &state, news)?;
+                    if has_ended {
                         self.finish_ended_request(&followed, &mut wishes).await;
                         return Ok(());
                     }
                 }
-                () = &mut at_once, if !patient && !followed.granted => {
-                    patient = true;
+                () = &mut hold_timeout, if must_report_delay && !followed.granted => {
+                    must_report_delay = false;
                     news.notify(ApprovalUpdate::NotAtOnce);
                 }
-                reason = &mut blocks, if !followed.granted => {
+                reason = &mut deployment_blocks, if !followed.granted => {
                     self.withdraw_from_watched_request(&followed, reason).await;
                     return Err(reason.into());
                 }
@@ -553,10 +556,13 @@ enum ApprovalProgress {
 }
 
 fn approval_progress(approval: &v1::Approval) -> ApprovalProgress {
-    let denied_by = || {
-        let no = approval.votes.iter().filter(|vote| !vote.approve);
-        no.map(|vote| vote.approver.as_str()).collect::<Vec<_>>().join(", ")
-    };
+    let deniers: Vec<&str> = approval
+        .votes
+        .iter()
+        .filter(|vote| !vote.approve)
+        .map(|vote| vote.approver.as_str())
+        .collect();
+    let denied_by = deniers.join(", ");
     let because = |what: &str| match approval.ended_reason.as_str() {
         "" => ApprovalProgress::Ended(what.to_owned()),
         reason => ApprovalProgress::Ended(format!("{what}: {reason}")),
@@ -567,10 +573,10 @@ fn approval_progress(approval: &v1::Approval) -> ApprovalProgress {
         v1::ApprovalStatus::Granted => ApprovalProgress::Granted,
         v1::ApprovalStatus::Used => ApprovalProgress::Used,
         // A person who declines to confirm casts no vote.
-        v1::ApprovalStatus::Denied if denied_by().is_empty() => {
+        v1::ApprovalStatus::Denied if denied_by.is_empty() => {
             ApprovalProgress::Ended(approval.ended_reason.clone())
         }
-        v1::ApprovalStatus::Denied => because(&format!("denied by {}", denied_by())),
+        v1::ApprovalStatus::Denied => because(&format!("denied by {denied_by}")),
         v1::ApprovalStatus::Expired => ApprovalProgress::Ended("it expired".into()),
         v1::ApprovalStatus::Cancelled => because("it was cancelled"),
         v1::ApprovalStatus::Revoked => because("it was revoked"),

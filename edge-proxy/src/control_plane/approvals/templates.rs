@@ -23,23 +23,27 @@ impl ApprovalClient {
         loop {
             tokio::time::sleep(TEMPLATE_CHECK_INTERVAL).await;
 
-            let before = std::mem::take(&mut intact);
+            let previously_intact = std::mem::take(&mut intact);
             for template in databases.templates().iter() {
                 let Some(database) = databases.get(&template.database) else { continue };
-                let Some(now) = database.template_catalog() else { continue };
-                if before.get(&template.id).is_some_and(|it| Arc::ptr_eq(it, &now))
-                    || database.is_template_intact(template, &now)
-                {
-                    intact.insert(template.id.clone(), now);
+                let Some(catalog) = database.template_catalog() else { continue };
+                let is_already_checked = previously_intact
+                    .get(&template.id)
+                    .is_some_and(|checked| Arc::ptr_eq(checked, &catalog));
+                if is_already_checked || database.is_template_intact(template, &catalog) {
+                    intact.insert(template.id.clone(), catalog);
                     continue;
                 }
 
                 // This edge's catalog may be older than the template.
-                if refresh_database(&*database).await
-                    && database
-                        .template_catalog()
-                        .is_some_and(|it| !database.is_template_intact(template, &it))
-                {
+                let is_refreshed = refresh_database(&*database).await;
+                if !is_refreshed {
+                    continue;
+                }
+                let has_changed = database
+                    .template_catalog()
+                    .is_some_and(|latest| !database.is_template_intact(template, &latest));
+                if has_changed {
                     self.suspend_template(&template.id).await;
                 }
             }

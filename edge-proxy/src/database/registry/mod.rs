@@ -154,21 +154,24 @@ impl DatabaseRegistry {
     pub fn apply_config(&self, config: &Arc<EdgeConfig>) -> Result<(), PolicyError> {
         let mut applied = self.applied.lock();
         let (policies, files) = match applied.as_ref() {
-            Some(before) if *before.files == config.policies => {
-                (Arc::clone(&before.policies), Arc::clone(&before.files))
+            Some(previous) if *previous.files == config.policies => {
+                (Arc::clone(&previous.policies), Arc::clone(&previous.files))
             }
-            _ => (Arc::new(compile_policies(&config.policies)?), Arc::new(config.policies.clone())),
+            _ => {
+                let compiled = compile_policies(&config.policies)?;
+                (Arc::new(compiled), Arc::new(config.policies.clone()))
+            }
         };
         *applied = Some(AppliedConfig { config: Arc::clone(config), policies, files });
         drop(applied);
 
         let mut served = self.databases.lock();
-        served.retain(|name, one| {
-            let keep = config.databases.get(name) == Some(one.database());
-            if !keep {
-                one.clear_state();
+        served.retain(|name, entry| {
+            let is_unchanged = config.databases.get(name) == Some(entry.database());
+            if !is_unchanged {
+                entry.clear_state();
             }
-            keep
+            is_unchanged
         });
         for (name, database) in &config.databases {
             if !served.contains_key(name) {
@@ -176,10 +179,10 @@ impl DatabaseRegistry {
             }
         }
 
-        let all: Vec<_> = served.values().cloned().collect();
+        let entries: Vec<_> = served.values().cloned().collect();
         drop(served);
-        for one in all {
-            rebuild_state(&*one);
+        for entry in entries {
+            rebuild_state(&*entry);
         }
         Ok(())
     }
@@ -192,8 +195,8 @@ impl DatabaseRegistry {
             credentials: Arc::clone(&self.credentials),
             classifier: Arc::clone(&self.classify),
             clock: Arc::clone(&self.clock),
-            census: census.map(|it| it.0.clone()),
-            idle_after: census.and_then(|it| it.1.idle_timeout_for(&name)),
+            census: census.map(|(ports, _)| ports.clone()),
+            idle_after: census.and_then(|(_, settings)| settings.idle_timeout_for(&name)),
             metrics: Arc::clone(&self.metrics),
             runtime: self.runtime.clone(),
             override_bindings_dir: self.dir.get().cloned(),

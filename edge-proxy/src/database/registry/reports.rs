@@ -26,11 +26,15 @@ pub(super) async fn report_classification_changes(
     loop {
         let view = views.borrow_and_update().clone().filter(|view| view.is_classified);
         let findings = view.map(|view| Arc::clone(&view.findings));
-        if let Some(findings) = findings.filter(|f| reported.as_ref() != Some(f)) {
-            let answer = report(database.clone(), findings.to_vec());
-            let answer = tokio::time::timeout(REPORT_TIMEOUT, answer).await;
-            match answer.unwrap_or_else(|_| Err("the control plane did not answer in time".into()))
-            {
+        if let Some(findings) = findings
+            && reported.as_ref() != Some(&findings)
+        {
+            let request = report(database.clone(), findings.to_vec());
+            let answer = match tokio::time::timeout(REPORT_TIMEOUT, request).await {
+                Ok(answer) => answer,
+                Err(_) => Err("the control plane did not answer in time".into()),
+            };
+            match answer {
                 Ok(()) => reported = Some(findings),
                 Err(reason) => {
                     tracing::warn!(%database, %reason, "the classification could not be reported yet");

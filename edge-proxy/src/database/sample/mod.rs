@@ -133,11 +133,11 @@ impl TableFindings {
         if self.outcome.needs_retry()
             && (before.outcome != SampleOutcome::Empty || self.outcome == SampleOutcome::Locked)
         {
-            self.findings.iter_mut().zip(&self.columns).for_each(|(finding, column)| {
-                if let Some(known) = before.finding_for(column) {
-                    *finding = with_column_name_of(finding, known);
+            for (finding, column) in self.findings.iter_mut().zip(&self.columns) {
+                if let Some(earlier) = before.finding_for(column) {
+                    *finding = with_column_name_of(finding, earlier);
                 }
-            });
+            }
             if self.columns == before.columns {
                 self.outcome = before.outcome;
             }
@@ -149,12 +149,12 @@ impl TableFindings {
             return self;
         }
 
-        let settled = before.schedule.row_count_at_sample() >= CONCLUSIVE_SAMPLE_ROWS_MIN;
+        let was_conclusive = before.schedule.row_count_at_sample() >= CONCLUSIVE_SAMPLE_ROWS_MIN;
         for (column, finding) in self.columns.iter().zip(&mut self.findings) {
-            let Some(known) = before.finding_for(column) else { continue };
-            let was_seen = !before.outcome.needs_retry() || !is_unclassified(known);
-            if was_seen && keeps_earlier_finding(known, finding, settled) {
-                *finding = with_added_tags_of(finding, known);
+            let Some(earlier) = before.finding_for(column) else { continue };
+            let was_seen = !before.outcome.needs_retry() || !is_unclassified(earlier);
+            if was_seen && keeps_earlier_finding(earlier, finding, was_conclusive) {
+                *finding = with_added_tags_of(finding, earlier);
             }
         }
 
@@ -257,28 +257,27 @@ impl DatabaseFindings {
         &mut self,
         catalog: &'a Catalog,
     ) -> Vec<&'a Relation> {
-        let seen = |oid: &u32| catalog.relation_by_oid(*oid).is_some_and(can_be_sampled);
-        self.by_table.retain(|oid, _| seen(oid));
+        let still_exists = |oid: &u32| catalog.relation_by_oid(*oid).is_some_and(can_be_sampled);
+        self.by_table.retain(|oid, _| still_exists(oid));
         self.inherit_partition_tags(catalog);
-        self.to_resample.retain(seen);
+        self.to_resample.retain(still_exists);
 
-        let tables = || catalog.relations().iter().filter(|relation| can_be_sampled(relation));
-        self.pending_since_start
-            .get_or_insert_with(|| tables().map(|relation| relation.oid).collect());
-        let is_due = |relation: &&Relation| {
+        let mut due: Vec<&Relation> =
+            catalog.relations().iter().filter(|relation| can_be_sampled(relation)).collect();
+        if self.pending_since_start.is_none() {
+            self.pending_since_start = Some(due.iter().map(|relation| relation.oid).collect());
+        }
+        due.retain(|relation| {
             self.to_resample.contains(&relation.oid) || !self.has_current_findings_for(relation)
-        };
-        let mut due: Vec<&Relation> = tables().filter(is_due).collect();
+        });
 
         // In a large database the first pass takes a while. Tables that are known to have rows are needed soonest.
-        let can_wait = |relation: &Relation| {
-            relation.row_estimate <= 0.0
-                && self
-                    .pending_since_start
-                    .as_ref()
-                    .is_some_and(|tables| tables.contains(&relation.oid))
-        };
-        due.sort_by_cached_key(|r| (self.has_current_findings_for(r), can_wait(r), Reverse(r.oid)));
+        let first_pass = self.pending_since_start.as_ref();
+        due.sort_by_cached_key(|relation| {
+            let is_in_first_pass = first_pass.is_some_and(|tables| tables.contains(&relation.oid));
+            let can_wait = is_in_first_pass && relation.row_estimate <= 0.0;
+            (self.has_current_findings_for(relation), can_wait, Reverse(relation.oid))
+        });
         due
     }
 
@@ -353,34 +352,38 @@ impl DatabaseFindings {
         self.inherit_partition_tags(catalog);
 
         // A server that was paused may have lost its statistics. Any table may have grown then.
-        let was_reset = std::mem::replace(&mut self.resets, counts.resets.clone()) != counts.resets;
-        let outgrown = self.by_table.iter().filter(|(oid, examined)| match examined.outcome {
-            SampleOutcome::Busy
-            | SampleOutcome::Locked
-            | SampleOutcome::Refused
-            | SampleOutcome::Hidden => examined.schedule.has_backoff_elapsed(),
-            SampleOutcome::Rows | SampleOutcome::Empty => {
-                let now = counts.stats_for(catalog, **oid);
-                examined.schedule.needs_resample(now, counts.is_standby)
-                    || (was_away
-                        && (was_reset || examined.schedule.needs_resample_ignoring_backoff(now)))
+        let was_reset = self.resets != counts.resets;
+        self.resets.clone_from(&counts.resets);
+
+        let mut outgrown = Vec::new();
+        for (oid, table) in &self.by_table {
+            let is_due = match table.outcome {
+                SampleOutcome::Busy
+                | SampleOutcome::Locked
+                | SampleOutcome::Refused
+                | SampleOutcome::Hidden => table.schedule.has_backoff_elapsed(),
+                SampleOutcome::Rows | SampleOutcome::Empty => {
+                    let stats = counts.stats_for(catalog, *oid);
+                    let may_have_grown_while_away = was_away
+                        && (was_reset || table.schedule.needs_resample_ignoring_backoff(stats));
+                    table.schedule.needs_resample(stats, counts.is_standby)
+                        || may_have_grown_while_away
+                }
+            };
+            if is_due {
+                outgrown.push((table.schedule.sampled_at(), *oid));
             }
-        });
+        }
 
         // The oldest samples come first, so that every table gets its turn.
-        let mut outgrown: Vec<_> =
-            outgrown.map(|(oid, it)| (it.schedule.sampled_at(), *oid)).collect();
         outgrown.sort_unstable();
 
         if was_away {
-            self.maybe_grown.extend(outgrown.iter().map(|it| it.1));
+            self.maybe_grown.extend(outgrown.iter().map(|(_, oid)| *oid));
+        } else {
+            outgrown.truncate(GROWN_TABLES_PER_ROUND_MAX);
         }
-        self.to_resample.extend(
-            outgrown
-                .into_iter()
-                .take(if was_away { usize::MAX } else { GROWN_TABLES_PER_ROUND_MAX })
-                .map(|(_, oid)| oid),
-        );
+        self.to_resample.extend(outgrown.into_iter().map(|(_, oid)| oid));
     }
 
     /// Schedules the empty tables whose samples are oldest to be sampled again.
@@ -444,23 +447,25 @@ pub(crate) async fn sample_due_tables<C: SampleConnection>(
 
     let counts = upstream.row_counts(catalog).await?;
     for relation in due {
-        let rows = counts.stats_for(catalog, relation.oid);
+        let row_stats = counts.stats_for(catalog, relation.oid);
         let sampled = upstream.read_sample(catalog, relation, &counts).await;
         // If sampling a table breaks the connection, back off as for a locked table, so that it
         // does not always come first.
-        let (seen, sampled, lost) = match sampled {
-            Ok((seen, sampled)) => (seen, sampled, None),
+        let (outcome, sampled, connection_error) = match sampled {
+            Ok((outcome, sampled)) => (outcome, sampled, None),
             Err(error) => (SampleOutcome::Busy, Vec::new(), Some(error)),
         };
 
-        if seen.needs_retry() && !findings.lock().had_same_sample_outcome(relation.oid, seen) {
+        if outcome.needs_retry() && !findings.lock().had_same_sample_outcome(relation.oid, outcome)
+        {
             let table = format_args!("{}.{}", relation.schema, relation.name);
-            tracing::warn!(%table, why = ?seen, "could not sample table; columns not identified by name or type are treated as sensitive");
+            tracing::warn!(%table, why = ?outcome, "could not sample table; columns not identified by name or type are treated as sensitive");
         }
 
-        let examined = classify_sample(relation, seen, &sampled, rows, classifier).await?;
-        findings.lock().record_sample(relation.oid, examined);
-        if let Some(error) = lost {
+        let table_findings =
+            classify_sample(relation, outcome, &sampled, row_stats, classifier).await?;
+        findings.lock().record_sample(relation.oid, table_findings);
+        if let Some(error) = connection_error {
             return Err(error);
         }
         if is_over() {
@@ -494,29 +499,24 @@ async fn classify_sample(
     let classified = tokio::task::spawn_blocking(move || classifier(&[table]));
     let mut findings = classified.await.map_err(|_| ClassifierFailed)?;
 
-    let is_unmasked = |at: &usize| findings.get(*at).is_some_and(|it| it.tag.is_none());
+    let is_unmasked =
+        |index: &usize| findings.get(*index).is_some_and(|finding| finding.tag.is_none());
     schedule.has_empty_column =
         empty_columns::empty_column_indexes(relation, rows).iter().any(is_unmasked);
 
     if outcome.needs_retry() {
         // Names alone may say that a column is sensitive, not that it is harmless.
         for (column, finding) in relation.columns.iter().zip(&mut findings) {
-            if finding.tag.is_none() {
-                *finding = classify_unsampled_column(relation, column, true);
-                if outcome != SampleOutcome::Locked && is_key_or_flag(column) {
-                    finding.tag = None;
-                }
-                finding.reason = match outcome {
-                    SampleOutcome::Refused => "the edge's login may not read the table",
-                    SampleOutcome::Hidden if relation.row_security => {
-                        "row-level security hides all rows from the edge"
-                    }
-                    SampleOutcome::Hidden => {
-                        "no rows yet, and the edge would not notice their arrival at once"
-                    }
-                    _ => continue,
-                }
-                .to_owned();
+            if finding.tag.is_some() {
+                continue;
+            }
+
+            *finding = classify_unsampled_column(relation, column, true);
+            if outcome != SampleOutcome::Locked && is_key_or_flag(column) {
+                finding.tag = None;
+            }
+            if let Some(reason) = unsampled_reason(relation, outcome) {
+                finding.reason = reason.to_owned();
             }
         }
     }
@@ -559,3 +559,17 @@ fn table_sample_from_rows(relation: &Relation, rows: &[ResultRow]) -> TableSampl
 
 #[cfg(test)]
 mod tests;
+
+/// Returns why the table's rows could not be sampled, if `outcome` has a message of its own.
+fn unsampled_reason(relation: &Relation, outcome: SampleOutcome) -> Option<&'static str> {
+    match outcome {
+        SampleOutcome::Refused => Some("the edge's login may not read the table"),
+        SampleOutcome::Hidden if relation.row_security => {
+            Some("row-level security hides all rows from the edge")
+        }
+        SampleOutcome::Hidden => {
+            Some("no rows yet, and the edge would not notice their arrival at once")
+        }
+        _ => None,
+    }
+}

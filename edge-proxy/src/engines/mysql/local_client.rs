@@ -56,34 +56,43 @@ impl MysqlClient {
         sink: &mut dyn ResultSink,
     ) -> io::Result<Result<String, StatementError>> {
         self.packets.sequence = 0;
-        self.packets.write(&[&[command::QUERY], sql.as_bytes()].concat()).await?;
+        let query = [&[command::QUERY], sql.as_bytes()].concat();
+        self.packets.write(&query).await?;
 
         let mut reader = ReplyReader::Result;
         let mut columns = Vec::new();
         let mut count = 0;
-        let mut own_error = None;
+        let mut edge_error = None;
         while reader != ReplyReader::Done {
             // The session reports an error before it sends the packet.
             let payload = tokio::select! {
                 biased;
                 Some(report) = self.reports.recv() => {
-                    match (report.severity, report.decision.as_ref().and_then(|it| it.request.as_ref())) {
-                        ("NOTICE", request) => request.into_iter().for_each(|it| sink.note_hold(it.as_str())),
-                        ("FATAL", _) => return Ok(Err(report.into())),
-                        _ => own_error = Some(report),
+                    match report.severity {
+                        "NOTICE" => {
+                            if let Some(decision) = &report.decision
+                                && let Some(request) = &decision.request
+                            {
+                                sink.note_hold(request.as_str());
+                            }
+                        }
+                        "FATAL" => return Ok(Err(report.into())),
+                        _ => edge_error = Some(report),
                     }
                     continue;
                 }
                 payload = self.packets.read() => payload?,
             };
 
-            match reader.advance(&payload).ok_or(io::ErrorKind::InvalidData)? {
+            let part = reader.advance(&payload).ok_or(io::ErrorKind::InvalidData)?;
+            match part {
                 ReplyPart::ColumnCount => {
                     columns = Vec::new();
                     count = 0;
                 }
                 ReplyPart::Column => {
-                    columns.push(parse_column(&payload).ok_or(io::ErrorKind::InvalidData)?)
+                    let column = parse_column(&payload).ok_or(io::ErrorKind::InvalidData)?;
+                    columns.push(column);
                 }
                 ReplyPart::Metadata => sink.set_columns(columns.clone()),
                 ReplyPart::Row => {
@@ -92,15 +101,20 @@ impl MysqlClient {
                 }
                 ReplyPart::End { changed_rows, .. } => count += changed_rows,
                 ReplyPart::Error => {
-                    let own_error = own_error.or_else(|| self.reports.try_recv().ok());
-                    return Ok(Err(own_error.map_or_else(|| server_error(&payload), Into::into)));
+                    let edge_error = edge_error.or_else(|| self.reports.try_recv().ok());
+                    let error = match edge_error {
+                        Some(report) => report.into(),
+                        None => server_error(&payload),
+                    };
+                    return Ok(Err(error));
                 }
                 ReplyPart::Prepared { .. } => return Err(io::ErrorKind::InvalidData.into()),
             }
         }
 
-        let verb = first_keyword(sql);
-        Ok(Ok(format!("{} {count}", if verb.is_empty() { "OK" } else { &verb })))
+        let keyword = first_keyword(sql);
+        let verb = if keyword.is_empty() { "OK" } else { &keyword };
+        Ok(Ok(format!("{verb} {count}")))
     }
 }
 

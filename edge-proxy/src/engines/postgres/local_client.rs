@@ -103,10 +103,11 @@ impl PostgresClient {
         messages: io::Result<BytesMut>,
         sink: &mut dyn ResultSink,
     ) -> io::Result<Result<String, StatementError>> {
-        self.stream.write_all(&messages?).await?;
+        let messages = messages?;
+        self.stream.write_all(&messages).await?;
 
         let mut command = String::new();
-        let mut error = None;
+        let mut first_error: Option<StatementError> = None;
         loop {
             let (tag, body) = self.read_message().await?;
             self.had_notice |= tag == b'N';
@@ -114,18 +115,30 @@ impl PostgresClient {
                 b'T' => sink.set_columns(parse_row_description(&body)),
                 b'D' => sink.add_row(&parse_data_row(&body)),
                 b'C' => command = take_cstring(&mut &body[..]),
-                b'N' => match self.decisions.take_for(&body).and_then(|it| it.request) {
-                    Some(request) => sink.note_hold(request.as_str()),
-                    None => sink.add_notice(&Diagnostic(&body).field(b'M')),
-                },
-                b'E' => match Diagnostic(&body).to_error(self.decisions.take_for(&body)) {
-                    lost if lost.kind == FailureKind::Lost => return Ok(Err(lost)),
-                    failed => error = error.or(Some(failed)),
-                },
+                b'N' => {
+                    let decision = self.decisions.take_for(&body);
+                    match decision.and_then(|decision| decision.request) {
+                        Some(request) => sink.note_hold(request.as_str()),
+                        None => sink.add_notice(&Diagnostic(&body).field(b'M')),
+                    }
+                }
+                b'E' => {
+                    let decision = self.decisions.take_for(&body);
+                    let failure = Diagnostic(&body).to_error(decision);
+                    if failure.kind == FailureKind::Lost {
+                        return Ok(Err(failure));
+                    }
+                    if first_error.is_none() {
+                        first_error = Some(failure);
+                    }
+                }
                 // The start of COPY. Its data would be missing from the result.
                 b'G' | b'H' | b'W' => return Err(io::ErrorKind::Unsupported.into()),
                 // The transaction commits at Sync, so only now is the outcome certain.
-                b'Z' => return Ok(error.map_or(Ok(command), Err)),
+                b'Z' => match first_error {
+                    Some(failure) => return Ok(Err(failure)),
+                    None => return Ok(Ok(command)),
+                },
                 _ => {}
             }
         }

@@ -95,12 +95,13 @@ pub(crate) fn verify_chain_and_principal(
     user: &str,
     now: Timestamp,
 ) -> Result<PrincipalId, ClientRefusal> {
-    let (own, between) = presented
+    let (end_entity, intermediates) = presented
         .split_first()
         .ok_or_else(|| certificate_refusal("is missing", RENEW_CERTIFICATE_HINT))?;
-    ClientCas::from_rule(rule)?.verify_chain(own, between, now)?;
+    let trusted_cas = ClientCas::from_rule(rule)?;
+    trusted_cas.verify_chain(end_entity, intermediates, now)?;
 
-    let names = subject_names(own)
+    let names = subject_names(end_entity)
         .ok_or_else(|| certificate_refusal("cannot be parsed", RENEW_CERTIFICATE_HINT))?;
     let hint = format!(
         "add the URI {PRINCIPAL_URI_PREFIX}KIND:NAME to the certificate; `writ identities list` shows the known principals"

@@ -245,12 +245,12 @@ impl SessionRegistry {
         now: Timestamp,
     ) -> bool {
         let open = self.open.lock();
-        let Some(RegistryEntry { handle, cancels }) = open
-            .get(&stop.process_id)
-            .filter(|open| open.handle.identity.depends_on_principal(principal))
-        else {
+        let Some(RegistryEntry { handle, cancels }) = open.get(&stop.process_id) else {
             return false;
         };
+        if !handle.identity.depends_on_principal(principal) {
+            return false;
+        }
 
         if stop.terminates {
             let ended_by = principal.to_string();
@@ -261,8 +261,12 @@ impl SessionRegistry {
         }
 
         // If the rate limit is exceeded, an earlier request is already cancelling the statement.
-        !cancels.try_take_token(now)
-            || handle.events.send(SessionEvent::Cancel(oneshot::channel().0)).is_ok()
+        if !cancels.try_take_token(now) {
+            return true;
+        }
+
+        let (done, _) = oneshot::channel();
+        handle.events.send(SessionEvent::Cancel(done)).is_ok()
     }
 
     /// Ends the sessions of `principal`, those that act on its behalf, and those that use a token

@@ -140,19 +140,23 @@ pub async fn ship_orphaned_spools(
         for number in spools.unshipped_spools() {
             let config = spools.spool_config(number);
             let dir = config.dir.clone();
-            match tokio::task::spawn_blocking(move || Spool::open(config)).await {
-                Ok(Ok((spool, recovered))) => {
+            let opening = tokio::task::spawn_blocking(move || Spool::open(config));
+            let Ok(opened) = opening.await else { continue };
+            match opened {
+                Ok((spool, recovered)) => {
                     let records =
                         recovered.last_seq.saturating_sub(spool.acknowledged_position().seq);
                     tracing::info!(dir = %dir.display(), records, "shipping records left behind by a previous process");
                     shipping.spawn(ship_and_close(spool, route.clone(), shutdown.child_token()));
                 }
                 // A live process owns it, or it is already being shipped.
-                Ok(Err(SpoolError::Locked(_))) => {}
-                Ok(Err(error)) if failed.insert(number) => {
-                    tracing::error!(%error, "could not ship records left behind by a previous process");
+                Err(SpoolError::Locked(_)) => {}
+                Err(error) => {
+                    let is_first_failure = failed.insert(number);
+                    if is_first_failure {
+                        tracing::error!(%error, "could not ship records left behind by a previous process");
+                    }
                 }
-                Ok(Err(_)) | Err(_) => {}
             }
         }
 
@@ -165,28 +169,28 @@ pub async fn ship_orphaned_spools(
 
 /// Ships one spool until the lake has acknowledged all of its records, then closes it.
 async fn ship_and_close(spool: Spool, route: LakeRoute, shutdown: CancellationToken) {
-    let (status, seen) = watch::channel(ShipStatus::default());
+    let (status, current_status) = watch::channel(ShipStatus::default());
     let ports = ShipPorts { route, status, metrics: Default::default() };
-    let all = async {
+    let fully_shipped = async {
         // Even an empty spool must first learn the lake's position, so that no sequence number is
         // used twice.
-        while *seen.borrow() != ShipStatus::Shipping || spool.stats().records_unshipped > 0 {
+        while *current_status.borrow() != ShipStatus::Shipping
+            || spool.stats().records_unshipped > 0
+        {
             tokio::time::sleep(SHIPPED_POLL_INTERVAL).await;
         }
     };
 
     tokio::select! {
         () = shipper::run(spool.clone(), ports, shutdown) => return,
-        () = all => {}
+        () = fully_shipped => {}
     }
 
-    let closed = tokio::task::spawn_blocking(move || spool.close()).await;
+    let closing = tokio::task::spawn_blocking(move || spool.close());
+    let Ok(closed) = closing.await else { return };
     match closed {
-        Ok(Ok(())) => {
-            tracing::info!("finished shipping the records left behind by a previous process")
-        }
-        Ok(Err(error)) => tracing::error!(%error, "could not close a spool after shipping it"),
-        Err(_) => {}
+        Ok(()) => tracing::info!("finished shipping the records left behind by a previous process"),
+        Err(error) => tracing::error!(%error, "could not close a spool after shipping it"),
     }
 }
 

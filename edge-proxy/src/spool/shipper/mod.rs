@@ -265,9 +265,10 @@ async fn ship_over_connection(spool: &Spool, ports: &ShipPorts) -> Result<(), Sh
         .await
         .map_err(|error| ShipError::Connection(error.to_string()))?;
     let from = match find_resume_point(spool, source, &reply) {
+        Ok(seq) => seq,
         // The spool switched to a new stream in the meantime, so the reply does not apply.
         Err(_) if spool.source_name() != source => return Ok(()),
-        settled => settled?,
+        Err(error) => return Err(error),
     };
     ports.metrics.connections.add(1);
     ports.status.send_replace(ShipStatus::Shipping);
@@ -275,16 +276,20 @@ async fn ship_over_connection(spool: &Spool, ports: &ShipPorts) -> Result<(), Sh
     let (send, batches) = mpsc::channel(1);
     let permits = Semaphore::new(BATCHES_IN_FLIGHT_MAX);
     let flight = InFlightBatches { permits, sent: Mutex::new(VecDeque::new()) };
+    let receive_acks = async {
+        let response = client.ship(ReceiverStream::new(batches)).await?;
+        let mut acks = response.into_inner();
+        while let Some(ack) = acks.next().await {
+            let v1::ShipAck { seq } = ack?;
+            handle_ack(spool, ports, seq, &flight)?;
+        }
+        Ok::<(), ShipError>(())
+    };
+
     // The lake may answer only after the first batch: both run at once.
     tokio::select! {
         ended = send_batches(spool, ports, from, &send, &flight) => ended,
-        ended = async {
-            let mut acks = client.ship(ReceiverStream::new(batches)).await?.into_inner();
-            while let Some(v1::ShipAck { seq }) = acks.next().await.transpose()? {
-                handle_ack(spool, ports, seq, &flight)?;
-            }
-            Ok(())
-        } => ended,
+        ended = receive_acks => ended,
     }
 }
 
@@ -351,7 +356,8 @@ async fn send_batches(
 
             sent = last.seq;
             flight.sent.lock().push_back(sent);
-            if send.send(build_batch(spool.source_name(), records, &ports.metrics)).await.is_err() {
+            let batch = build_batch(spool.source_name(), records, &ports.metrics);
+            if send.send(batch).await.is_err() {
                 return Err(ShipError::Connection("the lake ended the stream".to_owned()));
             }
         }

@@ -68,29 +68,27 @@ fn sign_jwt_assertion(key_file: &str) -> Option<(String, String)> {
 /// Gets a token with a service account's key file, or else from the metadata server.
 pub(super) async fn fetch_cloud_sql_token() -> StoreAnswer {
     if let Some(file) = non_empty_env("GOOGLE_APPLICATION_CREDENTIALS") {
-        let (url, signed) =
-            sign_jwt_assertion(&read_credential_file(&file).await?).ok_or_else(|| {
-                StoreError::Unavailable(format!(
-                    "cannot be queried: {file} is not a service account's key"
-                ))
-            })?;
-        return request_token(build_http_client(&url)?.post(url).form(&[
+        let key = read_credential_file(&file).await?;
+        let Some((url, assertion)) = sign_jwt_assertion(&key) else {
+            let reason = format!("cannot be queried: {file} is not a service account's key");
+            return Err(StoreError::Unavailable(reason));
+        };
+
+        let client = build_http_client(&url)?;
+        let request = client.post(url).form(&[
             ("grant_type", "urn:ietf:params:oauth:grant-type:jwt-bearer"),
-            ("assertion", &signed),
-        ]))
-        .await;
+            ("assertion", &assertion),
+        ]);
+        return request_token(request).await;
     }
 
     let host =
         non_empty_env("GCE_METADATA_HOST").unwrap_or_else(|| "metadata.google.internal".to_owned());
     let url = format!("http://{host}/computeMetadata/v1/instance/service-accounts/default/token");
-    request_token(
-        build_http_client(&url)?
-            .get(url)
-            .header("Metadata-Flavor", "Google")
-            .query(&[("scopes", CLOUD_SQL_SCOPE)]),
-    )
-    .await
+    let client = build_http_client(&url)?;
+    let request =
+        client.get(url).header("Metadata-Flavor", "Google").query(&[("scopes", CLOUD_SQL_SCOPE)]);
+    request_token(request).await
 }
 
 /// Gets a token with a workload identity or a client secret, or else with the machine's managed identity.
@@ -104,22 +102,21 @@ pub(super) async fn fetch_azure_token() -> StoreAnswer {
         _ => AZURE_RESOURCE,
     };
 
-    let mut fields = Vec::from_iter(non_empty_env("AZURE_CLIENT_ID").map(|it| ("client_id", it)));
-    match (non_empty_env("AZURE_FEDERATED_TOKEN_FILE"), non_empty_env("AZURE_CLIENT_SECRET")) {
-        (Some(file), _) => fields.extend([
-            ("client_assertion", read_credential_file(&file).await?.trim().to_owned()),
-            (
-                "client_assertion_type",
-                "urn:ietf:params:oauth:client-assertion-type:jwt-bearer".to_owned(),
-            ),
-        ]),
-        (None, Some(secret)) => fields.push(("client_secret", secret)),
-        (None, None) => {
-            return request_token(
-                managed_identity_request()?.query(&fields).query(&[("resource", resource)]),
-            )
-            .await;
-        }
+    let mut fields = Vec::new();
+    if let Some(client_id) = non_empty_env("AZURE_CLIENT_ID") {
+        fields.push(("client_id", client_id));
+    }
+
+    if let Some(file) = non_empty_env("AZURE_FEDERATED_TOKEN_FILE") {
+        let assertion = read_credential_file(&file).await?;
+        let assertion_type = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
+        fields.push(("client_assertion", assertion.trim().to_owned()));
+        fields.push(("client_assertion_type", assertion_type.to_owned()));
+    } else if let Some(secret) = non_empty_env("AZURE_CLIENT_SECRET") {
+        fields.push(("client_secret", secret));
+    } else {
+        let request = managed_identity_request()?.query(&fields).query(&[("resource", resource)]);
+        return request_token(request).await;
     }
 
     let tenant = non_empty_env("AZURE_TENANT_ID").ok_or_else(|| {
@@ -130,7 +127,8 @@ pub(super) async fn fetch_azure_token() -> StoreAnswer {
         ("scope", format!("{resource}/.default")),
     ]);
     let url = format!("{authority}/{tenant}/oauth2/v2.0/token");
-    request_token(build_http_client(&url)?.post(url).form(&fields)).await
+    let client = build_http_client(&url)?;
+    request_token(client.post(url).form(&fields)).await
 }
 
 /// Starts a request to the identity endpoint of App Service and Container Apps, or else to that of a virtual machine.

@@ -63,8 +63,9 @@ impl CredentialAllowList {
     /// Checks a database's credential and all of its servers.
     pub(super) fn check_database(&self, database: &Database) -> Result<(), String> {
         let is_listed = |name: &str| {
-            self.sources.iter().any(|it| {
-                it.strip_suffix('*').map_or(it == name, |prefix| name.starts_with(prefix))
+            self.sources.iter().any(|source| match source.strip_suffix('*') {
+                Some(prefix) => name.starts_with(prefix),
+                None => source == name,
             })
         };
 
@@ -76,23 +77,19 @@ impl CredentialAllowList {
             }
             None | Some(_) => {}
         }
-        missing.extend(
-            database
-                .servers()
-                .map_err(|error| error.to_string())?
-                .iter()
-                .filter(|it| !self.has_host(it))
-                .map(|it| format!("\"{it}\" to credential_hosts")),
-        );
+
+        let servers = database.servers().map_err(|error| error.to_string())?;
+        for server in &servers {
+            if !self.has_host(server) {
+                missing.push(format!("\"{server}\" to credential_hosts"));
+            }
+        }
 
         if missing.is_empty() {
-            Ok(())
-        } else {
-            Err(format!(
-                "if it should, add {} in edge.toml, and restart the edge",
-                missing.join(" and ")
-            ))
+            return Ok(());
         }
+        let additions = missing.join(" and ");
+        Err(format!("if it should, add {additions} in edge.toml, and restart the edge"))
     }
 
     fn has_host(&self, server: &ServerAddress) -> bool {

@@ -158,7 +158,9 @@ impl AwsIdentity {
             ("x-amz-date", &signer.time),
             ("x-amz-target", "secretsmanager.GetSecretValue"),
         ]);
-        headers.extend(keys.token.as_deref().map(|it| ("x-amz-security-token", it)));
+        if let Some(token) = keys.token.as_deref() {
+            headers.insert("x-amz-security-token", token);
+        }
         let body = json!({ "SecretId": id, "VersionStage": stage }).to_string();
         let (names, signature) = signer.sign("POST", "", &headers, &body);
         let authorization = format!(
@@ -166,12 +168,12 @@ impl AwsIdentity {
             signer.key_id_with_scope()
         );
 
-        let request = store::build_http_client(url.as_str())?
-            .post(url.clone())
-            .header("authorization", authorization)
-            .body(body);
-        let request =
-            headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
+        let client = store::build_http_client(url.as_str())?;
+        let mut request =
+            client.post(url.clone()).header("authorization", authorization).body(body);
+        for (name, value) in headers {
+            request = request.header(name, value);
+        }
         let (status, answer) = store::fetch_json(request).await?;
 
         let secret = if status.is_success() { answer["SecretString"].as_str() } else { None };
@@ -183,7 +185,7 @@ impl AwsIdentity {
         let fields: Value = serde_json::from_str(text).unwrap_or_default();
         let password = fields["password"]
             .as_str()
-            .filter(|it| !it.is_empty())
+            .filter(|password| !password.is_empty())
             .ok_or_else(|| StoreError::Unavailable("has no `password` field".to_owned()))?;
         Ok((StoredLogin::new(fields["username"].as_str(), password), SecretLifetime::Unlimited))
     }

@@ -243,31 +243,30 @@ impl UsedCredentials {
 
     async fn fetch_untried_credential(&self, target: ConnectTarget<'_>) -> Option<StoredLogin> {
         let ConnectTarget { database: Database { credential, .. }, credentials } = target;
-        let reads = match credential {
+        let read_count = match credential {
             CredentialRef::Cloud(CloudCredential::RdsIam(_)) => 0,
             CredentialRef::Cloud(CloudCredential::CloudSql | CloudCredential::Azure) => {
-                usize::from(self.rejected.len() == 1)
+                if self.rejected.len() == 1 { 1 } else { 0 }
             }
             other if other.is_rotated_automatically() => ROTATION_PAUSES_MS.len(),
             _ => 1,
         };
-        for pause in ROTATION_PAUSES_MS.into_iter().take(reads) {
+
+        for pause in ROTATION_PAUSES_MS.into_iter().take(read_count) {
             tokio::time::sleep(Duration::from_millis(pause)).await;
-            let is_new = |it: &StoredLogin| !self.rejected.contains(it);
-            let mut found = Some(read_stored_credential(target, true).await.ok()?).filter(is_new);
-            if let (None, CredentialRef::Cloud(CloudCredential::AwsSecret(id))) =
-                (&found, credential)
-            {
-                let pending = credentials.aws.fetch_secret(id, aws::PENDING_VERSION_STAGE).boxed();
-                found = credentials
-                    .cloud_cache
-                    .get_or_fetch(&format!("{id} (pending)"), true, pending)
-                    .await
-                    .ok()
-                    .filter(is_new);
+            let current = read_stored_credential(target, true).await.ok()?;
+            if !self.rejected.contains(&current) {
+                return Some(current);
             }
-            if found.is_some() {
-                return found;
+
+            let CredentialRef::Cloud(CloudCredential::AwsSecret(id)) = credential else { continue };
+            let cache_key = format!("{id} (pending)");
+            let fetch = credentials.aws.fetch_secret(id, aws::PENDING_VERSION_STAGE).boxed();
+            let pending = credentials.cloud_cache.get_or_fetch(&cache_key, true, fetch).await;
+            if let Ok(pending) = pending
+                && !self.rejected.contains(&pending)
+            {
+                return Some(pending);
             }
         }
         None
@@ -296,9 +295,10 @@ async fn read_stored_credential(
             (format!("file {name}"), read.map(|text| StoredLogin::new(None, text.trim())))
         }
         CredentialRef::Variable(name) => {
-            let read = match name.starts_with(VARIABLE_PREFIX) {
-                true => std::env::var(name).map_err(|_| "is not set, or not UTF-8".to_owned()),
-                false => Err(format!("does not start with {VARIABLE_PREFIX}")),
+            let read = if name.starts_with(VARIABLE_PREFIX) {
+                std::env::var(name).map_err(|_| "is not set, or not UTF-8".to_owned())
+            } else {
+                Err(format!("does not start with {VARIABLE_PREFIX}"))
             };
             (format!("variable {name}"), read.map(|text| StoredLogin::new(None, text.trim())))
         }
@@ -311,24 +311,21 @@ async fn read_stored_credential(
             };
             (format!("the Vault for {reference}"), read)
         }
-        CredentialRef::Cloud(source) => (
-            format!("the source {source}"),
-            credentials.fetch_cloud_login(source, database, again).boxed().await,
-        ),
+        CredentialRef::Cloud(source) => {
+            let read = credentials.fetch_cloud_login(source, database, again).boxed().await;
+            (format!("the source {source}"), read)
+        }
         CredentialRef::None => {
             ("the server asks for one and".to_owned(), Err("the credential is `none`".to_owned()))
         }
     };
-    let missing = |reason| ConnectError::CredentialMissing {
-        role: database.username.clone(),
-        location,
-        reason,
+
+    let reason = match found {
+        Ok(secret) if secret.password.expose().is_empty() => "is empty".to_owned(),
+        Ok(secret) => return Ok(secret),
+        Err(reason) => reason,
     };
-    match found {
-        Ok(secret) if secret.password.expose().is_empty() => Err(missing("is empty".to_owned())),
-        Ok(secret) => Ok(secret),
-        Err(reason) => Err(missing(reason)),
-    }
+    Err(ConnectError::CredentialMissing { role: database.username.clone(), location, reason })
 }
 
 #[cfg(test)]

@@ -81,54 +81,55 @@ impl SecretCache {
     ) -> Result<StoredLogin, String> {
         let asked_at = Instant::now();
         let slot = {
-            let mut all = self.0.lock();
-            if all.len() >= SECRETS_MAX {
-                all.clear();
+            let mut slots = self.0.lock();
+            if slots.len() >= SECRETS_MAX {
+                slots.clear();
             }
-            Arc::clone(all.entry(name.to_owned()).or_default())
+            Arc::clone(slots.entry(name.to_owned()).or_default())
         };
 
         let mut slot = slot.lock().await;
-        let is_fresh = |it: &&CacheEntry| {
-            it.answered_at > asked_at
-                || (!again && it.is_usable() && it.answered_at.elapsed() < it.ttl)
-        };
-        if let Some(entry) = slot.as_ref().filter(is_fresh) {
-            return entry.login.clone();
+        if let Some(entry) = slot.as_ref() {
+            let was_read_meanwhile = entry.answered_at > asked_at;
+            let is_fresh = entry.is_usable() && entry.answered_at.elapsed() < entry.ttl;
+            if was_read_meanwhile || (is_fresh && !again) {
+                return entry.login.clone();
+            }
         }
 
-        let late =
+        let timed_out =
             |_| StoreError::Unavailable(format!("did not answer within {RESPONSE_WAIT_MAX:?}"));
-        let answer = tokio::time::timeout(RESPONSE_WAIT_MAX, read).await.map_err(late).flatten();
+        let answer =
+            tokio::time::timeout(RESPONSE_WAIT_MAX, read).await.map_err(timed_out).flatten();
         let ttl = if let Ok((_, SecretLifetime::Rotates(after))) = answer {
             after.min(SECRET_CACHE_TTL)
         } else {
             SECRET_CACHE_TTL
         };
 
-        let (login, expires_at) = match (answer, slot.take().filter(CacheEntry::is_usable)) {
+        let usable_entry = slot.take().filter(CacheEntry::is_usable);
+        let (login, expires_at) = match (answer, usable_entry) {
             (Ok((login, SecretLifetime::Expires(after))), _) => {
                 (Ok(login), asked_at.checked_add(after))
             }
             (Ok((login, SecretLifetime::Unlimited | SecretLifetime::Rotates(_))), _) => {
                 (Ok(login), None)
             }
-            (Err(StoreError::Unavailable(reason)), Some(last)) => {
+            (Err(StoreError::Unavailable(reason)), Some(cached)) => {
                 tracing::warn!(
                     secret = name,
                     reason,
                     "the secret store is unavailable; using the cached secret"
                 );
-                (last.login, last.expires_at)
+                (cached.login, cached.expires_at)
             }
             (Err(StoreError::Unavailable(reason) | StoreError::Refused(reason)), _) => {
                 (Err(reason), None)
             }
         };
 
-        slot.insert(CacheEntry { login, answered_at: Instant::now(), ttl, expires_at })
-            .login
-            .clone()
+        let entry = slot.insert(CacheEntry { login, answered_at: Instant::now(), ttl, expires_at });
+        entry.login.clone()
     }
 }
 

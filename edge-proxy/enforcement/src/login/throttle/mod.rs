@@ -167,25 +167,28 @@ impl LoginThrottle {
         address: IpAddr,
         now: Timestamp,
     ) -> LoginVerdict {
-        let [of_name, of_network, everywhere] = self.counter_keys(name, address);
-        let above = |key, most| {
-            self.failures.get(key, now).filter(|(number, _)| *number >= most).map(|(_, left)| left)
+        let [name_and_network_key, network_key, name_key] = self.counter_keys(name, address);
+        let remaining_block = |key, failures_max| {
+            let (failures, time_left) = self.failures.get(key, now)?;
+            (failures >= failures_max).then_some(time_left)
         };
 
-        if let Some(left) = above(of_name, FAILURES_PER_USER_AND_NETWORK_MAX) {
-            return LoginVerdict::Refuse(left);
+        if let Some(time_left) =
+            remaining_block(name_and_network_key, FAILURES_PER_USER_AND_NETWORK_MAX)
+        {
+            return LoginVerdict::Refuse(time_left);
         }
-        if self.successes.get(of_name, now).is_some() {
+        let has_logged_in_from_here = self.successes.get(name_and_network_key, now).is_some();
+        if has_logged_in_from_here {
             return LoginVerdict::Go;
         }
-        if let Some(left) = above(of_network, FAILURES_PER_NETWORK_MAX) {
-            return LoginVerdict::RefuseIfWrong(left);
+        if let Some(time_left) = remaining_block(network_key, FAILURES_PER_NETWORK_MAX) {
+            return LoginVerdict::RefuseIfWrong(time_left);
         }
-
-        match above(everywhere, FAILURES_PER_USER_MAX) {
-            Some(_) => LoginVerdict::Wait(THROTTLE_DELAY),
-            None => LoginVerdict::Go,
+        if remaining_block(name_key, FAILURES_PER_USER_MAX).is_some() {
+            return LoginVerdict::Wait(THROTTLE_DELAY);
         }
+        LoginVerdict::Go
     }
 
     /// Records a failed login.

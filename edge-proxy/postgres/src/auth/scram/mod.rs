@@ -185,16 +185,13 @@ impl ExpectClientFirst {
         mechanism: &str,
         message: &[u8],
     ) -> Result<(ExpectClientFinal, String), DiagnosticMessage> {
-        let Self { salt, channel_binding, nonce } = self;
+        let Self { salt, channel_binding, nonce: server_nonce } = self;
         let end_point = match (mechanism, &channel_binding) {
             (SCRAM, _) => None,
             (SCRAM_PLUS, ChannelBindingData::EndPoint(hash)) => Some(hash.as_slice()),
             _ => {
-                return Err(fatal_error(
-                    sqlstate::PROTOCOL_VIOLATION,
-                    "client selected an invalid SASL authentication mechanism",
-                    "",
-                ));
+                let reason = "client selected an invalid SASL authentication mechanism";
+                return Err(fatal_error(sqlstate::PROTOCOL_VIOLATION, reason, ""));
             }
         };
 
@@ -203,34 +200,33 @@ impl ExpectClientFirst {
         check_channel_binding_flag(header, end_point.is_some(), &channel_binding)?;
 
         let mut attributes = bare.split(',');
-        match attributes.next() {
-            Some(first) if first.starts_with("m=") => {
-                return Err(fatal_error(
-                    sqlstate::NOT_SUPPORTED,
-                    "client requires an unsupported SCRAM extension",
-                    "",
-                ));
-            }
-            Some(first) if first.starts_with("n=") => {}
-            _ => return Err(malformed_error("Attribute expected, but another one was found.")),
+        let first = attributes.next().unwrap_or_default();
+        if first.starts_with("m=") {
+            let reason = "client requires an unsupported SCRAM extension";
+            return Err(fatal_error(sqlstate::NOT_SUPPORTED, reason, ""));
+        }
+        if !first.starts_with("n=") {
+            return Err(malformed_error("Attribute expected, but another one was found."));
         }
 
-        let clients = attributes.next().and_then(|second| second.strip_prefix("r="));
-        let clients = clients.filter(|nonce| is_printable_nonce(nonce));
-        let clients =
-            clients.ok_or_else(|| malformed_error("The nonce is missing or not printable."))?;
+        let second = attributes.next().unwrap_or_default();
+        let client_nonce = match second.strip_prefix("r=") {
+            Some(nonce) if is_printable_nonce(nonce) => nonce,
+            _ => return Err(malformed_error("The nonce is missing or not printable.")),
+        };
         if !attributes.all(is_extension_attribute) {
             return Err(malformed_error("Malformed attribute after the nonce."));
         }
 
-        let nonce = format!("{clients}{nonce}");
+        let nonce = format!("{client_nonce}{server_nonce}");
         let salt = STANDARD.encode(salt);
-        let answer = format!("r={nonce},s={salt},i={ITERATIONS}");
+        let server_first = format!("r={nonce},s={salt},i={ITERATIONS}");
 
-        let expected_binding = [header.as_bytes(), end_point.unwrap_or_default()].concat();
-        let auth_message_prefix = format!("{bare},{answer}");
-        let expected_binding = STANDARD.encode(expected_binding);
-        Ok((ExpectClientFinal { expected_binding, nonce, auth_message_prefix }, answer))
+        let binding_data = [header.as_bytes(), end_point.unwrap_or_default()].concat();
+        let expected_binding = STANDARD.encode(binding_data);
+        let auth_message_prefix = format!("{bare},{server_first}");
+        let next_state = ExpectClientFinal { expected_binding, nonce, auth_message_prefix };
+        Ok((next_state, server_first))
     }
 }
 

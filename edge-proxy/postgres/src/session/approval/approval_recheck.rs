@@ -63,7 +63,8 @@ impl<G: Gate> Session<G> {
         protocol: ProtocolKind,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<(), String>> {
-        match std::mem::take(seal) {
+        let state = std::mem::take(seal);
+        match state {
             RecheckState::Open => {
                 let Some(texts) = self.gate.locking_statements(decision) else {
                     return Some(Ok(()));
@@ -73,22 +74,22 @@ impl<G: Gate> Session<G> {
                     return None;
                 }
 
-                let planned =
+                let has_locks =
                     protocol == ProtocolKind::Execute && resolves_names_at_bind(&decision.facts);
                 let Some(permit) = PreparePermit::new(decision) else {
                     return Some(Err("policy now refuses the statement".to_owned()));
                 };
-
-                if !planned
-                    && self.freshness.lock_objects_by_preparing(
+                if !has_locks {
+                    let awaits_replies = self.freshness.lock_objects_by_preparing(
                         permit,
                         &texts,
                         &mut self.protocol,
                         cx,
-                    )
-                {
-                    *seal = RecheckState::Locking;
-                    return None;
+                    );
+                    if awaits_replies {
+                        *seal = RecheckState::Locking;
+                        return None;
+                    }
                 }
             }
             RecheckState::Locking => {
@@ -98,11 +99,13 @@ impl<G: Gate> Session<G> {
                 }
             }
             RecheckState::Reading => {
-                let reads = self.freshness.stale.awaiting_reload || self.freshness.probe.is_some();
-                if reads
-                    || (self.freshness.stale.catalog
-                        && self.refresh_names_and_catalog(None, cx) == DecisionReadiness::Wait)
-                {
+                let mut is_reading =
+                    self.freshness.stale.awaiting_reload || self.freshness.probe.is_some();
+                if !is_reading && self.freshness.stale.catalog {
+                    let readiness = self.refresh_names_and_catalog(None, cx);
+                    is_reading = readiness == DecisionReadiness::Wait;
+                }
+                if is_reading {
                     *seal = RecheckState::Reading;
                     return None;
                 }
@@ -119,7 +122,8 @@ impl<G: Gate> Session<G> {
 
         // All locks have been taken, so the catalog can be read.
         *seal = RecheckState::Reading;
-        if self.freshness.reload_catalog(cx) == CatalogReload::NeedsProbe {
+        let reload = self.freshness.reload_catalog(cx);
+        if reload == CatalogReload::NeedsProbe {
             let _ = self.refresh_names_and_catalog(None, cx);
         }
         None
@@ -187,29 +191,32 @@ impl FreshnessTracker {
         protocol: &mut ProtocolState,
         cx: &mut StepContext<'_>,
     ) -> bool {
-        let utf8 = protocol.server_reads_utf8();
-        let readable = |text: &String| match utf8 || text.is_ascii() {
-            true => Some(text.clone()),
-            false => writ_postgres::to_ascii_sql(text),
-        };
-        let texts: Vec<String> = texts.iter().filter_map(readable).collect();
-        if texts.is_empty() {
+        let reads_utf8 = protocol.server_reads_utf8();
+        let mut readable_texts = Vec::new();
+        for text in texts {
+            if reads_utf8 || text.is_ascii() {
+                readable_texts.push(text.clone());
+            } else if let Some(ascii) = writ_postgres::to_ascii_sql(text) {
+                readable_texts.push(ascii);
+            }
+        }
+        if readable_texts.is_empty() {
             return false;
         }
 
         let out = cx.out.prepare_buffer(permit);
-        for text in &texts {
+        for text in &readable_texts {
             write::parse_frame(PROBE_STATEMENT_NAME, text.as_bytes(), &[], out);
             write::close_frame(b'S', PROBE_STATEMENT_NAME, out);
         }
         // Use Flush, because Sync would end an implicit transaction.
         write::empty_frame(b'H', out);
 
-        let replies = 2 * texts.len();
-        protocol
-            .replies
-            .pending
-            .extend((1..=replies).map(|at| PendingReply::Own { last: at == replies }));
+        // Each Parse and each Close has a reply.
+        let reply_count = 2 * readable_texts.len();
+        let replies =
+            (1..=reply_count).map(|number| PendingReply::Own { last: number == reply_count });
+        protocol.replies.pending.extend(replies);
         self.probe = Some(Probe::for_locks());
         true
     }

@@ -129,7 +129,17 @@ impl ChangeTracker {
 /// Returns true if a statement may leave row or relation locks that block other sessions.
 fn may_hold_blocking_locks(facts: &StatementFacts) -> bool {
     use StatementKind as K;
-    let stops = |kind: &K| {
+    if facts.session.contains(&SessionEffect::RowLocks) || facts.rows.upserts {
+        return true;
+    }
+
+    let writes_only_temporary_tables = !facts.writes.is_empty()
+        && facts.writes.iter().all(|write| write.schema.starts_with("pg_temp"));
+    if writes_only_temporary_tables {
+        return false;
+    }
+
+    let has_blocking_kind = facts.kinds.iter().any(|kind| {
         matches!(
             kind,
             K::Update
@@ -145,21 +155,19 @@ fn may_hold_blocking_locks(facts: &StatementFacts) -> bool {
                 | K::Call
                 | K::Unknown
         )
-    };
+    });
 
     // Creating an object that references existing relations, such as a foreign key, locks those
     // relations.
-    let on_others = facts.kinds.contains(&K::Create)
+    let is_standalone_table =
+        facts.reads.is_empty() && facts.ddl.kinds.iter().all(|kind| kind == "table");
+    let locks_referenced_relations = facts.kinds.contains(&K::Create)
         && !facts.kinds.contains(&K::Select)
-        && !(facts.reads.is_empty() && facts.ddl.kinds.iter().all(|kind| kind == "table"));
+        && !is_standalone_table;
 
-    let advises = |name: &String| name.starts_with("pg_catalog.pg_advisory");
-    let is_temporary = |name: &str| name.starts_with("pg_temp");
-    let of_its_own =
-        !facts.writes.is_empty() && facts.writes.iter().all(|write| is_temporary(&write.schema));
-
-    let stops = facts.kinds.iter().any(stops) || on_others || facts.functions.iter().any(advises);
-    facts.session.contains(&SessionEffect::RowLocks) || facts.rows.upserts || (stops && !of_its_own)
+    let takes_advisory_lock =
+        facts.functions.iter().any(|name| name.starts_with("pg_catalog.pg_advisory"));
+    has_blocking_kind || locks_referenced_relations || takes_advisory_lock
 }
 
 impl<G: Gate> Session<G> {

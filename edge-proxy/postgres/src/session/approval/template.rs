@@ -62,48 +62,46 @@ pub(crate) fn evaluate_proposed_template(
     now: Timestamp,
     enforcer: &PostgresEnforcer,
 ) -> Result<RequestContent, DiagnosticMessage> {
-    let refused =
-        |what: String, next: &str| DiagnosticMessage::error(sqlstate::REFUSED, what, next);
     let invalid = |why: String| {
-        refused(format!("invalid template: {why}"), "correct the file, and propose it again")
+        let reason = format!("invalid template: {why}");
+        DiagnosticMessage::error(
+            sqlstate::REFUSED,
+            reason,
+            "correct the file, and propose it again",
+        )
     };
     if enforcer.recorder.profile().principal.kind() == PrincipalKind::Agent {
-        return Err(refused(
-            "an agent cannot propose a template".to_owned(),
+        let reason = "an agent cannot propose a template";
+        return Err(DiagnosticMessage::error(
+            sqlstate::REFUSED,
+            reason,
             "ask the person you act for",
         ));
     }
+
     let TemplateProposal { sql, mut template } =
         serde_json::from_str(json).map_err(|error| invalid(error.to_string()))?;
     let shown = approver_view(sql.as_bytes(), &[], BindParameters::default(), false);
-    shown.too_long_refusal().map_or(Ok(()), Err)?;
+    if let Some(refusal) = shown.too_long_refusal() {
+        return Err(refusal);
+    }
     template.validate().map_err(|error| invalid(error.to_string()))?;
+
     let decision = gate.decide(sql.as_bytes(), now);
     let (terms, rules) = match &decision.policy.verdict {
         Verdict::Deny(denial) => {
-            return Err(refused(
-                format!("the template's statement would be refused: {}", denial.reason),
-                &denial.next_step,
-            ));
+            let reason = format!("the template's statement would be refused: {}", denial.reason);
+            return Err(DiagnosticMessage::error(sqlstate::REFUSED, reason, &denial.next_step));
         }
         Verdict::Hold(terms) if terms.quorum > 0 => {
-            (terms.clone(), decision.policy.rules.iter().map(ToString::to_string).collect())
+            let rules = decision.policy.rules.iter().map(ToString::to_string).collect();
+            (terms.clone(), rules)
         }
         Verdict::Hold(_) | Verdict::Allow => {
-            let approvers = DEFAULT_APPROVERS.parse().into_iter().collect();
-            let reason = "every template needs an approval".to_owned();
-            (
-                HoldTerms {
-                    approvers,
-                    quorum: 1,
-                    expires: LATER_RUN_PERIOD,
-                    reason,
-                    ..HoldTerms::default()
-                },
-                vec![DEFAULT_RULE.to_owned()],
-            )
+            (default_template_terms(), vec![DEFAULT_RULE.to_owned()])
         }
     };
+
     if !can_be_template(&decision.facts) {
         let why = "its SQL must be one query or row change that Writ can fully analyze, and must not use session settings";
         return Err(invalid(why.to_owned()));
@@ -122,4 +120,15 @@ pub(crate) fn evaluate_proposed_template(
         rules,
         approver_view: shown,
     })
+}
+
+/// Returns the terms for a template whose statement needs no approver by itself.
+fn default_template_terms() -> HoldTerms {
+    HoldTerms {
+        approvers: DEFAULT_APPROVERS.parse().into_iter().collect(),
+        quorum: 1,
+        expires: LATER_RUN_PERIOD,
+        reason: "every template needs an approval".to_owned(),
+        ..HoldTerms::default()
+    }
 }

@@ -219,19 +219,21 @@ impl<G: Gate> Session<G> {
         freshness.ddl_race.note_reply_forwarded();
         freshness.ddl_race.catalog_checked = true;
 
-        let running = |pending: &PendingReply| match pending {
+        let running_decision = |pending: &PendingReply| match pending {
             PendingReply::Query(run) | PendingReply::Execute(run) if run.refusal.is_none() => {
                 Some(Arc::clone(&run.decision))
             }
             _ => None,
         };
-        let running: Vec<_> = protocol.replies.pending.iter().filter_map(running).collect();
+        let running: Vec<_> =
+            protocol.replies.pending.iter().filter_map(running_decision).collect();
 
         // Uncommitted DDL is only in the session-local catalog, which cannot be read now. Compare
         // other sessions' definitions in the shared catalog instead. Such a session runs one
         // statement at a time.
-        let defines = freshness.stale.catalog_in_transaction;
-        let earlier_digest = defines.then(|| dependency_digest(gate, &running));
+        let has_uncommitted_ddl = freshness.stale.catalog_in_transaction;
+        let earlier_digest =
+            if has_uncommitted_ddl { Some(dependency_digest(gate, &running)) } else { None };
 
         // E10: a revocation ends the session only after the answer to a change that may have committed.
         if let Err(error) = gate.refresh(cx.now) {
@@ -253,17 +255,17 @@ impl<G: Gate> Session<G> {
             return true;
         }
 
-        let unread = std::mem::take(&mut freshness.ddl_race.check_failed);
-        let stands = !unread
+        let has_check_failed = std::mem::take(&mut freshness.ddl_race.check_failed);
+        let is_valid = !has_check_failed
             && is_result_valid(gate, input, &running, earlier_digest, &protocol.prepared, cx);
         freshness.ddl_race.config_refreshed = false;
 
-        if !stands && commits_without_returning_rows(protocol, &running, enforcer) {
+        if !is_valid && commits_without_returning_rows(protocol, &running, enforcer) {
             // E10: an error could not undo the change, whose effect the client can read anyway.
             freshness.ddl_race.has_lost_race = true;
-        } else if !stands {
-            let alone = running.len() == 1;
-            match protocol.send_race_error(alone, &mut freshness.ddl_race, &enforcer.usage, cx) {
+        } else if !is_valid {
+            let is_alone = running.len() == 1;
+            match protocol.send_race_error(is_alone, &mut freshness.ddl_race, &enforcer.usage, cx) {
                 RaceReport::Done => {}
                 RaceReport::Cancel(error) => protocol.replies.cancel_over_limit(
                     &CutoffReason::Engine(error),
@@ -290,42 +292,45 @@ impl ProtocolState {
         usage: &PostgresUsage,
         cx: &mut StepContext<'_>,
     ) -> RaceReport {
-        let lasts = |pending: &PendingReply| {
-            pending
-                .running_statement()
-                .is_some_and(|run| may_leave_state_after_rollback(&run.decision))
-        };
-        let lasts = self.replies.pending.iter().any(lasts);
-
-        if usage.meter.is_some()
-            && !lasts
-            && let Some(run) = self.replies.pending.iter().find_map(PendingReply::running_statement)
-        {
-            let error =
-                ddl_race_error(&run.decision, !is_multi_statement_ending_tx(&run.decision.facts));
-            return RaceReport::Cancel(Box::new(error));
-        }
-
-        let begins =
-            |it: &StatementFacts| it.kinds.contains(&StatementKind::Transaction) && it.may_write();
-        let begins = self
+        let may_leave_state = self
             .replies
             .pending
             .iter()
             .filter_map(PendingReply::running_statement)
-            .any(|run| begins(&run.decision.facts));
-        let alone = alone && !begins && !self.replies.series.has_written;
-        if !alone || lasts || self.replies.transaction == TransactionStatus::Open {
+            .any(|run| may_leave_state_after_rollback(&run.decision));
+
+        if usage.meter.is_some()
+            && !may_leave_state
+            && let Some(run) = self.replies.pending.iter().find_map(PendingReply::running_statement)
+        {
+            let may_end_transaction = is_multi_statement_ending_tx(&run.decision.facts);
+            let error = ddl_race_error(&run.decision, !may_end_transaction);
+            return RaceReport::Cancel(Box::new(error));
+        }
+
+        let writes_with_transaction_control = self
+            .replies
+            .pending
+            .iter()
+            .filter_map(PendingReply::running_statement)
+            .map(|run| &run.decision.facts)
+            .any(|facts| facts.kinds.contains(&StatementKind::Transaction) && facts.may_write());
+        let is_self_contained =
+            alone && !writes_with_transaction_control && !self.replies.series.has_written;
+        if !is_self_contained
+            || may_leave_state
+            || self.replies.transaction == TransactionStatus::Open
+        {
             // End the session: the client could not tell which statements ran, or the session keeps
             // their effects, such as row locks.
             return RaceReport::End(end_on_ddl_race());
         }
 
-        let front = self.replies.pending.iter_mut().find_map(|pending| match pending {
+        let first_statement = self.replies.pending.iter_mut().find_map(|pending| match pending {
             PendingReply::Query(run) | PendingReply::Execute(run) => Some(run),
             _ => None,
         });
-        let Some(run) = front else { return RaceReport::Done };
+        let Some(run) = first_statement else { return RaceReport::Done };
 
         let message = ddl_race_error(&run.decision, false);
         cx.out.send_diagnostic(&message, self.charset, b'E');
@@ -402,14 +407,13 @@ impl FreshnessTracker {
             ReplyHandling::Pass => {}
         }
 
-        let running = |pending: &PendingReply| match pending {
+        let has_running_statement = replies.pending.iter().any(|pending| match pending {
             PendingReply::Query(run) | PendingReply::Execute(run) => run.refusal.is_none(),
             _ => false,
-        };
-        let runs = replies.pending.iter().any(running);
+        });
 
         let waited = self.ddl_race.verified_at.elapsed(cx.now);
-        let worth = waited > FAST_REPLY_THRESHOLD
+        let is_check_cheap = waited > FAST_REPLY_THRESHOLD
             && waited.0 >= gate.catalog_check_time().0.saturating_mul(REPLY_TO_CHECK_TIME_RATIO);
         // Exclude the time spent on checks, or every statement in a long series would wait for one.
         let looks_names_up = self.ddl_race.at_result_start || self.ddl_race.resolves_late;
@@ -419,20 +423,21 @@ impl FreshnessTracker {
         let definitions = self.ddl_race.catalog_freshness(gate);
         // Check only at the start of a result, so that long-running DDL does not cause constant
         // checks.
-        let unsettled = self.ddl_race.at_result_start
+        let is_catalog_unsettled = self.ddl_race.at_result_start
             && matches!(definitions, CatalogFreshness::Changing | CatalogFreshness::Changed);
-        let replaced = self.ddl_race.config_refreshed || definitions == CatalogFreshness::Replaced;
+        let is_catalog_replaced =
+            self.ddl_race.config_refreshed || definitions == CatalogFreshness::Replaced;
 
-        if !runs || !gate.has_masked_data() {
+        if !has_running_statement || !gate.has_masked_data() {
             self.ddl_race.note_reply_forwarded();
             return Withholding::No;
         }
 
-        if worth || is_slow || unsettled {
+        if is_check_cheap || is_slow || is_catalog_unsettled {
             self.start_catalog_check(cx);
             return Withholding::Yes;
         }
-        if replaced {
+        if is_catalog_replaced {
             // The catalog is current, but the statement may have been decided against an older one.
             return Withholding::IfOutdated;
         }
@@ -543,19 +548,19 @@ fn is_decision_unchanged(
 ) -> bool {
     let texts = statements_run_by(prepared, decision);
     let names = Arc::clone(gate.names());
-    texts.iter().all(|before| {
-        let now = gate.decide_with_names(before, &names, cx.now);
-        match now.policy.verdict {
+    texts.iter().all(|original| {
+        let fresh = gate.decide_with_names(original, &names, cx.now);
+        match fresh.policy.verdict {
             // Rules may depend on the time, so a denial alone does not prove a race.
             Verdict::Deny(_) => {
-                now.facts == before.facts && now.touched_columns == before.touched_columns
+                fresh.facts == original.facts && fresh.touched_columns == original.touched_columns
             }
             Verdict::Allow | Verdict::Hold(_) => {
                 // The classifier can find a column harmless at any time, which needs no retry.
-                let is_screened_enough = now.screening.as_deref().is_none_or(|needed| {
-                    before.screening.as_deref().is_some_and(|applied| applied.includes(needed))
+                let is_screened_enough = fresh.screening.as_deref().is_none_or(|needed| {
+                    original.screening.as_deref().is_some_and(|applied| applied.includes(needed))
                 });
-                is_screened_enough && now.sql_to_send() == before.sql_to_send()
+                is_screened_enough && fresh.sql_to_send() == original.sql_to_send()
             }
         }
     })
@@ -579,26 +584,33 @@ fn commits_without_returning_rows(
     running: &[Arc<PostgresDecision>],
     enforcer: &PostgresEnforcer,
 ) -> bool {
-    let ends = |it: &Arc<PostgresDecision>| {
-        it.facts.session.contains(&writ_model::facts::SessionEffect::TransactionEnd)
-    };
+    let ends_transaction = running.iter().any(|decision| {
+        decision.facts.session.contains(&writ_model::facts::SessionEffect::TransactionEnd)
+    });
+    let may_write = running.iter().any(|decision| decision.facts.may_write());
 
-    let is_limited = |it: &Arc<PostgresDecision>| {
-        it.policy.limits.rows_affected_max.is_some() || enforcer.has_approved_row_limit(it)
+    let has_row_limit = |decision: &Arc<PostgresDecision>| {
+        decision.policy.limits.rows_affected_max.is_some()
+            || enforcer.has_approved_row_limit(decision)
     };
     let can_undo = protocol.replies.transaction == TransactionStatus::Open
-        || (enforcer.usage.meter.is_some() && running.iter().any(is_limited));
+        || (enforcer.usage.meter.is_some() && running.iter().any(has_row_limit));
 
-    let is_silent = |it: &Arc<PostgresDecision>| {
-        !may_leave_state_after_rollback(it)
-            && !writ_postgres::may_return_rows(&String::from_utf8_lossy(&it.text))
-    };
+    let commits = ends_transaction || (may_write && !can_undo);
+    if !commits {
+        return false;
+    }
 
-    (running.iter().any(ends) || (!can_undo && running.iter().any(|it| it.facts.may_write())))
-        && running
-            .iter()
-            .flat_map(|it| statements_run_by(&protocol.prepared, it))
-            .all(|it| is_silent(&it))
+    for decision in running {
+        for statement in statements_run_by(&protocol.prepared, decision) {
+            if may_leave_state_after_rollback(&statement)
+                || writ_postgres::may_return_rows(&String::from_utf8_lossy(&statement.text))
+            {
+                return false;
+            }
+        }
+    }
+    true
 }
 
 /// Returns true for approved DDL whose objects stay locked until its last result.

@@ -196,17 +196,22 @@ fn send_probe(
     let out = cx.out.control_buffer();
     // A failed probe leaves its statement and portal open, because the server skipped its
     // Closes.
-    let left = freshness.probes_cancelled > 0;
-    if left {
+    let must_close_failed_probe = freshness.probes_cancelled > 0;
+    if must_close_failed_probe {
         write::close_frame(b'P', PROBE_STATEMENT_NAME, out);
         write::close_frame(b'S', PROBE_STATEMENT_NAME, out);
     }
 
-    texts.iter().for_each(|text| encode_probe_messages(PROBE_STATEMENT_NAME, text, out));
+    for text in texts {
+        encode_probe_messages(PROBE_STATEMENT_NAME, text, out);
+    }
     // In the middle of a series, Sync would end the client's implicit transaction: Flush does not.
-    write::empty_frame(if in_series { b'H' } else { b'S' }, out);
+    let final_tag = if in_series { b'H' } else { b'S' };
+    write::empty_frame(final_tag, out);
 
-    for _ in 1..REPLIES_PER_PROBE_STATEMENT * texts.len() + 2 * usize::from(left) {
+    let close_reply_count = if must_close_failed_probe { 2 } else { 0 };
+    let reply_count = REPLIES_PER_PROBE_STATEMENT * texts.len() + close_reply_count;
+    for _ in 1..reply_count {
         replies.pending.push_back(PendingReply::Own { last: false });
     }
     replies.pending.push_back(PendingReply::Own { last: in_series });
@@ -269,32 +274,30 @@ impl<G: Gate> Session<G> {
             return DecisionReadiness::Yes;
         }
 
-        let own = match freshness.note_changes_of_other_sessions(
-            gate,
-            enforcer,
-            &protocol.replies,
-            cx.now,
-        ) {
-            Ok(own) => own,
+        let noted =
+            freshness.note_changes_of_other_sessions(gate, enforcer, &protocol.replies, cx.now);
+        let is_stale_beyond_temp_code = match noted {
+            Ok(is_stale_beyond_temp_code) => is_stale_beyond_temp_code,
             Err(end) => {
                 self.end(end, cx);
                 return DecisionReadiness::Wait;
             }
         };
 
-        if !(freshness.stale.names || freshness.stale.catalog)
-            || protocol.replies.stays_in_failed_block()
-        {
+        let is_stale = freshness.stale.names || freshness.stale.catalog;
+        if !is_stale || protocol.replies.stays_in_failed_block() {
             // In a failed transaction the server rejects probes, and runs only statements that end
             // it.
             return DecisionReadiness::Yes;
         }
 
         let retained = masking.screening.retained_data();
-        if !retained.is_some_and(|retained| retained.runs_code_at_commit())
-            && text.is_some_and(|text| can_skip_probe(gate, text, own, &protocol.replies, cx))
+        let runs_code_at_commit = retained.is_some_and(|retained| retained.runs_code_at_commit());
+        if !runs_code_at_commit
+            && let Some(text) = text
+            && can_skip_probe(gate, text, is_stale_beyond_temp_code, &protocol.replies, cx)
         {
-            freshness.stale.names &= own;
+            freshness.stale.names &= is_stale_beyond_temp_code;
             return DecisionReadiness::Yes;
         }
 
@@ -381,24 +384,23 @@ impl FreshnessTracker {
     /// did. A late client cancel can hit a probe. A retry is safe outside a transaction, and inside
     /// a block after the savepoint.
     pub(crate) fn schedule_probe_retry(&mut self, code: &[u8], replies: &mut ReplyTracker) -> bool {
-        let to_sync =
+        let awaits_own_sync =
             replies.pending.iter().any(|pending| matches!(pending, PendingReply::OwnSync));
-        if !to_sync {
+        if !awaits_own_sync {
             return false;
         }
         let Some(probe) = self.probe.as_mut() else { return false };
 
-        let idle = replies.transaction == TransactionStatus::Idle;
-        let again = match idle {
-            true => code == CANCELLED_SQLSTATE,
-            false => {
-                probe.has_savepoint()
-                    && (code == CANCELLED_SQLSTATE || CONFLICT_SQLSTATES.contains(&code))
-            }
+        let can_retry = if replies.transaction == TransactionStatus::Idle {
+            code == CANCELLED_SQLSTATE
+        } else {
+            probe.has_savepoint()
+                && (code == CANCELLED_SQLSTATE || CONFLICT_SQLSTATES.contains(&code))
         };
-        if !again || self.probes_cancelled >= PROBE_RETRIES_MAX {
+        if !can_retry || self.probes_cancelled >= PROBE_RETRIES_MAX {
             return false;
         }
+
         probe.needs_retry = true;
         self.probes_cancelled += 1;
         // The server skips the rest of the probe until Sync.
@@ -427,37 +429,38 @@ impl FreshnessTracker {
         enforcer: &PostgresEnforcer,
         cx: &mut StepContext<'_>,
     ) -> Result<(), SessionEnd> {
-        if let Some(probe) = probe.as_ref().filter(|probe| probe.needs_retry) {
+        if let Some(probe) = &probe
+            && probe.needs_retry
+        {
             if probe.has_savepoint() {
                 self.start_probe(ProbeKind::Undo, &mut protocol.replies, enforcer, cx);
             }
             return Ok(());
         }
 
-        let undone = |probe: &Probe| {
-            probe.kind == ProbeKind::Undo && probe.answer_count == probe.statements.len()
-        };
-        if probe.as_ref().is_some_and(undone) {
+        if let Some(probe) = &probe
+            && probe.kind == ProbeKind::Undo
+            && probe.answer_count == probe.statements.len()
+        {
             return Ok(());
         }
 
         self.probes_cancelled = 0;
-        let complete = |probe: &Probe| {
-            let rows = probe.statements.iter().filter(|text| yields_row(text)).count();
-            probe.answer_count == probe.statements.len() && probe.rows.len() == rows
+        let is_answered = |probe: &Probe| {
+            let expected_rows = probe.statements.iter().filter(|text| yields_row(text)).count();
+            probe.answer_count == probe.statements.len()
+                && probe.rows.len() == expected_rows
+                && probe.kind.result_row_index() < expected_rows
         };
-        let answer = probe.filter(complete).and_then(|Probe { kind, mut rows, .. }| {
-            (kind.result_row_index() < rows.len())
-                .then(|| (kind, rows.swap_remove(kind.result_row_index())))
-        });
-        let Some((kind, row)) = answer else {
+        let Some(Probe { kind, mut rows, .. }) = probe.filter(is_answered) else {
             return Err(self.on_probe_failed("the database gave no answer"));
         };
 
-        let taken = frame::read_data_row(&row)
-            .ok_or_else(|| "the answer is malformed".to_owned())
-            .and_then(|columns| self.apply_probe_result(kind, &columns, gate, protocol, cx));
-        if let Err(reason) = taken {
+        let row = rows.swap_remove(kind.result_row_index());
+        let Some(columns) = frame::read_data_row(&row) else {
+            return Err(self.on_probe_failed("the answer is malformed"));
+        };
+        if let Err(reason) = self.apply_probe_result(kind, &columns, gate, protocol, cx) {
             return Err(self.on_probe_failed(&reason));
         }
 

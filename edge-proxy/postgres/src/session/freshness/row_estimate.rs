@@ -50,7 +50,9 @@ impl<G: Gate> Session<G> {
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
         let Session { gate, protocol, freshness, .. } = self;
-        if freshness.estimate.as_ref().is_some_and(|e| matches!(e.state, EstimateState::Awaited)) {
+        if let Some(estimate) = &freshness.estimate
+            && matches!(estimate.state, EstimateState::Awaited)
+        {
             return None;
         }
 
@@ -65,9 +67,10 @@ impl<G: Gate> Session<G> {
                 ));
             }
         }
-        if let Some(reload) =
-            freshness.reload_catalog_to_retry_refusal(text, &decision, &protocol.replies, cx)
-        {
+
+        let reload =
+            freshness.reload_catalog_to_retry_refusal(text, &decision, &protocol.replies, cx);
+        if let Some(reload) = reload {
             if reload == CatalogReload::NeedsProbe {
                 let _ = self.refresh_names_and_catalog(None, cx);
             }
@@ -77,10 +80,10 @@ impl<G: Gate> Session<G> {
         if !gate.needs_estimate(&decision) {
             return Some(decision);
         }
-        if let Some(PlannerEstimate { text: of, requested_at, state: EstimateState::Rows(rows) }) =
-            &freshness.estimate
-            && **of == *text
-            && cx.now.since(*requested_at) <= ESTIMATE_AGE_MAX
+        if let Some(estimate) = &freshness.estimate
+            && let EstimateState::Rows(rows) = &estimate.state
+            && *estimate.text == *text
+            && cx.now.since(estimate.requested_at) <= ESTIMATE_AGE_MAX
         {
             return Some(gate.decide_with_estimate(text, *rows, cx.now));
         }

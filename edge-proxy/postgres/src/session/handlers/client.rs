@@ -107,14 +107,15 @@ impl<G: Gate> Session<G> {
         self.changes.track_statement(decision);
 
         // An opaque statement may change anything (E2).
-        let unknown = !facts.opaque.is_empty();
-        if unknown || facts.session.contains(&SessionEffect::Names) {
+        let is_opaque = !facts.opaque.is_empty();
+        if is_opaque || facts.session.contains(&SessionEffect::Names) {
             self.freshness.stale.invalidate_name_resolution();
         }
-        if unknown || facts.session.contains(&SessionEffect::Definitions) {
+        if is_opaque || facts.session.contains(&SessionEffect::Definitions) {
             self.freshness.stale.invalidate_catalog();
-            let ends = unknown || self.protocol.replies.transaction != TransactionStatus::Open;
-            self.freshness.ddl_race.note_ddl(decision, ends, cx);
+            let may_commit =
+                is_opaque || self.protocol.replies.transaction != TransactionStatus::Open;
+            self.freshness.ddl_race.note_ddl(decision, may_commit, cx);
             if has_temporary_relations(&self.gate) {
                 // The name resolution query also reports the code behind temporary relations.
                 self.freshness.stale.invalidate_name_resolution();
@@ -137,9 +138,10 @@ impl<G: Gate> Session<G> {
             self.protocol.prepared.generation += 1;
         }
         for name in &facts.prepares {
-            let known = self.protocol.prepared.by_sql.entry(name.as_bytes().into()).or_default();
-            if known.len() <= PREPARES_PER_NAME_MAX {
-                known.push(Arc::clone(decision));
+            let definitions =
+                self.protocol.prepared.by_sql.entry(name.as_bytes().into()).or_default();
+            if definitions.len() <= PREPARES_PER_NAME_MAX {
+                definitions.push(Arc::clone(decision));
             }
         }
 
@@ -217,19 +219,21 @@ impl<G: Gate> Session<G> {
         if !matches!(tag, b'X' | b'c' | b'f')
             && lease.must_await_connection(&protocol.replies, enforcer, cx)
         {
-            return self.answer_aborted_wait(tag, whole, cx).then_some(total_len);
+            let is_answered = self.answer_aborted_wait(tag, whole, cx);
+            return if is_answered { Some(total_len) } else { None };
         }
         if protocol.replies.pending.len() >= PENDING_REPLIES_MAX {
             protocol.replies.flush(cx);
             return None;
         }
 
-        let step = self.on_message(tag, whole, cx);
-        if step == MessageOutcome::Taken {
-            self.freshness.reset_per_message_state();
-            self.enforcer.throttle.end_request();
+        let outcome = self.on_message(tag, whole, cx);
+        if outcome != MessageOutcome::Taken {
+            return None;
         }
-        (step == MessageOutcome::Taken).then_some(total_len)
+        self.freshness.reset_per_message_state();
+        self.enforcer.throttle.end_request();
+        Some(total_len)
     }
 
     /// Handles a complete message of a known type.
@@ -261,22 +265,28 @@ impl<G: Gate> Session<G> {
         decision: &Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
     ) -> Option<usize> {
-        let (simple, protocol) = match header.tag {
-            b'Q' | b'F' => (true, ProtocolKind::Simple),
-            b'E' => (false, ProtocolKind::Execute),
-            _ => (false, ProtocolKind::Parse),
+        let is_simple = matches!(header.tag, b'Q' | b'F');
+        let protocol_kind = match header.tag {
+            b'Q' | b'F' => ProtocolKind::Simple,
+            b'E' => ProtocolKind::Execute,
+            _ => ProtocolKind::Parse,
         };
 
         if self.lease.must_await_connection(&self.protocol.replies, &self.enforcer, cx) {
-            let answered = self.answer_aborted_wait(header.tag, b"", cx);
-            self.protocol.frames.client_discard = if answered { header.total_len } else { 0 };
-            return answered.then_some(0);
+            let is_answered = self.answer_aborted_wait(header.tag, b"", cx);
+            if !is_answered {
+                self.protocol.frames.client_discard = 0;
+                return None;
+            }
+            self.protocol.frames.client_discard = header.total_len;
+            return Some(0);
         }
-        if simple && !self.protocol.replies.check_all_answered_or_flush(cx) {
+        if is_simple && !self.protocol.replies.check_all_answered_or_flush(cx) {
             return None;
         }
 
-        let run = try_refuse_statement(&mut self.admission_engine(protocol, None, cx), decision)?;
+        let run =
+            try_refuse_statement(&mut self.admission_engine(protocol_kind, None, cx), decision)?;
         let Session { protocol, freshness, lease, .. } = self;
         send_failing_substitute(protocol, header.tag, run, freshness, lease, cx);
 
@@ -318,21 +328,23 @@ impl<G: Gate> Session<G> {
                 "send the COMMIT or ROLLBACK by itself, then the rest",
             ));
         }
-        if let Some(refused) = refuse_redefinition_under_cursor(
+
+        let cursor_refusal = refuse_redefinition_under_cursor(
             gate,
             &decision.facts,
             &protocol.replies,
             &mut masking.screening,
-        ) && gate.deployment().is_none()
+        );
+        if let Some(refused) = cursor_refusal
+            && gate.deployment().is_none()
         {
             return Some(refused);
         }
         if let Some(refused) = protocol.prepared.refuse_portal_fetch(&decision.facts, gate) {
-            return if protocol.replies.awaits_reply_dropping_portals(0, cx) {
-                None
-            } else {
-                Some(refused)
-            };
+            if protocol.replies.awaits_reply_dropping_portals(0, cx) {
+                return None;
+            }
+            return Some(refused);
         }
         if lease.may_read_other_sessions_state(&decision.facts, &protocol.replies) {
             return Some(gate.refuse(
@@ -384,18 +396,19 @@ impl<G: Gate> Session<G> {
             }
 
             let candidates = protocol.prepared.candidates_for_execute(name.as_bytes());
-            if lease.backend_may_have_name_conflict(name.as_bytes(), &protocol.prepared)
+            let is_target_uncertain = lease
+                .backend_may_have_name_conflict(name.as_bytes(), &protocol.prepared)
                 || protocol.prepared.has_nested_prepared_name(name.as_bytes())
                 || candidates.is_empty()
-                || candidates.len() > PREPARES_PER_NAME_MAX
-            {
+                || candidates.len() > PREPARES_PER_NAME_MAX;
+            if is_target_uncertain {
                 prepared.push(None);
             }
 
-            for before in candidates {
-                let fresh = self.decide_with_estimate(&before.text, cx)?;
+            for candidate in candidates {
+                let fresh = self.decide_with_estimate(&candidate.text, cx)?;
                 let gate = &mut self.gate;
-                if let Some(refused) = refuse_outdated_statement(name, &before, &fresh, gate) {
+                if let Some(refused) = refuse_outdated_statement(name, &candidate, &fresh, gate) {
                     return Some(refused);
                 }
                 if is_refused_under_every_policy(&fresh) {

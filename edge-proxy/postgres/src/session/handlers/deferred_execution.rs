@@ -28,41 +28,49 @@ impl<G: Gate> Session<G> {
         portal: &Portal,
         cx: &mut StepContext<'_>,
     ) -> Option<Option<Arc<PostgresDecision>>> {
-        let before = &portal.decision;
+        let original = &portal.decision;
         // E1: the portal keeps the rows of the statement that its EXECUTE named at first.
-        if !before.facts.executes.is_empty()
+        if !original.facts.executes.is_empty()
             && portal.generation != self.protocol.prepared.generation
         {
             return Some(None);
         }
 
         let same_names = portal.names == *self.gate.names();
-        if same_names || !before.facts.executes.is_empty() || is_utility(&before.facts) {
-            let fresh = self.decide_again(&before.text, cx)?;
+        if same_names || !original.facts.executes.is_empty() || is_utility(&original.facts) {
+            let fresh = self.decide_again(&original.text, cx)?;
             let Session { gate, .. } = self;
             let fresh = bound_settings::decide_at_parse(gate, fresh, cx.now);
             let fresh =
                 bound_settings::decide_at_bind(gate, &fresh, &portal.bind, cx.now).unwrap_or(fresh);
             let fresh =
-                omitted_masks::rewrite_for_bind_values(gate, fresh, &before.parameters, cx.now);
-            let denied = matches!(fresh.policy.verdict, Verdict::Deny(_));
-            return Some((denied || fresh.sql_to_send() == before.sql_to_send()).then_some(fresh));
+                omitted_masks::rewrite_for_bind_values(gate, fresh, &original.parameters, cx.now);
+
+            let is_denied = matches!(fresh.policy.verdict, Verdict::Deny(_));
+            if !is_denied && fresh.sql_to_send() != original.sql_to_send() {
+                return Some(None);
+            }
+            return Some(Some(fresh));
         }
+
         let Session { gate, protocol, masking, .. } = self;
         // The statement's own reads and writes use the names as they were resolved at Bind.
-        let bound = gate.decide_with_names(before, &portal.names, cx.now);
+        let bound = gate.decide_with_names(original, &portal.names, cx.now);
         if matches!(bound.policy.verdict, Verdict::Deny(_)) {
             return Some(Some(bound));
         }
-        if before.facts.may_run_user_code() && !gate.may_run_user_code(&before.facts) {
+        if original.facts.may_run_user_code() && !gate.may_run_user_code(&original.facts) {
             return Some(None);
         }
         if let Some(refused) =
-            masking.screening.refuse_outdated_cursor(before, gate, &protocol.replies, cx)
+            masking.screening.refuse_outdated_cursor(original, gate, &protocol.replies, cx)
         {
             return Some(Some(refused));
         }
-        Some((bound.sql_to_send() == before.sql_to_send()).then_some(bound))
+        if bound.sql_to_send() != original.sql_to_send() {
+            return Some(None);
+        }
+        Some(Some(bound))
     }
 }
 
@@ -102,25 +110,27 @@ pub(crate) fn refuse_redefinition_under_cursor(
     replies: &ReplyTracker,
     screening: &mut ScreeningState,
 ) -> Option<Arc<PostgresDecision>> {
-    let changes = facts.session.contains(&SessionEffect::Names)
+    let may_redefine = facts.session.contains(&SessionEffect::Names)
         || facts.session.contains(&SessionEffect::Definitions);
-    if !changes {
+    if !may_redefine {
         return None;
     }
 
-    let in_text = facts.statements > 1 && runs_user_code_through_cursor(screening, facts);
+    let runs_code_in_text = facts.statements > 1 && runs_user_code_through_cursor(screening, facts);
     // Sync commits an implicit transaction, but is not a statement that could be refused.
-    let at_sync = replies.awaits_sync
+    let runs_code_at_sync = replies.awaits_sync
         && replies.transaction == TransactionStatus::Idle
-        && screening.retained_data().is_some_and(|taken| taken.runs_code_at_commit());
+        && screening.retained_data().is_some_and(|retained| retained.runs_code_at_commit());
 
-    (in_text || at_sync).then(|| {
-        gate.refuse(
-            sqlstate::REFUSED,
-            "cannot change names or definitions while a cursor that calls functions is open",
-            "send the statements one at a time, and Sync after each",
-        )
-    })
+    if !runs_code_in_text && !runs_code_at_sync {
+        return None;
+    }
+
+    Some(gate.refuse(
+        sqlstate::REFUSED,
+        "cannot change names or definitions while a cursor that calls functions is open",
+        "send the statements one at a time, and Sync after each",
+    ))
 }
 
 /// Returns true if a statement runs user-defined functions through a cursor.

@@ -23,7 +23,7 @@ impl<G: Gate> Session<G> {
         cx: &mut StepContext<'_>,
     ) -> MessageOutcome {
         let Session { gate, protocol, lease, .. } = self;
-        let Some((what, name)) = frame::read_describe_or_close(frame::body(whole)) else {
+        let Some((target_kind, name)) = frame::read_describe_or_close(frame::body(whole)) else {
             if let Some(end) = end_on_malformed_message(tag, &mut protocol.replies, cx) {
                 self.end(end, cx);
             }
@@ -34,27 +34,26 @@ impl<G: Gate> Session<G> {
             return self.refuse_extended_query(&decision, ProtocolKind::Parse, cx);
         }
 
-        if what == b'S'
+        if target_kind == b'S'
             && (protocol.replies.is_pooled_statement_pending(name, lease)
                 || protocol.replies.awaits_deallocate(name, cx))
         {
             return MessageOutcome::Wait;
         }
         if tag == b'C' {
-            protocol.on_close(what, name, whole, lease, cx);
+            protocol.on_close(target_kind, name, whole, lease, cx);
             return MessageOutcome::Taken;
         }
 
-        if what == b'S' && !lease.is_dedicated() {
-            match self.ensure_prepared(name, cx) {
-                None => return MessageOutcome::Wait,
-                Some(Err(refused)) => {
-                    return self.refuse_extended_query(&refused, ProtocolKind::Parse, cx);
-                }
-                Some(Ok(())) => {}
+        if target_kind == b'S' && !lease.is_dedicated() {
+            let Some(preparation) = self.ensure_prepared(name, cx) else {
+                return MessageOutcome::Wait;
+            };
+            if let Err(refused) = preparation {
+                return self.refuse_extended_query(&refused, ProtocolKind::Parse, cx);
             }
         }
-        self.protocol.on_describe(what, name, whole, cx);
+        self.protocol.on_describe(target_kind, name, whole, cx);
         MessageOutcome::Taken
     }
 }

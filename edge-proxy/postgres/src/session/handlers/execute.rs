@@ -91,14 +91,13 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         let types = Arc::clone(&portal.types);
         let grant = portal.grant;
 
-        let stands =
+        let is_decision_current =
             portal.version == session.gate.version() && portal.decision.facts.executes.is_empty();
-        let decision = match stands {
-            true => Some(Arc::clone(&portal.decision)),
-            false => {
-                let portal = portal.clone();
-                session.revalidate_portal(&portal, cx)?
-            }
+        let decision = if is_decision_current {
+            Some(Arc::clone(&portal.decision))
+        } else {
+            let portal = portal.clone();
+            session.revalidate_portal(&portal, cx)?
         };
         let Some(decision) = decision else {
             let what = "names, definitions or rules changed between Bind and Execute";
@@ -114,11 +113,16 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             return Some(Err(refused));
         }
 
-        match session.protocol.prepared.refuse_portal_fetch(&decision.facts, &mut session.gate) {
-            Some(_) if session.protocol.replies.awaits_reply_dropping_portals(0, cx) => None,
-            Some(refused) => Some(Err(refused)),
-            None => Some(Ok(ExecuteDecision { decision, bind, types, grant, metered: false })),
+        let fetch_refusal =
+            session.protocol.prepared.refuse_portal_fetch(&decision.facts, &mut session.gate);
+        if let Some(refused) = fetch_refusal {
+            if session.protocol.replies.awaits_reply_dropping_portals(0, cx) {
+                return None;
+            }
+            return Some(Err(refused));
         }
+
+        Some(Ok(ExecuteDecision { decision, bind, types, grant, metered: false }))
     }
 
     fn check_limits(
@@ -140,8 +144,9 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         }
 
         // A suspended portal resumes even if its names have been redefined in the meantime.
-        let suspends = self.row_limit > 0 && is_exposed_to_ddl_race(&session.gate, facts);
-        decided.metered = suspends
+        let may_resume_after_ddl =
+            self.row_limit > 0 && is_exposed_to_ddl_race(&session.gate, facts);
+        decided.metered = may_resume_after_ddl
             || session.protocol.replies.needs_meter(
                 facts,
                 &policy.limits,
@@ -159,16 +164,14 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             return LimitCheck::Refused(session.gate.refuse(sqlstate::REFUSED, what, next));
         }
 
-        match session.protocol.replies.must_delay_execute(
+        let must_wait = session.protocol.replies.must_delay_execute(
             &decided.decision,
             decided.metered,
             &session.gate,
             &session.lease,
             cx,
-        ) {
-            true => LimitCheck::Wait,
-            false => LimitCheck::Kept,
-        }
+        );
+        if must_wait { LimitCheck::Wait } else { LimitCheck::Kept }
     }
 
     fn admit(

@@ -226,28 +226,31 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
     ) -> Option<Result<RevalidatedStatement, Arc<PostgresDecision>>> {
         let names = &session.protocol.prepared;
         let is_prepared_by_sql = names.by_sql.contains_key(self.statement);
-        let known = if is_prepared_by_sql { None } else { names.statements.get(self.statement) };
-
-        match known.cloned() {
-            Some(prepared) => Some(session.revalidate_prepared(self.statement, prepared, cx)?.map(
-                |mut renewed| {
-                    renewed.bind_decision = bound_settings::decide_at_bind(
-                        &mut session.gate,
-                        &renewed.prepared.decision,
-                        self.tail,
-                        cx.now,
-                    );
-                    if !renewed.prepared.decision.mask_write_backs.is_empty() {
-                        renewed.omit_mask_assignments(&mut session.gate, self.tail, cx);
-                    }
-                    renewed
-                },
-            )),
-            None => Some(Err(session
+        let stored = if is_prepared_by_sql { None } else { names.statements.get(self.statement) };
+        let Some(prepared) = stored.cloned() else {
+            let refused = session
                 .protocol
                 .prepared
-                .refuse_unknown_statement_name(self.statement, &mut session.gate))),
+                .refuse_unknown_statement_name(self.statement, &mut session.gate);
+            return Some(Err(refused));
+        };
+
+        let revalidated = session.revalidate_prepared(self.statement, prepared, cx)?;
+        let mut renewed = match revalidated {
+            Ok(renewed) => renewed,
+            Err(refused) => return Some(Err(refused)),
+        };
+
+        renewed.bind_decision = bound_settings::decide_at_bind(
+            &mut session.gate,
+            &renewed.prepared.decision,
+            self.tail,
+            cx.now,
+        );
+        if !renewed.prepared.decision.mask_write_backs.is_empty() {
+            renewed.omit_mask_assignments(&mut session.gate, self.tail, cx);
         }
+        Some(Ok(renewed))
     }
 
     fn check_limits(
@@ -313,7 +316,7 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         let version = gate.version();
         let bind = self.tail.into();
         let names = Arc::clone(gate.names());
-        let grant = run.as_ref().and_then(|it| it.permit.grant());
+        let grant = run.as_ref().and_then(|admitted| admitted.permit.grant());
         if let Some(mut admitted) = run {
             admitted.run.decision = Arc::clone(&decision);
             let recorded = RecordedBind { portal: self.portal.into(), admitted: *admitted };
@@ -401,9 +404,8 @@ impl<G: Gate> Session<G> {
         }
 
         // E1: decide the statement again before sending it, however long ago it was prepared.
-        if self.refresh_names_and_catalog(Some(&*prepared.decision.text), cx)
-            == DecisionReadiness::Wait
-        {
+        let readiness = self.refresh_names_and_catalog(Some(&*prepared.decision.text), cx);
+        if readiness == DecisionReadiness::Wait {
             return None;
         }
         let Session { gate, enforcer, protocol, freshness, .. } = self;
@@ -412,9 +414,14 @@ impl<G: Gate> Session<G> {
             return None;
         }
 
-        Some(self.revalidate_prepared(name, prepared, cx)?.map(|renewed| {
-            drop(self.protocol.store_revalidated(name, renewed, &mut self.lease, cx))
-        }))
+        let revalidated = self.revalidate_prepared(name, prepared, cx)?;
+        match revalidated {
+            Ok(renewed) => {
+                drop(self.protocol.store_revalidated(name, renewed, &mut self.lease, cx));
+                Some(Ok(()))
+            }
+            Err(refused) => Some(Err(refused)),
+        }
     }
 
     pub(crate) fn refuse_extended_query(

@@ -38,14 +38,14 @@ impl FreshnessTracker {
                 }
             }
             b'1' | b'2' | b'3' | b'C' => {
-                let last =
-                    matches!(replies.pending.pop_front(), Some(PendingReply::Own { last: true }));
+                let answered = replies.pending.pop_front();
+                let is_last = matches!(answered, Some(PendingReply::Own { last: true }));
                 if tag == b'C'
                     && let Some(probe) = self.probe.as_mut()
                 {
                     probe.count_completed_statement();
                 }
-                if last {
+                if is_last {
                     return ProbeProgress::Complete;
                 }
             }

@@ -73,13 +73,11 @@ impl<G: Gate> Session<G> {
                 let error = ServerError { whole, refusal: refusal.as_ref(), positions };
                 protocol.forward_error(error, gate, ddl_race, login, &mut enforcer.usage, cx);
 
-                protocol
-                    .replies
-                    .pending
-                    .front_mut()
-                    .into_iter()
-                    .for_each(PendingReply::note_server_rejection);
-                for mut run in protocol.skip_to_sync(freshness, lease, cx) {
+                if let Some(rejected) = protocol.replies.pending.front_mut() {
+                    rejected.note_server_rejection();
+                }
+                let skipped_runs = protocol.skip_to_sync(freshness, lease, cx);
+                for mut run in skipped_runs {
                     run.note_error(code);
                     record_statement_outcome(
                         gate,
@@ -114,36 +112,40 @@ impl ProtocolState {
     ) {
         let ServerError { whole, refusal, positions } = error;
         let body = frame::body(whole);
-        let before = cx.out.to_client.len();
-        let own = if refusal.is_none() { masked_row_rejected_error(body) } else { None };
-        let refusal = refusal.or(own.as_ref());
+        let len_before = cx.out.to_client.len();
+        let masked_row_error =
+            if refusal.is_none() { masked_row_rejected_error(body) } else { None };
+        let refusal = refusal.or(masked_row_error.as_ref());
 
-        let cleared = if refusal.is_none() {
-            redact_diagnostic_fields(gate, body, self, ddl_race)
-        } else {
-            None
-        };
+        // Each step edits the result of the previous one. `None` means that the body is unchanged.
+        let mut edited = None;
+        if refusal.is_none() {
+            edited = redact_diagnostic_fields(gate, body, self, ddl_race);
+        }
+        let truncated =
+            truncate_error_fields(usage.meter.as_deref(), edited.as_deref().unwrap_or(body));
+        if truncated.is_some() {
+            edited = truncated;
+        }
+        if let Some(limited) = login.limited.as_deref() {
+            let with_hint = limited.add_privilege_hint_to_error(edited.as_deref().unwrap_or(body));
+            if with_hint.is_some() {
+                edited = with_hint;
+            }
+        }
 
-        let cleared =
-            truncate_error_fields(usage.meter.as_deref(), cleared.as_deref().unwrap_or(body))
-                .or(cleared);
-        let login = login.limited.as_deref();
-        let cleared = login
-            .and_then(|it| it.add_privilege_hint_to_error(cleared.as_deref().unwrap_or(body)))
-            .or(cleared);
-
-        let body = cleared.as_deref().unwrap_or(body);
-        let hides = self.must_redact_row_else_note_read(body, gate, cx);
+        let body = edited.as_deref().unwrap_or(body);
+        let redacts_row = self.must_redact_row_else_note_read(body, gate, cx);
         match refusal {
             Some(message) => cx.out.send_diagnostic(message, self.charset, b'E'),
-            None if positions != ErrorPositions::Kept || hides || cleared.is_some() => {
-                let left_out = write::ErrorRedaction { positions, redacts_row: hides };
-                write::redacted_error(body, left_out, &mut cx.out.to_client);
+            None if positions != ErrorPositions::Kept || redacts_row || edited.is_some() => {
+                let redaction = write::ErrorRedaction { positions, redacts_row };
+                write::redacted_error(body, redaction, &mut cx.out.to_client);
             }
             None => cx.out.to_client.extend_from_slice(whole),
         }
 
-        usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
+        usage.bytes_to_client += (cx.out.to_client.len() - len_before) as u64;
     }
 
     /// Returns how to translate the positions in an error about the front message.
@@ -169,17 +171,18 @@ impl ProtocolState {
         cx: &StepContext<'_>,
     ) -> bool {
         let field = |name| frame::error_field(body, name).unwrap_or_default();
-        let quotes = matches!(field(b'C').get(..2), Some(b"23" | b"44"));
-        if !quotes || field(b'D').is_empty() {
+        let is_constraint_violation = matches!(field(b'C').get(..2), Some(b"23" | b"44"));
+        if !is_constraint_violation || field(b'D').is_empty() {
             return false;
         }
 
-        let text = |name| {
+        let decoded_field = |name| {
             let text = self.charset.decode(field(name)).ok()?;
             String::from_utf8(text.into_owned()).ok()
         };
         // A missing or undecodable name could be any relation.
-        let Some((schema, table)) = text(b's').zip(text(b't')) else { return true };
+        let Some(schema) = decoded_field(b's') else { return true };
+        let Some(table) = decoded_field(b't') else { return true };
 
         let is_hidden = gate.must_redact_rows(&schema, &table);
         if !is_hidden {
@@ -200,7 +203,7 @@ impl ProtocolState {
             .replies
             .pending
             .iter()
-            .position(|p| matches!(p, PendingReply::Sync | PendingReply::OwnSync))
+            .position(|pending| matches!(pending, PendingReply::Sync | PendingReply::OwnSync))
             .unwrap_or(self.replies.pending.len());
 
         self.replies.block.is_open_until_sync = false;
@@ -210,7 +213,8 @@ impl ProtocolState {
 
         let mut runs = Vec::new();
         let mut skips_query = false;
-        for mut pending in self.replies.pending.drain(..end).rev().collect::<Vec<_>>() {
+        let skipped: Vec<_> = self.replies.pending.drain(..end).collect();
+        for mut pending in skipped.into_iter().rev() {
             if let Some(undo) = pending.undo_record_mut() {
                 let undo = std::mem::replace(undo, UndoRecord::Nothing);
                 if let Some(name) = undo.statement() {
@@ -219,7 +223,9 @@ impl ProtocolState {
                 self.prepared.undo(undo, &mut self.replies.pending);
             }
             skips_query |= matches!(pending, PendingReply::Query(_));
-            runs.extend(pending.into_running());
+            if let Some(run) = pending.into_running() {
+                runs.push(run);
+            }
         }
 
         if skips_query && self.replies.skipping_to_sync {

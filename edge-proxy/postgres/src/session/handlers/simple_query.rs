@@ -107,15 +107,18 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
             &decided.decision,
             &[],
         );
-        if let Some(check) = refusal.or_else(|| {
+        if let Some(check) = refusal {
+            return check;
+        }
+        if let Some(check) =
             routing::route_statement_to_login(session, &decided.decision, RouteStage::Start, cx)
-        }) {
+        {
             return check;
         }
 
         let policy = &decided.decision.policy;
-        let denied = matches!(policy.verdict, Verdict::Deny(_));
-        decided.metered = !denied
+        let is_denied = matches!(policy.verdict, Verdict::Deny(_));
+        decided.metered = !is_denied
             && (session.protocol.replies.needs_meter(
                 &decided.decision.facts,
                 &policy.limits,
@@ -126,23 +129,22 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
             ) || decided.decision.is_measured
                 || session.enforcer.has_approved_row_limit(&decided.decision));
 
-        match decided
-            .metered
-            .then(|| {
-                session.protocol.replies.refuse_if_limits_unenforceable(
-                    &decided.decision,
-                    &mut session.gate,
-                    &session.lease,
-                )
-            })
-            .flatten()
-        {
-            Some(refused) => LimitCheck::Refused(refused),
-            None if decided.metered && matches!(policy.verdict, Verdict::Allow) => {
-                session.recheck_self_committing_sql(&decided.decision, cx)
-            }
-            None => LimitCheck::Kept,
+        if !decided.metered {
+            return LimitCheck::Kept;
         }
+
+        let refusal = session.protocol.replies.refuse_if_limits_unenforceable(
+            &decided.decision,
+            &mut session.gate,
+            &session.lease,
+        );
+        if let Some(refused) = refusal {
+            return LimitCheck::Refused(refused);
+        }
+        if matches!(policy.verdict, Verdict::Allow) {
+            return session.recheck_self_committing_sql(&decided.decision, cx);
+        }
+        LimitCheck::Kept
     }
 
     fn admit(

@@ -41,11 +41,15 @@ impl<G: Gate> Session<G> {
         // E3: the rows after a partly sent one may have been computed much later, so they get a check of their own.
         if self.protocol.frames.upstream_forward > 0
             && self.freshness.ddl_race.resolves_names_at_run_time()
-            && let Some((rest, next @ [_, ..])) =
+            && let Some((frame_rest, later_frames)) =
                 input.split_at_checked(self.protocol.frames.upstream_forward)
+            && !later_frames.is_empty()
         {
-            let used = self.on_upstream_bytes(rest, cx);
-            return if used < rest.len() { used } else { used + self.on_upstream_bytes(next, cx) };
+            let used = self.on_upstream_bytes(frame_rest, cx);
+            if used < frame_rest.len() {
+                return used;
+            }
+            return used + self.on_upstream_bytes(later_frames, cx);
         }
 
         if !input.is_empty() && self.protocol.frames.upstream_forward == 0 {
@@ -65,9 +69,10 @@ impl<G: Gate> Session<G> {
             self.enforcer.usage.charge(self.gate.budgets(), cx.now);
         }
 
-        match self.freshness.ddl_race.is_discarding_replies() {
-            true => self.discard_replies(input, cx),
-            false => self.forward_replies(input, cx),
+        if self.freshness.ddl_race.is_discarding_replies() {
+            self.discard_replies(input, cx)
+        } else {
+            self.forward_replies(input, cx)
         }
     }
 
@@ -109,7 +114,8 @@ impl<G: Gate> Session<G> {
 
             let header = match protocol.replies.parse_next_frame_header(rest, freshness) {
                 Ok(Some(header)) => header,
-                other => break other.err().map(end_on_unexpected_reply),
+                Ok(None) => break None,
+                Err(what) => break Some(end_on_unexpected_reply(what)),
             };
 
             let screen = masking.screening.rules_for_reply(header.tag, &protocol.replies);
@@ -118,7 +124,8 @@ impl<G: Gate> Session<G> {
                 from = used;
                 match freshness.is_frame_ready_for_screening(header, rest, gate, cx) {
                     Ok(true) => {}
-                    other => break other.err(),
+                    Ok(false) => break None,
+                    Err(end) => break Some(end),
                 }
             }
 
@@ -192,20 +199,23 @@ impl<G: Gate> Session<G> {
                 Err(end) => self.end(end, cx),
             }
 
-            let start = cx.out.to_client.len();
-            let counted = self.enforcer.usage.bytes_to_client;
-            match self.protocol.replies.is_pass_through(header.tag) {
-                true => self
-                    .protocol
-                    .replies
-                    .match_pass_through_to_request(header, &mut self.enforcer.usage)
-                    .unwrap_or_else(|what| self.end(end_on_unexpected_reply(what), cx)),
-                false => self.dispatch_reply(header.tag, whole, cx),
+            let output_len_before = cx.out.to_client.len();
+            let bytes_counted_before = self.enforcer.usage.bytes_to_client;
+            // Handle the message as usual, then take back what that sent to the client.
+            if self.protocol.replies.is_pass_through(header.tag) {
+                let usage = &mut self.enforcer.usage;
+                if let Err(what) =
+                    self.protocol.replies.match_pass_through_to_request(header, usage)
+                {
+                    self.end(end_on_unexpected_reply(what), cx);
+                }
+            } else {
+                self.dispatch_reply(header.tag, whole, cx);
             }
             if self.end_reason.is_none() {
-                cx.out.to_client.truncate(start);
+                cx.out.to_client.truncate(output_len_before);
             }
-            self.enforcer.usage.bytes_to_client = counted;
+            self.enforcer.usage.bytes_to_client = bytes_counted_before;
         }
 
         used
@@ -237,9 +247,10 @@ impl<G: Gate> Session<G> {
                 if freshness.probe.as_ref().is_some_and(Probe::counts_rows) =>
             {
                 let usage = &mut enforcer.usage;
-                if row_counts::on_row_count_notice_or_error(
+                let is_statement_error = row_counts::on_row_count_notice_or_error(
                     gate, tag, whole, protocol, freshness, usage, cx,
-                ) {
+                );
+                if is_statement_error {
                     self.on_error_response(whole, body, cx);
                 }
             }
@@ -374,9 +385,8 @@ impl<G: Gate> Session<G> {
                 run.note_command_tag(command, frame::command_tag_row_count(command))
             }
             Some(PendingReply::Execute(_)) => {
-                if let Some(mut run) =
-                    protocol.replies.pending.pop_front().and_then(PendingReply::into_running)
-                {
+                let completed = protocol.replies.pending.pop_front();
+                if let Some(mut run) = completed.and_then(PendingReply::into_running) {
                     run.note_command_tag(command, frame::command_tag_row_count(command));
                     if tag == b's' {
                         // A portal is suspended after exactly as many rows as it was asked for.
@@ -400,12 +410,13 @@ impl<G: Gate> Session<G> {
 
     pub(crate) fn on_transaction_status(&mut self, body: &[u8], cx: &mut StepContext<'_>) {
         self.protocol.replies.series = Default::default();
-        let failed = self.protocol.replies.transaction == TransactionStatus::Failed;
-        self.protocol.replies.set_transaction_status(match body.first() {
+        let had_failed = self.protocol.replies.transaction == TransactionStatus::Failed;
+        let status = match body.first() {
             Some(b'I') => TransactionStatus::Idle,
             Some(b'T') => TransactionStatus::Open,
             _ => TransactionStatus::Failed,
-        });
+        };
+        self.protocol.replies.set_transaction_status(status);
 
         if self.protocol.replies.transaction != TransactionStatus::Idle {
             if self.protocol.replies.pending.is_empty() {
@@ -414,7 +425,7 @@ impl<G: Gate> Session<G> {
             return;
         }
 
-        self.changes.end_transaction(failed, self.protocol.replies.pending.is_empty());
+        self.changes.end_transaction(had_failed, self.protocol.replies.pending.is_empty());
         self.protocol.prepared.forget_portals(&mut self.protocol.replies.pending);
         if let Some(login) = &mut self.login.limited {
             login.end_transaction(&self.protocol.replies.pending);
@@ -441,23 +452,22 @@ impl<G: Gate> Session<G> {
 
     fn on_ready_for_query(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
         let Session { gate, enforcer, protocol, freshness, masking, .. } = self;
-        if enforcer.usage.meter.is_some()
-            && (row_counts::defer_ready_for_query(protocol, freshness, &mut enforcer.usage, cx)
-                || protocol.replies.meter_ready_for_query(
-                    body,
-                    &mut masking.guesses,
-                    &mut enforcer.usage,
-                    cx,
-                ) == FrameAction::Drop)
-        {
-            return;
+        let usage = &mut enforcer.usage;
+        if usage.meter.is_some() {
+            if row_counts::defer_ready_for_query(protocol, freshness, usage, cx) {
+                return;
+            }
+            let action =
+                protocol.replies.meter_ready_for_query(body, &mut masking.guesses, usage, cx);
+            if action == FrameAction::Drop {
+                return;
+            }
         }
 
         match protocol.replies.pending.front() {
             Some(PendingReply::Query(_)) => {
-                if let Some(run) =
-                    protocol.replies.pending.pop_front().and_then(PendingReply::into_running)
-                {
+                let completed = protocol.replies.pending.pop_front();
+                if let Some(run) = completed.and_then(PendingReply::into_running) {
                     let has_failed = run.sqlstate.is_some() || run.refusal.is_some();
                     protocol.send_ready_for_query(whole, has_failed, &mut enforcer.usage, cx);
                     if run.sqlstate.is_none() {
@@ -556,7 +566,7 @@ impl ReplyTracker {
         header: FrameHeader,
         usage: &mut PostgresUsage,
     ) -> Result<(), &'static str> {
-        let expected = match (header.tag, self.pending.front_mut()) {
+        let completes_request = match (header.tag, self.pending.front_mut()) {
             (b'1', Some(PendingReply::Parse(_, None)))
             | (b'2', Some(PendingReply::Bind(_)))
             | (b'3', Some(PendingReply::Close(_)))
@@ -571,8 +581,12 @@ impl ReplyTracker {
             _ => false,
         };
 
-        if expected
-            && let Some(PendingReply::Close(undo)) = self.pending.pop_front()
+        if !completes_request {
+            return Ok(());
+        }
+
+        let request = self.pending.pop_front();
+        if let Some(PendingReply::Close(undo)) = request
             && let Some(portal) = undo.portal()
         {
             usage.forget_cursor(portal);

@@ -20,7 +20,9 @@ pub(crate) fn truncate_error_fields(
     meter: Option<&StatementMeter<MeteredReply>>,
     body: &[u8],
 ) -> Option<Vec<u8>> {
-    meter.filter(|it| it.limits.needs_output_counting() && body.len() > FIELD_BYTES_MAX)?;
+    if !meter?.limits.needs_output_counting() || body.len() <= FIELD_BYTES_MAX {
+        return None;
+    }
 
     let mut rest = body;
     let mut out = Vec::new();
@@ -29,13 +31,14 @@ pub(crate) fn truncate_error_fields(
     {
         let Some(value) = frame::take_cstr(&mut rest) else { break };
         out.push(code);
-        match value.get(..FIELD_BYTES_MAX).filter(|start| start.len() < value.len()) {
-            None => out.extend_from_slice(value),
-            Some(start) => {
-                // In every encoding, a byte below `0` is a character of its own.
-                let end = start.iter().rposition(|byte| *byte < b'0').map_or(0, |at| at + 1);
-                out.extend(start.iter().take(end).chain(b"..."));
-            }
+        if value.len() > FIELD_BYTES_MAX {
+            // In every encoding, a byte below `0` is a character of its own.
+            let last_boundary = value.iter().take(FIELD_BYTES_MAX).rposition(|byte| *byte < b'0');
+            let kept_len = last_boundary.map_or(0, |at| at + 1);
+            out.extend(value.iter().take(kept_len));
+            out.extend_from_slice(b"...");
+        } else {
+            out.extend_from_slice(value);
         }
         out.push(0);
     }

@@ -120,23 +120,27 @@ impl ReplyTracker {
         let is_data = matches!(header.tag, b'D' | b'd' | b'N') && freshness.probe.is_none();
         if meter.stage != MeterStage::Counting {
             // A Describe before the statement still needs its reply.
-            let has_begun = self.pending.front().is_some_and(|it| it.running_statement().is_some());
-            let silent =
+            let has_begun =
+                self.pending.front().is_some_and(|front| front.running_statement().is_some());
+            let is_dropped =
                 is_data || (has_begun && matches!(header.tag, b'T' | b't' | b'n' | b'H' | b'c'));
-            return Ok(if silent { FrameAction::Drop } else { FrameAction::Pass });
+            return Ok(if is_dropped { FrameAction::Drop } else { FrameAction::Pass });
         }
 
         // Rows are streamed. A notice is seen repeatedly until it is complete, and must be counted
         // only once.
-        let is_there = header.tag != b'N' || rest.len() >= header.total_len;
-        if !is_data || !is_there {
+        let can_count = header.tag != b'N' || rest.len() >= header.total_len;
+        if !is_data || !can_count {
             return Ok(FrameAction::Pass);
         }
 
         if header.tag == b'N' {
             usage.rows_seen += u64::from(usage.is_counting);
         }
-        meter.on_row(header.total_len as u64).map_or(Ok(FrameAction::Pass), Err)
+        match meter.on_row(header.total_len as u64) {
+            Some(excess) => Err(excess),
+            None => Ok(FrameAction::Pass),
+        }
     }
 
     /// Meters CommandComplete or an equivalent message. `Drop` means that it is discarded or
@@ -158,15 +162,15 @@ impl ReplyTracker {
         {
             let facts = &run.decision.facts;
             let tag = command_tag(whole.first().copied().unwrap_or_default(), frame::body(whole));
-            let stored = if may_create_table_as(facts) && tag.starts_with(b"SELECT ") {
+            let rows_stored = if may_create_table_as(facts) && tag.starts_with(b"SELECT ") {
                 frame::command_tag_row_count(tag)
             } else {
                 0
             };
-            let reported = rows_affected(tag);
-            if let Some(mut excess) =
-                meter.on_rows_changed(facts, reported, stored, gate.budgets(), cx.now)
-            {
+            let rows_reported = rows_affected(tag);
+            let excess =
+                meter.on_rows_changed(facts, rows_reported, rows_stored, gate.budgets(), cx.now);
+            if let Some(mut excess) = excess {
                 if matches!(excess, CutoffReason::Affected { .. } | CutoffReason::NeedsApproval(_))
                 {
                     let is_held =
@@ -179,19 +183,18 @@ impl ReplyTracker {
             }
         }
 
-        let statements = match self.pending.front() {
+        let statement_count = match self.pending.front() {
             Some(PendingReply::Query(run)) => run.decision.facts.statements,
             _ => 0,
         };
         let Some(meter) = &mut usage.meter else { return FrameAction::Pass };
         if meter.stage == MeterStage::Counting {
-            let last = meter.engine.completed_count >= statements;
+            let is_last_statement = meter.engine.completed_count >= statement_count;
             // Report completion only after the transaction has committed, as the server does.
-            return if last && meter.engine.implicit_tx.withhold_command_complete(whole) {
-                FrameAction::Drop
-            } else {
-                FrameAction::Pass
-            };
+            if is_last_statement && meter.engine.implicit_tx.withhold_command_complete(whole) {
+                return FrameAction::Drop;
+            }
+            return FrameAction::Pass;
         }
 
         if matches!(self.pending.front(), Some(PendingReply::Execute(_))) {

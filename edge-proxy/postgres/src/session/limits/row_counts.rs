@@ -195,8 +195,16 @@ pub(crate) fn on_row_count_notice_or_error(
 
     freshness.probe = None;
     protocol.replies.pending.retain(|pending| !matches!(pending, PendingReply::Own { .. }));
-    let is_first = pending_measurement(usage).is_some_and(|it| it.completion.take().is_none());
-    if is_first && matches!(protocol.replies.pending.front(), Some(PendingReply::Query(_))) {
+    let is_first_reading = match pending_measurement(usage) {
+        Some(measurement) => {
+            // Only the second reading has a withheld completion.
+            let withheld_completion = measurement.completion.take();
+            withheld_completion.is_none()
+        }
+        None => false,
+    };
+    if is_first_reading && matches!(protocol.replies.pending.front(), Some(PendingReply::Query(_)))
+    {
         // The server skips the Query, and everything else until Sync.
         write::empty_frame(b'S', cx.out.control_buffer());
     }

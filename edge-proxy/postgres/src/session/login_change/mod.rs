@@ -130,12 +130,12 @@ pub(super) fn note_statement_forwarded(
     let Some(login) = login_state.limited.as_deref_mut() else { return };
     let facts = &decision.facts;
 
-    let reads_activity =
-        facts.reads.iter().any(|it| it.name == "pg_stat_activity" && it.schema == "pg_catalog");
-    if reads_activity
-        && login.main_login.is_none()
-        && !std::mem::replace(&mut login.sent_activity_notice, true)
-    {
+    let reads_activity = facts
+        .reads
+        .iter()
+        .any(|relation| relation.name == "pg_stat_activity" && relation.schema == "pg_catalog");
+    if reads_activity && login.main_login.is_none() && !login.sent_activity_notice {
+        login.sent_activity_notice = true;
         let message = format!(
             "pg_stat_activity may show the state of only those sessions that use the {}",
             login.kind.as_str()
@@ -156,14 +156,9 @@ pub(super) fn note_statement_forwarded(
     login.has_run_statement = true;
     if login.main_login.is_none() {
         let room = (SETTINGS_MAX + 1).saturating_sub(login.settings.len());
-        login.settings.extend(
-            facts
-                .settings
-                .iter()
-                .filter(|name| transfer::is_transferred_setting(name))
-                .take(room)
-                .cloned(),
-        );
+        let transferred =
+            facts.settings.iter().filter(|name| transfer::is_transferred_setting(name));
+        login.settings.extend(transferred.take(room).cloned());
     }
 }
 

@@ -78,14 +78,18 @@ pub(crate) fn route_statement_to_login<G: Gate>(
     let Session { gate, enforcer, protocol, freshness, lease, changes, login: state, .. } = session;
     let login = writer_session(state)?;
     let replies = &mut protocol.replies;
+    let is_admission_pending = enforcer.admission.is_pending();
     // A held statement moves when its grant is used.
-    let route = match (enforcer.admission.is_pending(), login.main_login.is_some()) {
-        (true, _) if matches!(decision.policy.verdict, Verdict::Hold(_)) => return None,
-        (_, true) => route_from_main_login(login, decision, stage, replies, cx),
-        (false, false) if stage == RouteStage::Start => {
-            route_from_writer_role(login, decision, gate, &changes.settings, replies, cx)
-        }
-        (_, false) => return None,
+    if is_admission_pending && matches!(decision.policy.verdict, Verdict::Hold(_)) {
+        return None;
+    }
+
+    let route = if login.main_login.is_some() {
+        route_from_main_login(login, decision, stage, replies, cx)
+    } else if !is_admission_pending && stage == RouteStage::Start {
+        route_from_writer_role(login, decision, gate, &changes.settings, replies, cx)
+    } else {
+        return None;
     };
 
     let refusal = match route {
@@ -98,7 +102,9 @@ pub(crate) fn route_statement_to_login<G: Gate>(
         Route::Refuse(refusal) => refusal,
     };
 
-    state.limited.iter_mut().for_each(|login| login.transfer_count = 0);
+    if let Some(login) = &mut state.limited {
+        login.transfer_count = 0;
+    }
     Some(LimitCheck::Refused(gate.refuse(sqlstate::REFUSED, &refusal.reason, refusal.next_step)))
 }
 
@@ -209,9 +215,11 @@ fn route_from_main_login(
     let ends_transaction = is_open
         && facts.kinds.iter().eq([&StatementKind::Transaction])
         && facts.session.contains(&SessionEffect::TransactionEnd);
-    if (is_allowed && (ends_transaction || (!is_open && is_permitted_on_main_login(decision))))
-        || (is_held && (stage == RouteStage::Execute || needs_main_login(facts)))
-    {
+    let may_run_here = ends_transaction || (!is_open && is_permitted_on_main_login(decision));
+    if is_allowed && may_run_here {
+        return Route::Stay;
+    }
+    if is_held && (stage == RouteStage::Execute || needs_main_login(facts)) {
         return Route::Stay;
     }
 
@@ -221,11 +229,12 @@ fn route_from_main_login(
     if stage != RouteStage::Execute && can_change_login(replies, login) {
         return Route::Move;
     }
-    match is_allowed && stage != RouteStage::Parse {
-        true => Route::Refuse(RouteRefusal::new(NOT_APPROVED_MESSAGE, OUTSIDE_TRANSACTION_HINT)),
-        // A held statement runs only after its own approval.
-        false => Route::Stay,
+    if is_allowed && stage != RouteStage::Parse {
+        return Route::Refuse(RouteRefusal::new(NOT_APPROVED_MESSAGE, OUTSIDE_TRANSACTION_HINT));
     }
+
+    // A held statement runs only after its own approval.
+    Route::Stay
 }
 
 /// Starts a move, or reports why the last one failed. No reply may be pending.
@@ -279,31 +288,29 @@ pub(crate) fn route_and_recheck_approved<G: Gate>(
         }
 
         // At Execute the portal exists, and cannot move.
-        let is_free = protocol != ProtocolKind::Execute
+        let can_move = protocol != ProtocolKind::Execute
             && !may_reference_temp_relation(&session.gate, decision)
             && writer_session(&session.login)
                 .is_some_and(|login| can_change_login(&session.protocol.replies, login));
-        let is_needed = exceeds_writer_rights(decision);
-        if is_free && is_needed {
-            let refused = start_login_change(
-                &mut session.login,
-                &mut session.protocol,
-                &mut session.freshness,
-                &mut session.lease,
-                cx,
-            )
-            .err()?;
-            return Some(Err(refused.reason));
+        let must_move = exceeds_writer_rights(decision);
+        if can_move && must_move {
+            let Session { login, protocol, freshness, lease, .. } = session;
+            return match start_login_change(login, protocol, freshness, lease, cx) {
+                Ok(()) => None,
+                Err(refused) => Some(Err(refused.reason)),
+            };
         }
-        if is_needed {
+        if must_move {
             return Some(Err(IN_TRANSACTION_MESSAGE.to_owned()));
         }
     }
 
     // C4: the names were resolved on another connection when the statement was approved.
-    let is_same = held.decision().sql_to_send() == decision.sql_to_send()
+    let has_same_meaning = held.decision().sql_to_send() == decision.sql_to_send()
         && held.decision().policy.rules == decision.policy.rules;
-    if !is_same && writer_session(&session.login).is_some_and(|login| login.main_login.is_some()) {
+    if !has_same_meaning
+        && writer_session(&session.login).is_some_and(|login| login.main_login.is_some())
+    {
         return Some(Err(MEANING_DIFFERS_MESSAGE.to_owned()));
     }
 

@@ -143,7 +143,8 @@ pub(crate) fn advance_transfer_with_rows(
     let Some(login) = state.limited.as_deref_mut() else { return Ok(()) };
     let Some(transfer) = &mut login.transfer else { return Ok(()) };
 
-    match std::mem::replace(&mut transfer.step, TransferStep::Connecting) {
+    let finished_step = std::mem::replace(&mut transfer.step, TransferStep::Connecting);
+    match finished_step {
         TransferStep::Reading if login.main_login.is_some() => {
             request_other_login_connection(login, Vec::new(), cx);
         }
@@ -153,10 +154,13 @@ pub(crate) fn advance_transfer_with_rows(
             finish_login_transfer(state, freshness, lease);
         }
         TransferStep::Reading => {
-            let named = login.settings.iter().zip(parse_setting_values(rows));
-            let restore =
-                named.filter_map(|(name, value)| Some(set_config_sql(name, &value?))).collect();
-            request_other_login_connection(login, restore, cx);
+            let mut restore_statements = Vec::new();
+            for (name, value) in login.settings.iter().zip(parse_setting_values(rows)) {
+                if let Some(value) = value {
+                    restore_statements.push(set_config_sql(name, &value));
+                }
+            }
+            request_other_login_connection(login, restore_statements, cx);
         }
         TransferStep::Restoring => finish_login_transfer(state, freshness, lease),
         TransferStep::Connecting => {

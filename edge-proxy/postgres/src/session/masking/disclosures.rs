@@ -79,9 +79,10 @@ impl MaskingState {
         cx: &mut StepContext<'_>,
     ) {
         let pending = &protocol.replies.pending;
+        let body = rest.get(..header.total_len).map(frame::body);
         if header.tag == b'E'
             && let Some(collector) = &enforcer.disclosures
-            && is_deferred_error(rest.get(..header.total_len).map(frame::body), pending.front())
+            && is_deferred_error(body, pending.front())
         {
             collector.record_deferred_error(&mut enforcer.recorder, cx.journal, cx.now);
         }
@@ -97,8 +98,11 @@ impl MaskingState {
             ) => Some(run),
             _ => None,
         };
+        let Some(run) = run else { return };
         // The server's answer to a refused statement is the error that the edge provoked.
-        let Some(run) = run.filter(|it| it.refusal.is_none() || header.tag != b'E') else { return };
+        if run.refusal.is_some() && header.tag == b'E' {
+            return;
+        }
 
         let plan = || self.screening.disclosure_plan(&run.decision);
         let Some(collector) = enforcer.disclosure_collector(run.number, plan, cx.journal, cx.now)
@@ -107,7 +111,7 @@ impl MaskingState {
         };
 
         let reader = &mut self.on_demand.get_or_insert_default().disclosed_rows;
-        match (header.tag, rest.get(..header.total_len).map(frame::body)) {
+        match (header.tag, body) {
             (b'T', Some(body)) => {
                 if let Some(plan) = collector.plan_of(run.number).cloned() {
                     reader.start_result(body, &plan, collector);
@@ -116,16 +120,20 @@ impl MaskingState {
             (b'D', body) => {
                 collector.add_row();
                 let is_utf8 = protocol.charset.is_utf8();
-                if collector.wants_values()
-                    && body.and_then(|it| reader.read_row(it, is_utf8, collector)).is_none()
-                {
+                if !collector.wants_values() {
+                    return;
+                }
+
+                let read = body.and_then(|row| reader.read_row(row, is_utf8, collector));
+                if read.is_none() {
                     collector.add_unreadable_rows(PossibleDisclosure::Limit);
                 }
             }
             (b'd', _) => collector.add_unreadable_rows(PossibleDisclosure::Copy),
             (b'V', _) => collector.add_unreadable_rows(PossibleDisclosure::Expression),
             (b'E' | b'N', body) => {
-                let sqlstate = body.and_then(|it| frame::error_field(it, b'C')).unwrap_or_default();
+                let sqlstate =
+                    body.and_then(|fields| frame::error_field(fields, b'C')).unwrap_or_default();
                 if !SQLSTATES_WITHOUT_VALUES.contains(&sqlstate) {
                     collector.add_server_message();
                 }

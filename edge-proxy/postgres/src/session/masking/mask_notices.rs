@@ -77,22 +77,25 @@ impl MaskingState {
         let mut values = Vec::new();
         frame::for_each_bind_value(bind, |_, value| values.push(value));
         let values = WrittenBackValues(values);
-        let back: Vec<&MaskWriteBack> = decision
+        let written_masks: Vec<&MaskWriteBack> = decision
             .mask_write_backs
             .iter()
-            .filter(|back| values.is_assigned_value_a_mask(back))
+            .filter(|write_back| values.is_assigned_value_a_mask(write_back))
             .collect();
 
-        let left = back.iter().filter(|column| !column.is_ordinary_value || back.len() > 1);
-        let left: Vec<&str> = left.map(|column| column.column.as_str()).collect();
-        if left.is_empty() {
+        let unchanged_columns: Vec<&str> = written_masks
+            .iter()
+            .filter(|write_back| !write_back.is_ordinary_value || written_masks.len() > 1)
+            .map(|write_back| write_back.column.as_str())
+            .collect();
+        if unchanged_columns.is_empty() {
             return;
         }
 
         let notice = DiagnosticMessage {
             severity: "NOTICE",
             code: SqlState("00000"),
-            message: format!("left unchanged: {}", left.join(", ")),
+            message: format!("left unchanged: {}", unchanged_columns.join(", ")),
             detail: "the new value is the mask that you are shown in place of the real one".into(),
             hint: "omit masked columns, or write a different value to change them".into(),
             decision: None,
@@ -142,16 +145,14 @@ fn warn_masks_stored(
     enforcer: &mut PostgresEnforcer,
     cx: &mut StepContext<'_>,
 ) {
-    let dumps = || {
-        let copies = decision.facts.kinds.contains(&StatementKind::CopyOut);
-        copies && enforcer.recorder.profile().application_name == PG_DUMP_APPLICATION_NAME
-    };
+    let is_dump = decision.facts.kinds.contains(&StatementKind::CopyOut)
+        && enforcer.recorder.profile().application_name == PG_DUMP_APPLICATION_NAME;
     let (what, hint) = if write_depends_on_masked_values(decision) {
         (
             "the statement operates on masked values, not on the real ones",
             "have someone with unmasked access run it",
         )
-    } else if dumps() {
+    } else if is_dump {
         (
             "the dump contains masked values and cannot be used as a backup",
             "run the dump as a principal with unmasked access",
@@ -160,19 +161,22 @@ fn warn_masks_stored(
         return;
     };
 
-    let read =
-        decision.touched_columns.iter().filter(|column| !column.tag.is_empty() && !column.written);
+    let read_columns: Vec<String> = decision
+        .touched_columns
+        .iter()
+        .filter(|column| !column.tag.is_empty() && !column.written)
+        .take(NOTICE_COLUMNS_MAX)
+        .map(|column| format!("{}.{}.{}", column.schema, column.relation, column.column))
+        .collect();
     // `excluded.column` counts as a read, but it is the client's own value.
-    if decision.facts.rows.upserts && read.clone().next().is_none() {
+    if decision.facts.rows.upserts && read_columns.is_empty() {
         return;
     }
-
-    let read = read.map(|c| format!("{}.{}.{}", c.schema, c.relation, c.column));
     let notice = DiagnosticMessage {
         severity: "NOTICE",
         code: SqlState("00000"),
         message: what.into(),
-        detail: read.take(NOTICE_COLUMNS_MAX).collect::<Vec<_>>().join(", "),
+        detail: read_columns.join(", "),
         hint: hint.into(),
         decision: None,
     };

@@ -169,10 +169,10 @@ impl ScreeningState {
                 with_hold: *hold,
                 is_materialized: false,
             };
-            let known =
+            let same_name_cursors =
                 self.ensure_retained_data().cursors.entry(name.as_bytes().into()).or_default();
-            if known.len() < PREPARES_PER_NAME_MAX {
-                known.push(opened);
+            if same_name_cursors.len() < PREPARES_PER_NAME_MAX {
+                same_name_cursors.push(opened);
             }
         }
 
@@ -181,13 +181,12 @@ impl ScreeningState {
             && !facts.reads.is_empty()
             && facts.kinds.iter().any(|kind| kind.is_modifying())
         {
-            let columns = gate.retained_columns(facts).into_iter();
-            // Track only sensitive columns that the principal was allowed to read unmasked.
-            let by_right = columns.filter(|column| column.sensitive && column.mask.is_none());
-            let by_place = by_right.map(|column| ((column.relation, column.column), column));
-            let mut by_place = by_place.peekable();
-            if by_place.peek().is_some() {
-                self.ensure_retained_data().stored.extend(by_place);
+            for column in gate.retained_columns(facts) {
+                // Track only sensitive columns that the principal was allowed to read unmasked.
+                if column.sensitive && column.mask.is_none() {
+                    let key = (column.relation, column.column);
+                    self.ensure_retained_data().stored.insert(key, column);
+                }
             }
         }
     }
@@ -201,47 +200,49 @@ impl ScreeningState {
         replies: &ReplyTracker,
         cx: &StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
-        let stamp = gate.version();
-        let ends = decision.facts.session.contains(&SessionEffect::TransactionEnd)
-            && !(decision.facts.statements == 1
-                && decision.facts.session.contains(&SessionEffect::Undo))
+        let version = gate.version();
+        let is_lone_rollback =
+            decision.facts.statements == 1 && decision.facts.session.contains(&SessionEffect::Undo);
+        let may_commit = decision.facts.session.contains(&SessionEffect::TransactionEnd)
+            && !is_lone_rollback
             && !replies.stays_in_failed_block();
 
-        let run = self.retained_data().map(|taken| taken.cursors_run_by(&decision.facts, ends));
-        for name in run.unwrap_or_default() {
-            let known = self.retained_data().and_then(|taken| taken.cursors.get_mut(&name));
-            let Some(known) = known else { continue };
+        let cursor_names = self.retained_data()?.cursors_run_by(&decision.facts, may_commit);
+        for name in cursor_names {
+            let cursors = self.retained_data().and_then(|retained| retained.cursors.get_mut(&name));
+            let Some(cursors) = cursors else { continue };
 
-            let mut replaced = false;
+            let mut has_forbidden_code = false;
             // At the limit, further cursors with this name were not tracked.
-            let mut outdated = known.len() >= PREPARES_PER_NAME_MAX;
-            for opened in known.iter_mut().filter(|opened| opened.version != stamp) {
-                let before = Arc::clone(&opened.decision);
-                let now = gate.decide_execute(decision, &[Some(Arc::clone(&before))], cx.now);
-                let denied = match now.policy.verdict {
+            let mut has_lost_access = cursors.len() >= PREPARES_PER_NAME_MAX;
+            for opened in cursors.iter_mut().filter(|opened| opened.version != version) {
+                let original = Arc::clone(&opened.decision);
+                let fresh = gate.decide_execute(decision, &[Some(Arc::clone(&original))], cx.now);
+                let is_denied = match fresh.policy.verdict {
                     Verdict::Allow => false,
-                    Verdict::Hold(_) => matches!(before.policy.verdict, Verdict::Allow),
+                    Verdict::Hold(_) => matches!(original.policy.verdict, Verdict::Allow),
                     Verdict::Deny(_) => true,
                 };
-                let narrower = opened.columns.iter().any(|column| gate.is_mask_stricter(column));
-                if denied || narrower {
-                    outdated = true;
-                } else if opened.can_run_user_code() && !gate.may_run_user_code(&before.facts) {
-                    replaced = true;
+                let has_stricter_mask =
+                    opened.columns.iter().any(|column| gate.is_mask_stricter(column));
+                if is_denied || has_stricter_mask {
+                    has_lost_access = true;
+                } else if opened.can_run_user_code() && !gate.may_run_user_code(&original.facts) {
+                    has_forbidden_code = true;
                 } else {
-                    opened.version = stamp;
+                    opened.version = version;
                 }
             }
 
             let name = String::from_utf8_lossy(&name);
-            let what = match (outdated, replaced) {
-                (false, false) => continue,
-                (true, _) => {
-                    format!("the cursor {name} was opened when you were permitted to see more")
-                }
-                (false, true) => format!(
+            let what = if has_lost_access {
+                format!("the cursor {name} was opened when you were permitted to see more")
+            } else if has_forbidden_code {
+                format!(
                     "the cursor {name} calls functions that may not run under the current names and definitions"
-                ),
+                )
+            } else {
+                continue;
             };
             return Some(gate.refuse(sqlstate::REFUSED, &what, "close it and open it again"));
         }

@@ -50,24 +50,25 @@ impl UncommittedGuesses {
     ) -> Option<DiagnosticMessage> {
         // EXPLAIN ANALYZE counts the index entries that it visits, including those of rolled-back
         // changes.
-        let looks = decision.is_rewritten_for_masking()
+        let is_masked_explain = decision.is_rewritten_for_masking()
             && decision.facts.kinds.contains(&StatementKind::Explain);
-        if decision.guesses_per_row == 0 && !looks {
+        if decision.guesses_per_row == 0 && !is_masked_explain {
             return None;
         }
 
         let bits = gate.budgets().bits_left(&decision.policy.limits, cx.now)?;
-        let enough = if looks {
+        let has_enough_bits = if is_masked_explain {
             // A multi-row change makes many guesses at once, and may not have been rolled back yet.
             bits.remaining > self.pending_bits.into()
         } else {
             // A rollback inside a query string is known only after the whole string has run.
-            let ends = decision.facts.session.contains(&SessionEffect::TransactionEnd);
-            let least = count_upsert_guesses(decision).max(1);
-            bits.remaining
-                >= if ends { u64::from(decision.facts.statements).max(least) } else { least }
+            let mut bits_needed = count_upsert_guesses(decision).max(1);
+            if decision.facts.session.contains(&SessionEffect::TransactionEnd) {
+                bits_needed = bits_needed.max(u64::from(decision.facts.statements));
+            }
+            bits.remaining >= bits_needed
         };
-        if enough {
+        if has_enough_bits {
             return None;
         }
 
@@ -103,21 +104,20 @@ impl UncommittedGuesses {
         };
 
         if run.decision.leaks_after_commit {
-            let freed = match command_tag_counts_changed_rows(tag)
-                && !run.decision.facts.uncounted_changes
-            {
-                true => rows_affected(tag),
-                false => rows_affected(tag).max(ASSUMED_ROW_COUNT),
-            };
-            charge_leaked_bits(gate, freed.saturating_sub(count_upsert_guesses(&run.decision)), cx);
+            let is_count_exact =
+                command_tag_counts_changed_rows(tag) && !run.decision.facts.uncounted_changes;
+            let reported_rows = rows_affected(tag);
+            let freed_rows =
+                if is_count_exact { reported_rows } else { reported_rows.max(ASSUMED_ROW_COUNT) };
+            let leaked_bits = freed_rows.saturating_sub(count_upsert_guesses(&run.decision));
+            charge_leaked_bits(gate, leaked_bits, cx);
         }
 
-        let bits = u64::from(run.decision.guesses_per_row);
-        if bits > 0 {
-            let uncounted =
-                if run.decision.facts.uncounted_changes { ASSUMED_ROW_COUNT } else { 1 };
-            let rows = rows_affected(tag).max(uncounted);
-            self.add_leaked_bits(bits.saturating_mul(rows));
+        let bits_per_row = u64::from(run.decision.guesses_per_row);
+        if bits_per_row > 0 {
+            let rows_min = if run.decision.facts.uncounted_changes { ASSUMED_ROW_COUNT } else { 1 };
+            let rows = rows_affected(tag).max(rows_min);
+            self.add_leaked_bits(bits_per_row.saturating_mul(rows));
         }
     }
 

@@ -40,18 +40,23 @@ pub fn lost_access_reason<G: Gate>(
     cx: &mut StepContext<'_>,
 ) -> Option<LostAccess> {
     let Session { gate, protocol, freshness, masking, .. } = session;
-    let running = protocol.replies.pending.iter().filter_map(PendingReply::running_statement);
-    let running = running.filter(|run| run.refusal.is_none()).map(|run| Arc::clone(&run.decision));
-    let running: Vec<Arc<PostgresDecision>> = running.collect();
+    let running: Vec<Arc<PostgresDecision>> = protocol
+        .replies
+        .pending
+        .iter()
+        .filter_map(PendingReply::running_statement)
+        .filter(|run| run.refusal.is_none())
+        .map(|run| Arc::clone(&run.decision))
+        .collect();
     if running.is_empty() {
         return None;
     }
 
-    let stamp = gate.version();
+    let version_before = gate.version();
     if let Err(error) = gate.refresh(cx.now) {
         return Some(LostAccess::Session(error));
     }
-    if gate.version() != stamp {
+    if gate.version() != version_before {
         freshness.ddl_race.note_config_refreshed(&protocol.replies);
     }
 
@@ -61,21 +66,30 @@ pub fn lost_access_reason<G: Gate>(
     }
 
     let names = Arc::clone(gate.names());
-    let is_lost = |before: &Arc<PostgresDecision>| {
+    for decision in &running {
         // The same facts are decided, because the statement itself may have changed what its names mean.
-        let now = gate.decide_execute(before, &[], cx.now);
-        let is_denied = matches!(now.policy.verdict, Verdict::Deny(_));
-        (is_denied && now.sqlstate != sqlstate::UNAVAILABLE)
-            || (!before.facts.cursors.is_empty()
-                && masking
-                    .screening
-                    .refuse_outdated_cursor(before, gate, &protocol.replies, cx)
-                    .is_some())
-            || statements_run_by(&protocol.prepared, before).iter().any(|before| {
-                has_stricter_masks(before, &gate.decide_with_names(before, &names, cx.now))
-            })
-    };
-    running.iter().any(is_lost).then_some(LostAccess::Reduced)
+        let fresh = gate.decide_execute(decision, &[], cx.now);
+        let is_denied = matches!(fresh.policy.verdict, Verdict::Deny(_));
+        if is_denied && fresh.sqlstate != sqlstate::UNAVAILABLE {
+            return Some(LostAccess::Reduced);
+        }
+
+        if !decision.facts.cursors.is_empty() {
+            let refusal =
+                masking.screening.refuse_outdated_cursor(decision, gate, &protocol.replies, cx);
+            if refusal.is_some() {
+                return Some(LostAccess::Reduced);
+            }
+        }
+
+        for statement in statements_run_by(&protocol.prepared, decision) {
+            let decided_again = gate.decide_with_names(&statement, &names, cx.now);
+            if has_stricter_masks(&statement, &decided_again) {
+                return Some(LostAccess::Reduced);
+            }
+        }
+    }
+    None
 }
 
 /// Returns true if the decision `now` hides something that `before`, on the same SQL, did not.

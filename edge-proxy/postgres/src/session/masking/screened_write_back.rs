@@ -19,36 +19,26 @@ fn writes_back_redacted_text(
     bind: &[u8],
 ) -> bool {
     // Most updates end here, before their SQL is scanned.
-    let may_have = |bytes: &[u8]| {
-        bytes.contains(&b'*') || bytes.windows(3).any(|it| it == b"111" || it == b"1.1")
-    };
     let text = String::from_utf8_lossy(&decision.text);
-    if !(may_have(&decision.text) || may_have(bind)) || text.contains(VERBATIM_COMMENT) {
+    let may_be_redacted = may_contain_redaction(&decision.text) || may_contain_redaction(bind);
+    if !may_be_redacted || text.contains(VERBATIM_COMMENT) {
         return false;
     }
 
     let mut parameters = Vec::new();
     frame::for_each_bind_value(bind, |_, value| parameters.push(value));
 
-    let is_screened = |given: GivenValue<'_>| {
-        let number = given.token.strip_prefix('$').and_then(|it| it.parse::<usize>().ok());
-        let parameter = number.and_then(|number| *parameters.get(number.checked_sub(1)?)?);
-        let value = parameter.unwrap_or(given.token.as_bytes());
-        // A column's mask can look the same. The rewrite keeps that column's value.
-        let may_be_mask = || {
-            decision.touched_columns.iter().any(|it| it.written && !it.tag.is_empty())
-                && !(value.iter().any(|it| b" {".contains(it))
-                    && value.iter().any(u8::is_ascii_alphabetic))
+    let Some(values) = writ_postgres::find_literals_and_parameters(&text) else { return true };
+    values.into_iter().any(|given: GivenValue<'_>| {
+        let value =
+            bound_parameter_value(given.token, &parameters).unwrap_or(given.token.as_bytes());
+        let reaches_screened_column = match given.column {
+            Some(name) => columns.iter().any(|screened| screened.column.eq_ignore_ascii_case(name)),
+            // A column's mask can look the same. The rewrite keeps that column's value.
+            None => !may_be_column_mask(decision, value),
         };
-        let reaches = match given.column {
-            Some(name) => columns.iter().any(|it| it.column.eq_ignore_ascii_case(name)),
-            None => !may_be_mask(),
-        };
-        reaches && looks_redacted(value)
-    };
-
-    writ_postgres::find_literals_and_parameters(&text)
-        .is_none_or(|values| values.into_iter().any(is_screened))
+        reaches_screened_column && looks_redacted(value)
+    })
 }
 
 /// Returns a refusal if a statement writes back screened text. `bind` has its formats and values.
@@ -63,6 +53,27 @@ pub(in crate::session) fn refuse_redacted_write_back(
         let denial = redacted_write_back_denial();
         LimitCheck::Refused(gate.refuse(sqlstate::REFUSED, &denial.reason, &denial.next_step))
     })
+}
+
+/// Returns false if no part of `bytes` can look redacted.
+fn may_contain_redaction(bytes: &[u8]) -> bool {
+    bytes.contains(&b'*') || bytes.windows(3).any(|window| window == b"111" || window == b"1.1")
+}
+
+/// Returns the value that is bound to `token`, if that is a parameter such as `$1`.
+fn bound_parameter_value<'a>(token: &str, parameters: &[Option<&'a [u8]>]) -> Option<&'a [u8]> {
+    let number: usize = token.strip_prefix('$')?.parse().ok()?;
+    let index = number.checked_sub(1)?;
+    parameters.get(index).copied().flatten()
+}
+
+/// Returns true if `value` could be the mask of a tagged column that the statement writes.
+fn may_be_column_mask(decision: &PostgresDecision, value: &[u8]) -> bool {
+    let writes_tagged_column =
+        decision.touched_columns.iter().any(|column| column.written && !column.tag.is_empty());
+    let is_free_text =
+        value.iter().any(|byte| b" {".contains(byte)) && value.iter().any(u8::is_ascii_alphabetic);
+    writes_tagged_column && !is_free_text
 }
 
 #[cfg(test)]

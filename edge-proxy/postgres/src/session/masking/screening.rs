@@ -166,10 +166,12 @@ impl ScreeningState {
     ) {
         let start = cx.out.to_client.len();
         let tag = whole.first().copied().unwrap_or_default();
-        match (screen.adds_costs && tag == b'D')
-            .then(|| plan_costs::add_dummy_costs_to_explain_row(frame::body(whole)))
-            .flatten()
-        {
+        let row_with_costs = if screen.adds_costs && tag == b'D' {
+            plan_costs::add_dummy_costs_to_explain_row(frame::body(whole))
+        } else {
+            None
+        };
+        match row_with_costs {
             Some(row) => send_frame_parts(usage, b'D', &[&row], cx),
             None => send_to_client(usage, whole, cx),
         }
@@ -184,13 +186,14 @@ impl ScreeningState {
         }
 
         usage.rows_seen += u64::from(usage.is_counting);
-        let passed = cx.out.to_client.get_mut(start..).unwrap_or_default();
+        // The message is redacted in place, in the output buffer.
+        let message = cx.out.to_client.get_mut(start..).unwrap_or_default();
         let Some(detect) = gate.detector() else { return };
-        let hidden = match tag {
-            b'D' => screen::redact_row(passed, &self.plan, screen, detect),
-            _ => screen::redact_copy_data(passed, self.binary_copy, screen, detect),
+        let redacted_count = match tag {
+            b'D' => screen::redact_row(message, &self.plan, screen, detect),
+            _ => screen::redact_copy_data(message, self.binary_copy, screen, detect),
         };
-        cx.out.values_screened += hidden;
+        cx.out.values_screened += redacted_count;
     }
 }
 

@@ -205,7 +205,7 @@ impl ScreeningState {
             freshness.refresh_config(gate, enforcer, &protocol.replies, cx.now)?;
         }
 
-        let Some(hidden) = gate.redaction_rules() else {
+        let Some(rules) = gate.redaction_rules() else {
             send_to_client(&mut enforcer.usage, whole, cx);
             return Ok(());
         };
@@ -214,17 +214,23 @@ impl ScreeningState {
         let sender = frame::take_array::<4>(&mut rest).unwrap_or_default();
         let channel = frame::take_cstr(&mut rest).unwrap_or_default();
         let payload = frame::take_cstr(&mut rest).unwrap_or_default();
-        let Some(seen) = redact_bytes(gate, payload, &hidden, protocol) else {
+        let Some(redacted) = redact_bytes(gate, payload, &rules, protocol) else {
             send_to_client(&mut enforcer.usage, whole, cx);
             return Ok(());
         };
 
-        if !std::mem::replace(&mut self.sent_mask_notice, true) {
+        if !self.sent_mask_notice {
+            self.sent_mask_notice = true;
             let start = cx.out.to_client.len();
             cx.out.send_diagnostic(&redaction_notice(), protocol.charset, b'N');
             enforcer.usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
         }
-        send_frame_parts(&mut enforcer.usage, b'A', &[&sender, channel, b"\0", &seen, b"\0"], cx);
+        send_frame_parts(
+            &mut enforcer.usage,
+            b'A',
+            &[&sender, channel, b"\0", &redacted, b"\0"],
+            cx,
+        );
         Ok(())
     }
 }
@@ -267,35 +273,37 @@ pub(crate) fn redact_diagnostic_fields(
         return Some(replace_text(body, message, None));
     }
 
-    let of_value = frame::error_field(body, b'C').is_some_and(|code| code.starts_with(b"22"));
-    let of_code = is_raised_by_user_code(body);
+    let is_data_error = frame::error_field(body, b'C').is_some_and(|code| code.starts_with(b"22"));
+    let is_from_user_code = is_raised_by_user_code(body);
     // PostgreSQL's own data errors can quote a value that screening would hide in a result.
-    if !(of_code || of_value && is_running_statement_screened(&protocol.replies)) {
+    let needs_redaction =
+        is_from_user_code || (is_data_error && is_running_statement_screened(&protocol.replies));
+    if !needs_redaction {
         return None;
     }
 
-    let hidden = gate.redaction_rules()?;
-    let is_of_server = is_server_message_of_stored_code(body) && !field(b'C').starts_with(b"P0");
+    let rules = gate.redaction_rules()?;
+    let is_from_server = is_server_message_of_stored_code(body) && !field(b'C').starts_with(b"P0");
 
     let mut rest = body;
     let mut out = Vec::with_capacity(body.len());
-    let mut changed = false;
+    let mut is_changed = false;
     while let Some([code]) = frame::take_array(&mut rest)
         && code != 0
     {
         let Some(value) = frame::take_cstr(&mut rest) else { break };
-        let seen = match code {
+        let redacted = match code {
             // The detail of a violated constraint or check option has the row that the code built.
-            b'D' if is_of_server && matches!(field(b'C'), [b'2', b'3', ..] | b"44000") => {
+            b'D' if is_from_server && matches!(field(b'C'), [b'2', b'3', ..] | b"44000") => {
                 Some(REDACTION_MARKER.as_bytes().to_vec())
             }
             // Dynamic SQL can also have a value in a name.
-            b'W' | b'q' if has_dynamic_sql(field(b'W')) || is_of_server => {
+            b'W' | b'q' if has_dynamic_sql(field(b'W')) || is_from_server => {
                 rewrite_in_client_encoding(protocol, value, |text| Some(keep_function_lines(text)))
             }
             // Code can also put arbitrary text in the name fields.
             b'M' | b'D' | b'H' | b's' | b't' | b'c' | b'd' | b'n' => {
-                redact_bytes(gate, value, &hidden, protocol)
+                redact_bytes(gate, value, &rules, protocol)
             }
             // Dynamic SQL has the values in its literals.
             b'W' | b'q' => {
@@ -304,14 +312,14 @@ pub(crate) fn redact_diagnostic_fields(
             _ => None,
         };
 
-        changed |= seen.is_some();
+        is_changed |= redacted.is_some();
         out.push(code);
-        out.extend_from_slice(seen.as_deref().unwrap_or(value));
+        out.extend_from_slice(redacted.as_deref().unwrap_or(value));
         out.push(0);
     }
 
     out.push(0);
-    changed.then_some(out)
+    is_changed.then_some(out)
 }
 
 fn has_dynamic_sql(context: &[u8]) -> bool {

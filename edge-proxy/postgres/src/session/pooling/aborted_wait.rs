@@ -84,28 +84,35 @@ impl<G: Gate> Session<G> {
         cx: &mut StepContext<'_>,
     ) -> Option<DiagnosticMessage> {
         let body = frame::body(whole);
-        let mut rule = |text: &[u8]| self.gate.decide(text, cx.now);
-        let mut types = None;
-        let (decision, protocol, bind) = match tag {
-            b'Q' => (frame::query_text(body).map(&mut rule), ProtocolKind::Simple, None),
-            b'P' => {
-                let parts = frame::read_parse_message(body);
-                (parts.map(|parts| rule(parts.text)), ProtocolKind::Parse, None)
-            }
-            b'B' => {
-                let parts = frame::read_bind(body);
-                let bound = parts
-                    .as_ref()
-                    .and_then(|parts| self.protocol.prepared.statements.get(parts.statement));
-                let decision = bound.map(|prepared| Arc::clone(&prepared.decision));
-                types = bound.map(|prepared| Arc::clone(prepared.known_parameter_types()));
-                (decision, ProtocolKind::Execute, parts.map(|parts| parts.tail))
-            }
-            b'E' => (None, ProtocolKind::Execute, None),
-            b'F' => (None, ProtocolKind::FunctionCall, None),
+        let protocol = match tag {
+            b'Q' => ProtocolKind::Simple,
+            b'P' => ProtocolKind::Parse,
+            b'B' | b'E' => ProtocolKind::Execute,
+            b'F' => ProtocolKind::FunctionCall,
             b'C' | b'D' => return Some(aborted_wait_error(code)),
             _ => return None,
         };
+
+        let mut decision = None;
+        let mut types = None;
+        let mut bind = None;
+        if tag == b'Q'
+            && let Some(text) = frame::query_text(body)
+        {
+            decision = Some(self.gate.decide(text, cx.now));
+        } else if tag == b'P'
+            && let Some(parts) = frame::read_parse_message(body)
+        {
+            decision = Some(self.gate.decide(parts.text, cx.now));
+        } else if tag == b'B'
+            && let Some(parts) = frame::read_bind(body)
+        {
+            bind = Some(parts.tail);
+            if let Some(prepared) = self.protocol.prepared.statements.get(parts.statement) {
+                decision = Some(Arc::clone(&prepared.decision));
+                types = Some(Arc::clone(prepared.known_parameter_types()));
+            }
+        }
 
         let message = aborted_wait_error(code);
         let decision: Arc<PostgresDecision> =
@@ -152,13 +159,15 @@ impl<G: Gate> Session<G> {
             cx.out.effects.push(Effect::StopAcquiring);
         }
 
-        let held = self.abandon_admission("cancelled by the client", cx);
-        let error = held.or_else(|| self.record_statement_not_run(tag, whole, code, cx));
+        let mut error = self.abandon_admission("cancelled by the client", cx);
+        if error.is_none() {
+            error = self.record_statement_not_run(tag, whole, code, cx);
+        }
         let Session { enforcer, protocol, freshness, lease, .. } = self;
         if let Some(message) = error {
-            let before = cx.out.to_client.len();
+            let len_before = cx.out.to_client.len();
             cx.out.send_diagnostic(&message, protocol.charset, b'E');
-            enforcer.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
+            enforcer.usage.bytes_to_client += (cx.out.to_client.len() - len_before) as u64;
             protocol.replies.skipping_to_sync = !matches!(tag, b'Q' | b'F');
         }
 

@@ -158,7 +158,7 @@ impl ConnectionLease {
     ) -> bool {
         // A statement waiting for votes needs no connection. Otherwise held statements could
         // exhaust the pool.
-        let votes = enforcer.admission.waits_for_votes();
+        let waits_for_votes = enforcer.admission.waits_for_votes();
         let ConnectionLease::None { is_requested, abort_code } = self else {
             return matches!(*self, ConnectionLease::Changing);
         };
@@ -167,11 +167,12 @@ impl ConnectionLease {
             // The message is answered without a connection.
             return true;
         }
-        if votes {
+        if waits_for_votes {
             return false;
         }
 
-        if !std::mem::replace(is_requested, true) {
+        if !*is_requested {
+            *is_requested = true;
             cx.out.effects.push(Effect::Acquire);
         }
         true
@@ -415,10 +416,10 @@ impl ConnectionLease {
                 backend: BackendStatements { changed_by_sql: false, .. },
                 ..
             } = *self
-            && let Some(own) = protocol.prepared.statements.get(name).cloned()
+            && let Some(existing) = protocol.prepared.statements.get(name).cloned()
         {
             // The name must be taken, so that the server raises its own duplicate statement error.
-            if !self.backend_has_statement(name, &own) {
+            if !self.backend_has_statement(name, &existing) {
                 self.reserve_statement_name(name, &mut protocol.replies, cx);
             }
             return false;

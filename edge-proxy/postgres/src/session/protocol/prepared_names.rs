@@ -146,29 +146,37 @@ impl PreparedNames {
     /// If one of those has redefined the name, its definition stays and it inherits this message's
     /// undo record (E1).
     pub(crate) fn undo(&mut self, undo: UndoRecord, later: &mut VecDeque<PendingReply>) {
-        let mut later = later.iter_mut().filter_map(PendingReply::undo_record_mut);
+        let later_records = later.iter_mut().filter_map(PendingReply::undo_record_mut);
         match undo {
             UndoRecord::Nothing => {}
-            UndoRecord::Statement(name, before) => {
-                let later = later.find_map(|undo| match undo {
-                    UndoRecord::Statement(same, then) if *same == name => Some(then),
-                    _ => None,
-                });
-                match (later, before) {
-                    (Some(then), before) => *then = before,
-                    (None, Some(before)) => drop(self.statements.insert(&name, *before)),
-                    (None, None) => drop(self.statements.remove(&name)),
+            UndoRecord::Statement(name, previous) => {
+                for record in later_records {
+                    if let UndoRecord::Statement(later_name, later_previous) = record
+                        && *later_name == name
+                    {
+                        *later_previous = previous;
+                        return;
+                    }
+                }
+
+                match previous {
+                    Some(statement) => drop(self.statements.insert(&name, *statement)),
+                    None => drop(self.statements.remove(&name)),
                 }
             }
-            UndoRecord::Portal(name, before) => {
-                let later = later.find_map(|undo| match undo {
-                    UndoRecord::Portal(same, then) if *same == name => Some(then),
-                    _ => None,
-                });
-                match (later, before) {
-                    (Some(then), before) => *then = before,
-                    (None, Some(before)) => drop(self.portals.insert(&name, *before)),
-                    (None, None) => drop(self.portals.remove(&name)),
+            UndoRecord::Portal(name, previous) => {
+                for record in later_records {
+                    if let UndoRecord::Portal(later_name, later_previous) = record
+                        && *later_name == name
+                    {
+                        *later_previous = previous;
+                        return;
+                    }
+                }
+
+                match previous {
+                    Some(portal) => drop(self.portals.insert(&name, *portal)),
+                    None => drop(self.portals.remove(&name)),
                 }
             }
         }
@@ -181,30 +189,31 @@ impl PreparedNames {
     pub(crate) fn forget_portals(&mut self, unanswered: &mut VecDeque<PendingReply>) {
         if unanswered.is_empty() {
             self.portals.clear();
-            return self.bound_portals.clear();
+            self.bound_portals.clear();
+            return;
         }
 
-        let mut later = HashSet::<&[u8], ahash::RandomState>::default();
-        let mut changed = HashSet::<&[u8], ahash::RandomState>::default();
+        let mut kept_names = HashSet::<&[u8], ahash::RandomState>::default();
+        let mut seen_names = HashSet::<&[u8], ahash::RandomState>::default();
         for pending in unanswered {
-            let binds = matches!(pending, PendingReply::Bind(_));
-            let Some(UndoRecord::Portal(name, before)) = pending.undo_record_mut() else {
+            let is_bind = matches!(pending, PendingReply::Bind(_));
+            let Some(UndoRecord::Portal(name, previous)) = pending.undo_record_mut() else {
                 continue;
             };
 
             // The name's previous portal is gone, unless an earlier pending message created it.
-            if changed.insert(name) {
-                *before = None;
+            if seen_names.insert(name) {
+                *previous = None;
             }
-            if binds {
-                later.insert(&**name);
+            if is_bind {
+                kept_names.insert(&**name);
             }
         }
 
-        self.portals.retain(|name| later.contains(name));
-        let later: HashSet<&[u8], ahash::RandomState> =
-            later.into_iter().map(truncate_portal_name).collect();
-        self.bound_portals.retain(|name| later.contains(&**name));
+        self.portals.retain(|name| kept_names.contains(name));
+        let truncated_names: HashSet<&[u8], ahash::RandomState> =
+            kept_names.into_iter().map(truncate_portal_name).collect();
+        self.bound_portals.retain(|name| truncated_names.contains(&**name));
     }
 }
 

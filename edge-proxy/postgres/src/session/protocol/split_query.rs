@@ -167,19 +167,17 @@ impl SplitQuery {
         is_in_transaction: bool,
     ) -> Option<Vec<u8>> {
         let role = self.current.take()?.role;
-        self.has_own_transaction = is_in_transaction
-            && match role {
-                QueryRole::OwnBegin => true,
-                // The client's BEGIN takes over the transaction.
-                QueryRole::Statement { transaction: TransactionCommand::Begin, .. }
-                    if !has_failed =>
-                {
-                    false
-                }
-                QueryRole::Statement { .. } | QueryRole::OwnCommit => self.has_own_transaction,
-                // If even this fails, the client sees the failed transaction.
-                QueryRole::OwnRollback => false,
-            };
+        let owns_transaction = match role {
+            QueryRole::OwnBegin => true,
+            // The client's BEGIN takes over the transaction.
+            QueryRole::Statement { transaction: TransactionCommand::Begin, .. } if !has_failed => {
+                false
+            }
+            QueryRole::Statement { .. } | QueryRole::OwnCommit => self.has_own_transaction,
+            // If even this fails, the client sees the failed transaction.
+            QueryRole::OwnRollback => false,
+        };
+        self.has_own_transaction = is_in_transaction && owns_transaction;
 
         if has_failed {
             self.has_failed = true;
@@ -188,6 +186,9 @@ impl SplitQuery {
         }
 
         let is_over = self.remaining.is_empty() && !self.has_own_transaction;
-        is_over.then(|| std::mem::take(&mut self.withheld_completion))
+        if !is_over {
+            return None;
+        }
+        Some(std::mem::take(&mut self.withheld_completion))
     }
 }

@@ -184,26 +184,26 @@ impl StartupNegotiation {
 
         // A length that does not fit in a usize is too large anyway.
         let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
-        let head = LENGTH_BYTES + CODE_BYTES;
-        if length < head {
+        let header_len = LENGTH_BYTES + CODE_BYTES;
+        if length < header_len {
             return StartupAction::Close(format!("a start-up packet of {length} bytes"));
         }
 
         let Some(code) = take_array(&mut rest) else {
-            return StartupAction::Read(head.saturating_sub(received.len()));
+            return StartupAction::Read(header_len.saturating_sub(received.len()));
         };
         let code = u32::from_be_bytes(code);
         if length > LENGTH_BYTES + STARTUP_BYTES_MAX {
             return reject_oversized(length, code);
         }
 
-        match received.len() {
-            less if less < length => StartupAction::Read(length - less),
-            more if more > length => {
-                StartupAction::Close("extra bytes after a start-up packet".to_owned())
-            }
-            _ => self.on_packet(code, rest),
+        if received.len() < length {
+            return StartupAction::Read(length - received.len());
         }
+        if received.len() > length {
+            return StartupAction::Close("extra bytes after a start-up packet".to_owned());
+        }
+        self.on_packet(code, rest)
     }
 
     fn on_packet(&mut self, code: u32, body: &[u8]) -> StartupAction {
@@ -297,6 +297,7 @@ fn parse_parameters(
     body: &[u8],
 ) -> Result<StartupMessage, &'static str> {
     const LAYOUT: &str = "invalid startup packet layout: expected terminator as last byte";
+    const NOT_UTF8: &str = "a start-up parameter is not UTF-8";
     let mut startup =
         StartupMessage { parameters: Vec::new(), requested, unknown_options: Vec::new() };
     let mut rest = body;
@@ -308,14 +309,13 @@ fn parse_parameters(
         }
         let value = take_cstr(&mut rest).ok_or(LAYOUT)?;
 
-        let text = |bytes| std::str::from_utf8(bytes).map(str::to_owned);
         // Stricter than PostgreSQL, which allows other encodings: Writ's names are UTF-8.
-        let not_utf8 = |_| "a start-up parameter is not UTF-8";
-        let name = text(name).map_err(not_utf8)?;
+        let name = std::str::from_utf8(name).map_err(|_| NOT_UTF8)?;
         if name.starts_with(OPTION_PREFIX) {
-            startup.unknown_options.push(name);
+            startup.unknown_options.push(name.to_owned());
         } else {
-            startup.parameters.push((name, text(value).map_err(not_utf8)?));
+            let value = std::str::from_utf8(value).map_err(|_| NOT_UTF8)?;
+            startup.parameters.push((name.to_owned(), value.to_owned()));
         }
     }
 }

@@ -80,8 +80,10 @@ impl MysqlAcceptor {
         let greeted =
             tokio::time::timeout(login.limits.login_timeout(), self.greet(tcp, peer)).await;
         drop(permit);
-        let mut client = match greeted.unwrap_or_else(|late| Err(late.into())) {
-            Ok(client) => client?,
+        let mut client = match greeted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            Ok(Some(client)) => client,
+            // The client has been refused already.
+            Ok(None) => return None,
             Err(error) => {
                 login.services.metrics.connections_refused.add(1);
                 tracing::debug!(%peer, %error, "not a MySQL client");
@@ -91,7 +93,10 @@ impl MysqlAcceptor {
         trace.finish_step(LoginTraceStep::Tls);
 
         match self.admit(&mut client, &mut trace).await {
-            Ok(opened) => Some(((opened.build_task)(client.packets.stream), opened.recorded)),
+            Ok(opened) => {
+                let task = (opened.build_task)(client.packets.stream);
+                Some((task, opened.recorded))
+            }
             Err(refusal) => {
                 trace.finish_refused_login(refusal.code, client.origin.is_tls);
                 self.refuse(client.packets, client.origin.address, client.request.user, refusal)
@@ -110,21 +115,18 @@ impl MysqlAcceptor {
         let login = &self.shared.login;
         let proxies = &self.shared.transport.proxies;
         // Other clients send nothing before the greeting.
-        let address = match proxies.contains(peer.ip().to_canonical()) {
-            true => read_client_address(proxies, &mut tcp, peer).await?,
-            false => Ok(peer),
+        let address = if proxies.contains(peer.ip().to_canonical()) {
+            read_client_address(proxies, &mut tcp, peer).await?
+        } else {
+            Ok(peer)
         };
 
-        let (address, server) = match (address, self.server_greeting().await) {
+        let server = self.server_greeting().await;
+        let (address, server) = match (address, server) {
             (Ok(address), Ok(server)) => (address, server),
             (Err(refusal), _) | (_, Err(refusal)) => {
-                self.refuse(
-                    PacketStream::new(ClientStream::Plain(tcp), 0),
-                    peer,
-                    String::new(),
-                    refusal,
-                )
-                .await;
+                let packets = PacketStream::new(ClientStream::Plain(tcp), 0);
+                self.refuse(packets, peer, String::new(), refusal).await;
                 return Ok(None);
             }
         };
@@ -197,9 +199,9 @@ impl MysqlAcceptor {
         client: &mut GreetedClient,
     ) -> Result<VerifiedIdentity, ClientRefusal> {
         let GreetedClient { packets, greeting, request, origin } = client;
-        let Some(password) =
-            read_password(packets, request, greeting).await.map_err(disconnected_refusal)?
-        else {
+        let password =
+            read_password(packets, request, greeting).await.map_err(disconnected_refusal)?;
+        let Some(password) = password else {
             let hint = "connect with `writ connect`, which gets a token itself, or put one from `writ token issue` into MYSQL_PWD";
             return Err(ClientRefusal::new(
                 sqlstate::BAD_PASSWORD,
@@ -216,13 +218,14 @@ impl MysqlAcceptor {
             address: origin.address.ip(),
         };
 
-        attempt.verify_clear_password(&password).await.map_err(|refusal| match password.expose().len() {
-            PROMPT_BYTES_MAX => {
+        let verified = attempt.verify_clear_password(&password).await;
+        match verified {
+            Err(refusal) if password.expose().len() == PROMPT_BYTES_MAX => {
                 let hint = "the password prompt cuts a token after 79 characters; put it into MYSQL_PWD, or use `writ connect`";
-                ClientRefusal::new(refusal.code, refusal.reason, hint)
+                Err(ClientRefusal::new(refusal.code, refusal.reason, hint))
             }
-            _ => refusal,
-        })
+            other => other,
+        }
     }
 
     async fn admit(

@@ -61,7 +61,8 @@ impl MysqlAcceptor {
         answer: oneshot::Sender<Result<CancelRequest, ClientRefusal>>,
     ) {
         let login = &self.shared.login;
-        match Box::pin(self.admit_local_client(&local)).await {
+        let admitted = Box::pin(self.admit_local_client(&local)).await;
+        match admitted {
             Ok(OpenedSession { build_task, recorded, cancel, .. }) => {
                 // If the caller has gone, the stream is closed, which ends the session.
                 let _ = answer.send(Ok(cancel));
@@ -69,16 +70,11 @@ impl MysqlAcceptor {
                 login.close_session(recorded, summary);
             }
             Err(refusal) => {
-                let _ = answer.send(Err(ClientRefusal::new(
-                    refusal.code,
-                    &refusal.reason,
-                    &refusal.hint,
-                )));
-                login.record_refusal(
-                    local.origin.address,
-                    [local.user, self.database.to_string()],
-                    refusal,
-                );
+                let reply = ClientRefusal::new(refusal.code, &refusal.reason, &refusal.hint);
+                let _ = answer.send(Err(reply));
+
+                let user_and_database = [local.user, self.database.to_string()];
+                login.record_refusal(local.origin.address, user_and_database, refusal);
             }
         }
     }
@@ -106,15 +102,10 @@ impl MysqlAcceptor {
             ..LoginRequest::default()
         };
 
-        let limit = local.rows_max.map_or(u64::MAX, |it| it as u64);
+        let limit = local.rows_max.map_or(u64::MAX, |rows| rows as u64);
         let setup = Some(format!("SET autocommit = 1, sql_select_limit = {limit}"));
-        self.open_session(
-            reserved,
-            identity,
-            SessionStart { request, origin, greeting_id: None, setup },
-            &mut trace,
-        )
-        .await
+        let start = SessionStart { request, origin, greeting_id: None, setup };
+        self.open_session(reserved, identity, start, &mut trace).await
     }
 
     pub(super) async fn open_session(
@@ -130,15 +121,20 @@ impl MysqlAcceptor {
         let identity = &admitted.identity;
         let database = downcast_database::<MysqlDatabase>(&admitted.database)?;
 
-        let application = request.application_name().chars().filter(|it| matches!(it, ' '..='~'));
-        let application: String = application.take(APPLICATION_NAME_BYTES_MAX).collect();
-        let described = origin.describe_client(identity, &application);
+        let application: String = request
+            .application_name()
+            .chars()
+            .filter(|character| matches!(character, ' '..='~'))
+            .take(APPLICATION_NAME_BYTES_MAX)
+            .collect();
+        let client_description = origin.describe_client(identity, &application);
 
         let source = Arc::clone(&database) as Arc<dyn MysqlStateSource>;
         let now = (login.services.clock)();
-        let (gate, terms) = MysqlGate::connect(source, described, now).map_err(|denial| {
-            ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step)
-        })?;
+        let (gate, terms) =
+            MysqlGate::connect(source, client_description, now).map_err(|denial| {
+                ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step)
+            })?;
         login.begin_deployment(identity, &admitted.database).await?;
 
         let account = gate.account_name().to_owned();
@@ -202,7 +198,9 @@ async fn connect_to_server(
     };
 
     let is_alias = request.database == entry.name.as_str()
-        && served.latest_state().is_some_and(|it| !it.tables.catalog.has_schema(&request.database));
+        && served
+            .latest_state()
+            .is_some_and(|state| !state.tables.catalog.has_schema(&request.database));
     if request.database.is_empty() || is_alias {
         request.database.clone_from(&entry.dbname);
     }
@@ -210,51 +208,52 @@ async fn connect_to_server(
     let target = served
         .connect_target_for_login(login)
         .ok_or_else(|| failed(&"the account is not configured"))?;
-    let mut server =
-        MysqlConnection::open(target, &request).await.map_err(|error| match error {
-            // The server does not have the database, or does not let the edge's account use it.
-            ConnectError::Server(it)
-                if it.sqlstate == "42000" && request.database != entry.dbname =>
-            {
-                let hint = format!("connect to the database {}, or to none", entry.dbname);
-                ClientRefusal::new(
-                    sqlstate::UNKNOWN_DATABASE,
-                    format!("unknown database {:?}", request.database),
-                    hint,
-                )
-            }
-            ConnectError::Server(it) if it.message.contains("character_set_client") => {
-                ClientRefusal::new(
-                    sqlstate::NOT_SUPPORTED,
-                    "the database does not accept this character set",
-                    "use utf8mb4",
-                )
-            }
-            other => failed(&other),
-        })?;
+    let opened = MysqlConnection::open(target, &request).await;
+    let mut server = match opened {
+        Ok(server) => server,
+        // The server does not have the database, or does not let the edge's account use it.
+        Err(ConnectError::Server(error))
+            if error.sqlstate == "42000" && request.database != entry.dbname =>
+        {
+            let reason = format!("unknown database {:?}", request.database);
+            let hint = format!("connect to the database {}, or to none", entry.dbname);
+            return Err(ClientRefusal::new(sqlstate::UNKNOWN_DATABASE, reason, hint));
+        }
+        Err(ConnectError::Server(error)) if error.message.contains("character_set_client") => {
+            let reason = "the database does not accept this character set";
+            return Err(ClientRefusal::new(sqlstate::NOT_SUPPORTED, reason, "use utf8mb4"));
+        }
+        Err(error) => return Err(failed(&error)),
+    };
 
     let mut refusal = None;
     if login != LoginKind::Main {
         let account = &target.database.username;
-        let rows = server.query(GRANTS_QUERY).await.map_err(|it| failed(&it))?;
-        refusal = AccountGrants::new(account, &rows).excess_privileges(login).pop().map(|it| {
+        let rows = server.query(GRANTS_QUERY).await.map_err(|error| failed(&error))?;
+        let mut problems = AccountGrants::new(account, &rows).excess_privileges(login);
+        if let Some(problem) = problems.pop() {
             let reason = format!(
                 "the account {account} has too many privileges: it {} on {}",
-                it.description, it.object
+                problem.description, problem.object
             );
             let hint = format!(
                 "ask an administrator to run `writ databases harden {} --apply`",
                 entry.name
             );
-            ClientRefusal::new(sqlstate::UNAVAILABLE, reason, hint)
-        });
+            refusal = Some(ClientRefusal::new(sqlstate::UNAVAILABLE, reason, hint));
+        }
     }
 
     for statement in setup.into_iter().flatten() {
-        server.query(statement).await.map_err(|it| failed(&it))?;
+        server.query(statement).await.map_err(|error| failed(&error))?;
     }
-    let settings = read_settings(&mut server).await.map_err(|it| failed(&it))?;
-    if let Some(refusal) = refusal.or_else(|| settings.check(true).err().map(Into::into)) {
+    let settings = read_settings(&mut server).await.map_err(|error| failed(&error))?;
+    if refusal.is_none()
+        && let Err(unsupported) = settings.check(true)
+    {
+        refusal = Some(unsupported.into());
+    }
+    if let Some(refusal) = refusal {
         server.close().await;
         return Err(refusal);
     }

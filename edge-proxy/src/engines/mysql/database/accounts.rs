@@ -22,22 +22,27 @@ pub(crate) async fn read_account_report(
 ) -> Result<AccountReport, MysqlReadError> {
     let mut connection = MysqlConnection::open_internal(main, "").await?;
     let revokes = connection.query("SHOW GLOBAL VARIABLES LIKE 'partial_revokes'").await?;
-    let has_partial_revokes = revokes.iter().any(|row| row.last().is_some_and(|it| it == "ON"));
+    let has_partial_revokes =
+        revokes.iter().any(|row| row.last().is_some_and(|value| value == "ON"));
     let schemas = connection.query(SCHEMAS_QUERY).await?;
     let grants = connection.query(GRANTS_QUERY).await?;
     connection.close().await;
 
     let mut report = AccountReport {
-        objects: schemas.iter().flatten().map(|it| grant_object(it, has_partial_revokes)).collect(),
+        objects: schemas
+            .iter()
+            .flatten()
+            .map(|schema| grant_object(schema, has_partial_revokes))
+            .collect(),
         main: AccountGrants::new(&main.database.username, &grants).main_login_problems(),
         limited: Vec::new(),
     };
 
     for kind in LoginKind::LIMITED {
         let Some(login) = main.database.limited_login(kind) else { continue };
-        match read_grants(ConnectTarget { database: &main.database.with_login(login), ..main })
-            .await
-        {
+        let database = main.database.with_login(login);
+        let target = ConnectTarget { database: &database, ..main };
+        match read_grants(target).await {
             Ok(rows) => {
                 let grants = AccountGrants::new(&login.username, &rows);
                 report.limited.extend(grants.excess_privileges(kind));
@@ -86,8 +91,8 @@ async fn run_account_setup(
     statements: &[String],
     logins: &[&LimitedLogin],
 ) -> Result<(), MysqlReadError> {
-    let mut connection =
-        MysqlConnection::open_internal(ConnectTarget { database: admin, credentials }, "").await?;
+    let admin_target = ConnectTarget { database: admin, credentials };
+    let mut connection = MysqlConnection::open_internal(admin_target, "").await?;
     connection.query("SET sql_mode = 'NO_BACKSLASH_ESCAPES'").await?;
     for statement in statements {
         connection.query(statement).await?;
@@ -95,20 +100,21 @@ async fn run_account_setup(
 
     for login in logins {
         let target = ConnectTarget { database: &admin.with_login(login), credentials };
-        let password = match login.credential {
+        let identified_by = match login.credential {
             // The cloud provider's plugin authenticates such an account.
             CredentialRef::Cloud(_) => String::new(),
-            _ => format!(
-                " IDENTIFIED BY '{}'",
-                read_password(target).await?.expose().replace('\'', "''")
-            ),
+            _ => {
+                let password = read_password(target).await?;
+                let escaped = password.expose().replace('\'', "''");
+                format!(" IDENTIFIED BY '{escaped}'")
+            }
         };
-        connection
-            .query(format!(
-                "ALTER USER {}{password} ACCOUNT UNLOCK",
-                quote_account(&login.username)
-            ))
-            .await?;
+
+        let account = quote_account(&login.username);
+        let unlock = format!("ALTER USER {account}{identified_by} ACCOUNT UNLOCK");
+        connection.query(unlock).await?;
+
+        // Check that the account can log in.
         read_grants(target).await?;
     }
 

@@ -33,12 +33,13 @@ impl DeploymentReader for MysqlDatabase {
         before: Option<&DatabaseSnapshot>,
         _used: &UsedColumns,
     ) -> Result<DatabaseSnapshot, String> {
-        let state = if refresh_database(self).await { self.latest_state() } else { None };
+        let is_refreshed = refresh_database(self).await;
+        let state = if is_refreshed { self.latest_state() } else { None };
         let tables = &state.as_ref().ok_or("its catalog is not available")?.tables;
 
         let opened = open_reader(self.main_login_target(), "", CATALOG_TIMEOUT_SECONDS).await;
-        let mut connection = opened.map_err(|it| it.to_string())?;
-        let listing = read_listing(&mut connection).await.map_err(|it| it.to_string())?;
+        let mut connection = opened.map_err(|error| error.to_string())?;
+        let listing = read_listing(&mut connection).await.map_err(|error| error.to_string())?;
         let mut snapshot = DatabaseSnapshot::from_objects(
             &tables.catalog.shared,
             tables.sensitive.list(),
@@ -48,14 +49,14 @@ impl DeploymentReader for MysqlDatabase {
         connection
             .query("SET group_concat_max_len = 1000000")
             .await
-            .map_err(|it| it.to_string())?;
-        for column in snapshot.columns_to_sample(before, &UsedColumns::default()).concat() {
+            .map_err(|error| error.to_string())?;
+        let columns = snapshot.columns_to_sample(before, &UsedColumns::default()).concat();
+        for column in columns {
             // The main login may be unable to read a table, and then so is the deployment.
-            if let Ok(rows) = connection.query(value_hashes_query(&column)).await {
-                let rows: Vec<Vec<_>> =
-                    rows.into_iter().map(|row| row.into_iter().map(Some).collect()).collect();
-                snapshot.add_samples(&[column], &rows);
-            }
+            let Ok(rows) = connection.query(value_hashes_query(&column)).await else { continue };
+            let rows: Vec<Vec<_>> =
+                rows.into_iter().map(|row| row.into_iter().map(Some).collect()).collect();
+            snapshot.add_samples(&[column], &rows);
         }
 
         connection.close().await;

@@ -201,7 +201,10 @@ impl MysqlCatalogSource {
         self.peaks.raise_estimates(&mut estimates, self.sizes_checked_at);
 
         let magnitude = |row: &TextRow| {
-            Some((row.get(..2)?.to_vec(), row.get(2)?.parse::<u64>().ok()?.checked_ilog2()?))
+            let table = row.get(..2)?.to_vec();
+            let row_estimate: u64 = row.get(2)?.parse().ok()?;
+            let magnitude = row_estimate.checked_ilog2()?;
+            Some((table, magnitude))
         };
         inputs.magnitudes = estimates.iter().filter_map(magnitude).collect();
         if self.known.as_ref().is_some_and(|(_, known)| **known == inputs) {
@@ -209,11 +212,11 @@ impl MysqlCatalogSource {
         }
 
         let inputs = Arc::new(inputs);
-        let before = self.known.as_ref().map(|(it, _)| Arc::clone(&it.catalog));
+        let previous_catalog = self.known.as_ref().map(|(server, _)| Arc::clone(&server.catalog));
         let rows = Arc::clone(&inputs);
-        let build = move || rows.listing.to_catalog(&estimates, before.as_deref());
-        let catalog =
-            tokio::task::spawn_blocking(build).await.ok().flatten().ok_or(MysqlReadError::Shape)?;
+        let build = move || rows.listing.to_catalog(&estimates, previous_catalog.as_deref());
+        let built = tokio::task::spawn_blocking(build).await;
+        let catalog = built.ok().flatten().ok_or(MysqlReadError::Shape)?;
 
         self.views.sample_new_catalog(&catalog.shared).await;
         let server = ServerDescription {

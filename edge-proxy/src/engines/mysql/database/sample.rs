@@ -79,27 +79,27 @@ impl MysqlSampler {
         table: &str,
         rows: &mut Vec<ResultRow>,
     ) -> Result<(), MysqlQueryError> {
-        let order = newest_first_order(catalog, relation)
-            .map(|it| format!(" ORDER BY {it}"))
-            .unwrap_or_default();
-        if !order.is_empty() {
-            rows.extend(self.select(relation, &format!("{table}{order}")).await?);
+        let mut order = String::new();
+        if let Some(sort_key) = newest_first_order(catalog, relation) {
+            order = format!(" ORDER BY {sort_key}");
+            let newest_rows = self.select(relation, &format!("{table}{order}")).await?;
+            rows.extend(newest_rows);
         }
 
-        let empty = empty_column_indexes(relation, rows);
-        let has_value: Vec<_> = empty
+        let empty_columns = empty_column_indexes(relation, rows);
+        let conditions: Vec<_> = empty_columns
             .iter()
-            .filter_map(|at| relation.columns.get(*at))
-            .map(|it| format!("LENGTH({}) > 0", sampled_value(it)))
+            .filter_map(|index| relation.columns.get(*index))
+            .map(|column| format!("LENGTH({}) > 0", sampled_value(column)))
             .collect();
-        if !has_value.is_empty() {
-            let columns: Vec<_> = relation.columns.iter().map(|it| quote_name(&it.name)).collect();
+        if !conditions.is_empty() {
+            let columns: Vec<_> =
+                relation.columns.iter().map(|column| quote_name(&column.name)).collect();
             let newest =
                 format!("SELECT {} FROM {table}{order} LIMIT {SEARCHED_ROWS}", columns.join(", "));
-            let found = self
-                .select(relation, &format!("({newest}) AS t WHERE {}", has_value.join(" OR ")))
-                .await?;
-            rows.extend(found.into_iter().map(|row| keep_only_columns(row, &empty)));
+            let source = format!("({newest}) AS t WHERE {}", conditions.join(" OR "));
+            let found = self.select(relation, &source).await?;
+            rows.extend(found.into_iter().map(|row| keep_only_columns(row, &empty_columns)));
         }
 
         Ok(())
@@ -119,29 +119,25 @@ impl SampleConnection for MysqlSampler {
         let started = Instant::now();
         if started >= self.stats_valid_until {
             let rows = self.connection.query(ROW_ESTIMATES_QUERY).await?;
-            let parse = |[schema, table, rows, written_at]: [String; 4]| {
-                let [live_rows, written_at] =
-                    [rows, written_at].map(|it| it.parse::<u64>().unwrap_or(0));
-                (
-                    (schema, table),
-                    TableRowStats {
-                        written: (written_at << 31).saturating_add(live_rows),
-                        live_rows,
-                    },
-                )
-            };
-            self.stats =
-                rows.into_iter().filter_map(|row| row.try_into().ok()).map(parse).collect();
+            self.stats.clear();
+            for row in rows {
+                let Ok([schema, table, live_rows, written_at]) = <[String; 4]>::try_from(row)
+                else {
+                    continue;
+                };
+                let live_rows = live_rows.parse::<u64>().unwrap_or(0);
+                let written_at = written_at.parse::<u64>().unwrap_or(0);
+                let written = (written_at << 31).saturating_add(live_rows);
+                self.stats.insert((schema, table), TableRowStats { written, live_rows });
+            }
             self.stats_valid_until = started + started.elapsed() * PAUSE_PER_POLL_DURATION;
         }
 
-        Ok(self
-            .stats
-            .iter()
-            .filter_map(|((schema, table), stats)| {
-                Some((catalog.relation(schema, table)?.oid, *stats))
-            })
-            .collect())
+        let stats_by_oid = self.stats.iter().filter_map(|((schema, table), stats)| {
+            let relation = catalog.relation(schema, table)?;
+            Some((relation.oid, *stats))
+        });
+        Ok(stats_by_oid.collect())
     }
 
     async fn read_sample(
@@ -166,11 +162,11 @@ impl SampleConnection for MysqlSampler {
         };
 
         // If the server refuses the further queries, the first rows are the sample.
-        if rows.len() >= SAMPLE_ROWS_MAX as usize
-            && let Err(lost @ MysqlQueryError::Lost(_)) =
-                self.extend_sample(catalog, relation, &table, &mut rows).await
-        {
-            return Err(lost.into());
+        if rows.len() >= SAMPLE_ROWS_MAX as usize {
+            let extended = self.extend_sample(catalog, relation, &table, &mut rows).await;
+            if let Err(lost @ MysqlQueryError::Lost(_)) = extended {
+                return Err(lost.into());
+            }
         }
         Ok((SampleOutcome::Rows, rows))
     }

@@ -88,7 +88,9 @@ impl MysqlTask {
             client.eof = true;
             outbox.to_client.clear();
         }
-        server.eof |= matches!(server.poll_send(&mut outbox.to_server, cx), Poll::Ready(Err(_)));
+        if matches!(server.poll_send(&mut outbox.to_server, cx), Poll::Ready(Err(_))) {
+            server.eof = true;
+        }
 
         let has_room = outbox.to_client.len() < BACKLOG_BYTES_MAX;
         // The core limits the size of a packet that it waits for.
@@ -96,12 +98,12 @@ impl MysqlTask {
             client.inbox.len() < BACKLOG_BYTES_MAX || (has_room && session.wants_command());
         let reads_server =
             has_room && (server.inbox.len() < BACKLOG_BYTES_MAX || session.wants_reply());
-        let has_read =
-            [reads_client && client.receive_or_end(cx), reads_server && server.receive_or_end(cx)];
+        let has_read_client = reads_client && client.receive_or_end(cx);
+        let has_read_server = reads_server && server.receive_or_end(cx);
 
-        has_read.contains(&true)
-            || ended_before != (client.eof, server.eof)
-            || (was_backlogged && has_room)
+        let has_peer_ended = ended_before != (client.eof, server.eof);
+        let has_backlog_cleared = was_backlogged && has_room;
+        has_read_client || has_read_server || has_peer_ended || has_backlog_cleared
     }
 
     /// Executes the core's effects. Returns false if it had none.

@@ -90,10 +90,11 @@ pub(super) async fn log_in(
     used: &mut UsedCredentials,
 ) -> Result<MysqlConnection, ConnectError> {
     let database = target.database;
-    request.user =
-        used.prepare_login_attempt(target).await?.unwrap_or_else(|| database.username.clone());
+    let alternate_user = used.prepare_login_attempt(target).await?;
+    request.user = alternate_user.unwrap_or_else(|| database.username.clone());
 
-    let mut plain = PacketStream::new(stream::connect_tcp(database).await?, 0);
+    let tcp = stream::connect_tcp(database).await?;
+    let mut plain = PacketStream::new(tcp, 0);
     let payload = plain.read_login_packet().await.map_err(protocol_error)?;
     let greeting =
         Greeting::parse(&payload).ok_or_else(|| unexpected_packet_error(database, &payload))?;
@@ -109,12 +110,9 @@ pub(super) async fn log_in(
         NATIVE_PASSWORD
     };
     request.method = method.to_owned();
-    request.response = respond(
-        database,
-        &AuthChallenge { method: method.to_owned(), ..greeting.challenge.clone() },
-        &password,
-    )?;
-    request.capabilities = request.capabilities & capability::FORWARDED | capability::MYSQL;
+    let challenge = AuthChallenge { method: method.to_owned(), ..greeting.challenge.clone() };
+    request.response = respond(database, &challenge, &password)?;
+    request.capabilities = (request.capabilities & capability::FORWARDED) | capability::MYSQL;
 
     let mut packets = if database.tls == UpstreamTls::Disable {
         PacketStream::new(UpstreamStream::Plain(plain.stream), plain.sequence)
@@ -127,10 +125,10 @@ pub(super) async fn log_in(
             });
         }
         request.capabilities |= capability::SSL;
-        plain
-            .write(request.encode().get(..TLS_REQUEST_BYTES).unwrap_or_default())
-            .await
-            .map_err(protocol_error)?;
+        // The request for TLS is the start of the login request.
+        let encoded = request.encode();
+        let tls_request = encoded.get(..TLS_REQUEST_BYTES).unwrap_or_default();
+        plain.write(tls_request).await.map_err(protocol_error)?;
         let tls = tls::handshake(target, plain.stream, Some(used)).await?;
         PacketStream::new(UpstreamStream::Tls(Box::new(tls)), plain.sequence)
     };

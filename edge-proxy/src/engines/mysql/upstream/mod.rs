@@ -98,7 +98,8 @@ impl MysqlConnection {
         let invalid =
             |reason| MysqlQueryError::Lost(io::Error::new(io::ErrorKind::InvalidData, reason));
         self.packets.sequence = 0;
-        self.packets.write(&[&[command::QUERY], sql].concat()).await?;
+        let query = [&[command::QUERY], sql].concat();
+        self.packets.write(&query).await?;
 
         let mut reader = ReplyReader::Result;
         let mut rows = Vec::new();
@@ -106,20 +107,28 @@ impl MysqlConnection {
         while reader != ReplyReader::Done {
             let payload = self.packets.read().await?;
             bytes += payload.len();
-            match reader.advance(&payload).ok_or_else(|| invalid("the reply is invalid"))? {
-                _ if bytes > RESULT_BYTES_MAX => return Err(invalid("the result is too large")),
+            let part = reader.advance(&payload).ok_or_else(|| invalid("the reply is invalid"))?;
+            if bytes > RESULT_BYTES_MAX {
+                return Err(invalid("the result is too large"));
+            }
+
+            match part {
                 ReplyPart::Row => {
-                    rows.push(parse_text_row(&payload).ok_or_else(|| invalid("a row is invalid"))?)
+                    let row =
+                        parse_text_row(&payload).ok_or_else(|| invalid("a row is invalid"))?;
+                    rows.push(row);
                 }
                 ReplyPart::End { status, .. } => {
-                    let warnings =
-                        payload.strip_prefix(&[0xfe]).and_then(|it| FieldReader(it).short());
+                    let warnings = payload
+                        .strip_prefix(&[0xfe])
+                        .and_then(|fields| FieldReader(fields).short());
                     self.status = status;
                     self.warning_count = warnings.unwrap_or(0);
                 }
                 ReplyPart::Error => {
-                    return Err(ErrorPacket::parse(&payload)
-                        .map_or_else(|| invalid("an error is invalid"), MysqlQueryError::Server));
+                    let error = ErrorPacket::parse(&payload)
+                        .ok_or_else(|| invalid("an error is invalid"))?;
+                    return Err(MysqlQueryError::Server(error));
                 }
                 ReplyPart::ColumnCount
                 | ReplyPart::Column

@@ -104,5 +104,6 @@ pub(super) async fn open_upstream_link(
         }
     };
 
-    Ok((UpstreamLink::Shared(PooledLink::new(key, Arc::clone(&greeting.parameters))), greeting))
+    let link = PooledLink::new(key, Arc::clone(&greeting.parameters));
+    Ok((UpstreamLink::Shared(link), greeting))
 }

@@ -85,7 +85,9 @@ impl PostgresAcceptor {
     ) -> Option<Box<ScriptHandshake>> {
         let mut login =
             LoginTrace::begin(self.shared.login.services.journal.telemetry(), address, ENGINE);
-        let Ok(opens) = Arc::clone(&self.shared.login.handshake_permits).try_acquire_owned() else {
+        let Ok(handshake_permit) =
+            Arc::clone(&self.shared.login.handshake_permits).try_acquire_owned()
+        else {
             self.note_non_postgres_client(
                 address,
                 "too many connections have not sent a startup message",
@@ -93,25 +95,38 @@ impl PostgresAcceptor {
             return None;
         };
 
-        let (acceptor, bound_to) = self.tls_acceptor();
+        let (acceptor, channel_binding) = self.tls_acceptor();
         let proxies = &self.shared.transport.proxies;
         let opening = Box::pin(async move {
             let client = read_client_address(proxies, &mut tcp, address).await?.map_err(Box::new);
             run_handshake(tcp, &acceptor).await.map(|outcome| (outcome, client))
         });
         let opening = tokio::time::timeout(self.shared.login.limits.login_timeout(), opening).await;
-        drop(opens);
+        drop(handshake_permit);
 
-        match opening {
-            Ok(Ok((HandshakeOutcome::Session(mut stream, startup), Err(refusal)))) => {
-                Box::pin(self.refuse_client(&mut stream, &startup, address, *refusal)).await;
+        let timed_out = || std::io::Error::other("timed out waiting for the startup message");
+        let (outcome, client) = match opening.unwrap_or_else(|_| Err(timed_out())) {
+            Ok(opened) => opened,
+            Err(error) => {
+                self.note_non_postgres_client(address, &error.to_string());
+                return None;
             }
-            Ok(Ok((HandshakeOutcome::Session(stream, startup), Ok(address))))
-                if startup.get("application_name") == Some(SCRIPT_APPLICATION_NAME) =>
-            {
-                return Some(Box::new(ScriptHandshake { stream, startup, address }));
-            }
-            Ok(Ok((HandshakeOutcome::Session(stream, startup), Ok(address)))) => {
+        };
+
+        match outcome {
+            HandshakeOutcome::Session(mut stream, startup) => {
+                let address = match client {
+                    Ok(client_address) => client_address,
+                    Err(refusal) => {
+                        Box::pin(self.refuse_client(&mut stream, &startup, address, *refusal))
+                            .await;
+                        return None;
+                    }
+                };
+                if startup.get("application_name") == Some(SCRIPT_APPLICATION_NAME) {
+                    return Some(Box::new(ScriptHandshake { stream, startup, address }));
+                }
+
                 login.finish_step(LoginTraceStep::Tls);
                 let channel = SessionChannel::Native;
                 let session = (self.shared.login.new_session_id)();
@@ -122,19 +137,13 @@ impl PostgresAcceptor {
                     session,
                     script: None,
                 };
-                self.run_session(stream, startup, Box::new((origin, bound_to)), login).await;
+                self.run_session(stream, startup, Box::new((origin, channel_binding)), login).await;
             }
-            Ok(Ok((HandshakeOutcome::Cancel(stream, request), client))) => {
+            HandshakeOutcome::Cancel(stream, request) => {
                 self.handle_cancel(&request, client.unwrap_or(address)).await;
                 close_gracefully(stream).await;
             }
-            Ok(Ok((HandshakeOutcome::Nothing(reason), _))) => {
-                self.note_non_postgres_client(address, &reason)
-            }
-            Ok(Err(error)) => self.note_non_postgres_client(address, &error.to_string()),
-            Err(_) => {
-                self.note_non_postgres_client(address, "timed out waiting for the startup message")
-            }
+            HandshakeOutcome::Nothing(reason) => self.note_non_postgres_client(address, &reason),
         }
         None
     }
@@ -199,7 +208,7 @@ impl PostgresAcceptor {
         origin: Box<BoundOrigin>,
         mut login: LoginTrace,
     ) -> Option<(Box<PostgresTask>, RecordedSession)> {
-        let (admitted, entered) =
+        let (admitted, registered) =
             self.admit_or_refuse(&mut stream, &startup, &origin, &mut login).await?;
         let AdmittedClient {
             gate,
@@ -207,20 +216,19 @@ impl PostgresAcceptor {
             login: admitted,
             link,
             main_login,
-            greeting: greeted,
+            greeting: server_greeting,
             profile,
             terms,
         } = admitted;
 
         let greeting = greeting::encode_login_success_messages(
-            &greeted.parameters,
-            entered.registration.process_id,
-            &entered.cancel_key,
+            &server_greeting.parameters,
+            registered.registration.process_id,
+            &registered.cancel_key,
             &terms.notices,
         );
-        if stream.write_all(&greeting).await.is_err() || stream.flush().await.is_err() {
-            return None;
-        }
+        stream.write_all(&greeting).await.ok()?;
+        stream.flush().await.ok()?;
 
         let opening = SessionOpening {
             profile: &profile,
@@ -230,9 +238,9 @@ impl PostgresAcceptor {
             channel: origin.0.channel,
         };
         let (recorded, supervisor) =
-            self.shared.login.open_session(admitted, entered, opening, &mut login);
+            self.shared.login.open_session(admitted, registered, opening, &mut login);
 
-        let encoding = client_encoding(&greeted.parameters);
+        let encoding = client_encoding(&server_greeting.parameters);
         let login_kind = gate.login_kind();
         let mut core = match &link {
             UpstreamLink::Own { .. } => Session::new(gate, profile, encoding),
@@ -243,10 +251,10 @@ impl PostgresAcceptor {
         if let Some(id) = origin.0.script {
             core.start_script(id);
         }
-        if let Ok(asked) = ClientParameters::read(&startup) {
-            asked
-                .settings_affecting_sql_meaning()
-                .for_each(|(name, value)| core.note_startup_setting(name, value));
+        if let Ok(parameters) = ClientParameters::read(&startup) {
+            for (name, value) in parameters.settings_affecting_sql_meaning() {
+                core.note_startup_setting(name, value);
+            }
         }
 
         let parts = PostgresTaskParts { session: core, client: stream, link, main_login, database };
@@ -329,40 +337,46 @@ impl PostgresAcceptor {
     ) -> Result<AdmittedClient, ClientRefusal> {
         let admitted = self.authenticate_and_admit(stream, startup, bound_origin, login).await?;
         let origin = &bound_origin.0;
-        let proven = &admitted.identity;
-        let principal = proven.principal().clone();
+        let identity = &admitted.identity;
+        let principal = identity.principal().clone();
         let served = downcast_database::<PostgresDatabase>(&admitted.database)?;
 
-        let mut asked = ClientParameters::read(startup)?;
-        let application = asked.application_name();
-        let client = origin.describe_client(proven, &application);
+        let mut requested = ClientParameters::read(startup)?;
+        let application = requested.application_name();
+        let client = origin.describe_client(identity, &application);
 
         let now = (self.shared.login.services.clock)();
-        let current = Arc::clone(&served) as Arc<dyn DatabaseStateSource>;
-        let mut gate = PolicyGate::connect(current, client, SessionNames::default(), now).map_err(
+        let source = Arc::clone(&served) as Arc<dyn DatabaseStateSource>;
+        let mut gate = PolicyGate::connect(source, client, SessionNames::default(), now).map_err(
             |denial| ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step),
         )?;
-        asked.refuse_extension_settings(gate.catalog())?;
+        requested.refuse_extension_settings(gate.catalog())?;
 
         let session = origin.session.clone();
-        let deployment = self.shared.login.begin_deployment(proven, &admitted.database).await?;
+        let deployment = self.shared.login.begin_deployment(identity, &admitted.database).await?;
         let is_pooled = deployment.is_none() && origin.script.is_none() && served.pool().is_some();
         // A pooled connection belongs to no single session, so it carries no session id.
-        let own = (!is_pooled).then_some(&session);
-        let label = served.database().label.label_for(&principal, own);
+        let session_id = if is_pooled { None } else { Some(&session) };
+        let label = served.database().label.label_for(&principal, session_id);
 
-        let own_path = asked.sets_search_path();
+        let sets_search_path = requested.sets_search_path();
         let terms = gate.session_limits_and_notices();
-        terms.lock_timeout.into_iter().for_each(|max| asked.cap_lock_timeout(max));
-        let mut parameters =
-            asked.into_upstream_parameters(&principal, own, label.as_ref(), gate.is_read_only());
-        parameters.extend(backend::principal_startup_parameters(&gate, &self.shared.mask_key));
-        let main_login = (gate.login_kind() == LoginKind::Writer)
-            .then(|| MainLoginLink::new(backend::main_login_parameters(&parameters)));
-
-        gate.set_session_ownership_check(
-            self.shared.login.sessions.session_ownership_check(principal.clone()),
+        if let Some(max) = terms.lock_timeout {
+            requested.cap_lock_timeout(max);
+        }
+        let mut parameters = requested.into_upstream_parameters(
+            &principal,
+            session_id,
+            label.as_ref(),
+            gate.is_read_only(),
         );
+        parameters.extend(backend::principal_startup_parameters(&gate, &self.shared.mask_key));
+        let is_writer = gate.login_kind() == LoginKind::Writer;
+        let main_login =
+            is_writer.then(|| MainLoginLink::new(backend::main_login_parameters(&parameters)));
+
+        let ownership_check = self.shared.login.sessions.session_ownership_check(principal.clone());
+        gate.set_session_ownership_check(ownership_check);
         gate.set_application_name_label(label);
 
         let (link, greeting) = tokio::select! {
@@ -378,7 +392,7 @@ impl PostgresAcceptor {
 
         let database_role = greeting.names.role.clone();
         backend::verify_server_reported_role(&gate, &database_role, &served)?;
-        gate.set_initial_name_resolution(&greeting.names, own_path);
+        gate.set_initial_name_resolution(&greeting.names, sets_search_path);
         let profile = admitted.session_profile(origin, gate.actor(), application, database_role);
         Ok(AdmittedClient {
             gate,

@@ -47,7 +47,7 @@ pub(super) async fn read_catalog(
 
     let mut tries = 0;
     let json = loop {
-        let without = (tries < READ_ATTEMPTS_MAX).then_some(&left_out);
+        let without = if tries < READ_ATTEMPTS_MAX { Some(&left_out) } else { None };
         let mut query = catalog_query_without(without);
         if built_ins.is_some() {
             query = BuiltInObjects::omit_from_query(&query).into();
@@ -60,18 +60,19 @@ pub(super) async fn read_catalog(
             {
                 tracing::debug!(%error, tries, "retrying the catalog query with fewer definitions");
                 tries = if is_timeout(&error) { READ_ATTEMPTS_MAX } else { tries + 1 };
-                left_out.extend(query_locked_definitions(upstream).await?);
+                let locked = query_locked_definitions(upstream).await?;
+                left_out.extend(locked);
             }
             Err(error) => return Err(error),
         }
     };
 
     // Megabytes in a large database: not on a thread that serves clients.
-    let parsed = tokio::task::spawn_blocking(move || {
+    let parsing = tokio::task::spawn_blocking(move || {
         parse_catalog_with_built_ins(&json, before.as_deref(), built_ins.unwrap_or_default())
-    })
-    .await;
-    Ok(parsed.map_err(|_| PostgresReadError::Shape)??)
+    });
+    let parsed = parsing.await.map_err(|_| PostgresReadError::Shape)?;
+    Ok(parsed?)
 }
 
 /// Returns the definitions that reference objects locked by other sessions.
@@ -193,16 +194,16 @@ impl PostgresCatalogSource {
         upstream: &mut UpstreamConnection,
         known: Option<&DatabaseView>,
     ) -> Result<Arc<Catalog>, PostgresReadError> {
-        let built_ins_fingerprint =
-            expect_single_text_value(run_query(upstream, BUILT_INS_FINGERPRINT_QUERY).await?)?;
+        let rows = run_query(upstream, BUILT_INS_FINGERPRINT_QUERY).await?;
+        let built_ins_fingerprint = expect_single_text_value(rows)?;
         let built_ins = match known {
             Some(view) if built_ins_fingerprint == self.built_ins_fingerprint => {
                 BuiltInObjects::from_catalog(&view.catalog)
             }
             _ => None,
         };
-        let before = known.map(|view| Arc::clone(&view.catalog));
-        let reading = read_catalog(upstream, before, &self.unread, built_ins).await?;
+        let previous_catalog = known.map(|view| Arc::clone(&view.catalog));
+        let reading = read_catalog(upstream, previous_catalog, &self.unread, built_ins).await?;
 
         // E3: new code may copy masked values, and its analysis can take seconds. Masked sessions wait for
         // that, as they do after this edge's own DDL.

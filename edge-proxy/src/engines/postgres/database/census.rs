@@ -78,40 +78,41 @@ impl ServerCensus {
         upstream: &mut UpstreamConnection,
         now: Timestamp,
     ) -> Result<(), PostgresReadError> {
-        let place = census_target(
-            &self.database,
-            &server_database_key(&upstream.cancel_key.server, &self.database.dbname),
-        );
+        let database_key = server_database_key(&upstream.cancel_key.server, &self.database.dbname);
+        let target = census_target(&self.database, &database_key);
 
-        let count = self.credentials.connection_counts.counter_for(&place.server);
-        self.opened_history.push_back((now, count.opened_lower_bound()));
-        while self
-            .opened_history
-            .get(1)
-            .is_some_and(|(at, _)| has_elapsed(*at, now, STATISTICS_LAG_MAX))
+        let counter = self.credentials.connection_counts.counter_for(&target.server);
+        self.opened_history.push_back((now, counter.opened_lower_bound()));
+        // Keep the newest count that is older than the lag of the server's statistics.
+        while let Some((counted_at, _)) = self.opened_history.get(1)
+            && has_elapsed(*counted_at, now, STATISTICS_LAG_MAX)
         {
             self.opened_history.pop_front();
         }
 
-        if self.last_polled.is_some_and(|asked| !has_elapsed(asked, now, self.ports.interval)) {
+        if self
+            .last_polled
+            .is_some_and(|polled_at| !has_elapsed(polled_at, now, self.ports.interval))
+        {
             return Ok(());
         }
 
         let rows = run_query(upstream, SESSION_COUNT_QUERY).await?;
         let row = rows.first();
         let sessions = ServerSessions {
-            database: place.clone(),
+            database: target.clone(),
             server_count: row.and_then(|row| text_column(row, 0)?.parse().ok()),
             counted_since: row.and_then(|row| timestamp_column(row, 1)),
             process_since: self.ports.process_since,
             opened_count: self.opened_history.front().map_or(0, |(_, opened)| *opened),
-            opened_max: count.opened_upper_bound(),
+            opened_max: counter.opened_upper_bound(),
             is_last: false,
         };
 
-        if (self.ports.records)(RecordBody::ServerSessions(sessions)) {
+        let is_recorded = (self.ports.records)(RecordBody::ServerSessions(sessions));
+        if is_recorded {
             self.last_polled = Some(now);
-            self.record_login_roles(upstream, place, now).await?;
+            self.record_login_roles(upstream, target, now).await?;
         }
         Ok(())
     }
@@ -136,11 +137,15 @@ impl ServerCensus {
         now: Timestamp,
     ) -> Result<(), PostgresReadError> {
         let rows = run_query(upstream, LOGIN_ROLES_QUERY).await?;
-        let is = |row: &ResultRow, at: usize| text_column(row, at) == Some("t");
-        let role = |row: &ResultRow| LoginRole {
+        let is_true = |row: &ResultRow, index: usize| text_column(row, index) == Some("t");
+        let parse_role = |row: &ResultRow| LoginRole {
             name: text_column(row, 0).unwrap_or_default().to_owned(),
-            superuser: is(row, 2),
+            superuser: is_true(row, 2),
             valid_until: timestamp_column(row, 3),
+        };
+        let main_login = match rows.iter().find(|row| is_true(row, 1)) {
+            Some(row) => parse_role(row).name,
+            None => String::new(),
         };
 
         let limited =
@@ -148,20 +153,20 @@ impl ServerCensus {
         let roles = ServerRoles {
             target,
             limited_roles: limited.map(|login| login.username.clone()).collect(),
-            main_login: rows
-                .iter()
-                .find(|row| is(row, 1))
-                .map_or_else(String::new, |row| role(row).name),
-            roles: rows.iter().take(LOGIN_ROLES_MAX).map(role).collect(),
+            main_login,
+            roles: rows.iter().take(LOGIN_ROLES_MAX).map(parse_role).collect(),
             omitted_count: rows.len().saturating_sub(LOGIN_ROLES_MAX) as u64,
         };
 
-        let is_told = |(at, recorded_roles): &(Timestamp, ServerRoles)| {
-            *recorded_roles == roles && !has_elapsed(*at, now, ROLES_RECORD_INTERVAL)
-        };
-        if !self.roles.as_ref().is_some_and(is_told)
-            && (self.ports.records)(RecordBody::ServerRoles(roles.clone()))
+        if let Some((recorded_at, recorded_roles)) = &self.roles
+            && *recorded_roles == roles
+            && !has_elapsed(*recorded_at, now, ROLES_RECORD_INTERVAL)
         {
+            return Ok(());
+        }
+
+        let is_recorded = (self.ports.records)(RecordBody::ServerRoles(roles.clone()));
+        if is_recorded {
             self.roles = Some((now, roles));
         }
         Ok(())

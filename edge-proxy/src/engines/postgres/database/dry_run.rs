@@ -81,8 +81,12 @@ impl DryRuns {
         };
 
         recent.retain(|(_, ended, _)| ended.elapsed() < BUDGET_WINDOW);
-        let own = recent.iter().filter(|(who, ..)| who == principal);
-        if own.map(|(.., took)| *took).sum::<Duration>() >= TIME_BUDGET_PER_PRINCIPAL {
+        let time_used: Duration = recent
+            .iter()
+            .filter(|(requester, ..)| requester == principal)
+            .map(|(.., duration)| *duration)
+            .sum();
+        if time_used >= TIME_BUDGET_PER_PRINCIPAL {
             return DryRunResult::not_measured(
                 "the requester's dry runs have used up their time for this minute",
             );
@@ -132,7 +136,8 @@ async fn measure_impact(
 ) -> Result<DryRunResult, PostgresReadError> {
     let DryRunRequest { sql, bind, types, names, settings, obstacles, .. } = request;
     for obstacle in obstacles {
-        if !run_query(upstream, &obstacle.query).await?.is_empty() {
+        let rows = run_query(upstream, &obstacle.query).await?;
+        if !rows.is_empty() {
             return Ok(DryRunResult::not_measured(obstacle.reason));
         }
     }
@@ -150,17 +155,15 @@ async fn measure_impact(
         sql,
         parameters,
     };
-    let strings =
+    let set_context = set_session_context_sql(session);
+    let set_strings =
         format!("SET LOCAL standard_conforming_strings = {}", names.standard_conforming_strings);
-    run_query(
-        upstream,
-        &format!("BEGIN READ WRITE; {}; {strings}", set_session_context_sql(session)),
-    )
-    .await?;
+    run_query(upstream, &format!("BEGIN READ WRITE; {set_context}; {set_strings}")).await?;
 
-    let plan =
-        upstream.query_with_parameters(&format!("EXPLAIN (FORMAT JSON) {sql}"), parameters).await?;
-    if parse_explain_row_estimate(plan)? > f64::from(ROWS_MAX) {
+    let explain = format!("EXPLAIN (FORMAT JSON) {sql}");
+    let plan = upstream.query_with_parameters(&explain, parameters).await?;
+    let estimated_rows = parse_explain_row_estimate(plan)?;
+    if estimated_rows > f64::from(ROWS_MAX) {
         let reason =
             format!("the planner expects more than {} rows", format_thousands(ROWS_MAX.into()));
         return Ok(DryRunResult::not_measured(reason));
@@ -173,9 +176,8 @@ async fn measure_impact(
     };
 
     // EXPLAIN ANALYZE executes the statement, and discards the rows of RETURNING in the server.
-    upstream
-        .query_with_parameters(&format!("EXPLAIN (ANALYZE, TIMING OFF) {sql}"), parameters)
-        .await?;
+    let execute = format!("EXPLAIN (ANALYZE, TIMING OFF) {sql}");
+    upstream.query_with_parameters(&execute, parameters).await?;
     run_query(upstream, RUN_DEFERRED_CONSTRAINTS_SQL).await?;
 
     let after = read_row_counts(upstream, catalog).await?.ok_or(PostgresReadError::Shape)?;

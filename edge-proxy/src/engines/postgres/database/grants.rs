@@ -113,35 +113,42 @@ impl GrantKeeper {
         is_current: bool,
     ) -> Option<RepairOutcome> {
         if state.roles.privileges.is_empty()
-            || self.settled_state.as_ref().is_some_and(|it| it.shares_cache_with(state))
+            || self.settled_state.as_ref().is_some_and(|settled| settled.shares_cache_with(state))
         {
             return None;
         }
 
         let needed = needed_privilege_repairs(state).await;
         let mut outcome = RepairOutcome::default();
-        let keys: BTreeSet<_> = needed.iter().map(|(kind, it)| (*kind, it.oid)).collect();
-        self.attempts
-            .iter_mut()
-            .for_each(|(key, attempt)| attempt.has_succeeded |= !keys.contains(key));
+        let needed_keys: BTreeSet<_> =
+            needed.iter().map(|(kind, repair)| (*kind, repair.oid)).collect();
+        // An attempt has succeeded once its repair is no longer needed.
+        for (key, attempt) in &mut self.attempts {
+            if !needed_keys.contains(key) {
+                attempt.has_succeeded = true;
+            }
+        }
 
         let mut due = Repairs::new();
         for (kind, repair) in needed {
-            let last = self.attempts.get(&(kind, repair.oid)).filter(|it| it.sql == repair.sql);
-            if last.is_some_and(|it| !it.has_succeeded) && repair.is_dangerous {
+            let last_attempt =
+                self.attempts.get(&(kind, repair.oid)).filter(|attempt| attempt.sql == repair.sql);
+            if last_attempt.is_some_and(|attempt| !attempt.has_succeeded) && repair.is_dangerous {
                 outcome.excess.insert((kind, repair.oid));
             }
-            let is_repeat = last.is_some_and(|it| {
-                it.at.elapsed() < REPAIR_COOLDOWN && !(it.has_succeeded && repair.revokes)
+            let is_repeat = last_attempt.is_some_and(|attempt| {
+                attempt.at.elapsed() < REPAIR_COOLDOWN && !(attempt.has_succeeded && repair.revokes)
             });
             if !is_repeat && (is_current || repair.is_new) {
                 due.push((kind, repair));
             }
         }
 
-        self.attempts
-            .retain(|key, attempt| keys.contains(key) || attempt.at.elapsed() < REPAIR_COOLDOWN);
-        self.settled_state = (due.is_empty() && is_current).then(|| Arc::clone(state));
+        self.attempts.retain(|key, attempt| {
+            needed_keys.contains(key) || attempt.at.elapsed() < REPAIR_COOLDOWN
+        });
+        let is_settled = due.is_empty() && is_current;
+        self.settled_state = if is_settled { Some(Arc::clone(state)) } else { None };
 
         if !due.is_empty() {
             match self.run_privilege_repairs(target, due).await {
@@ -163,7 +170,8 @@ impl GrantKeeper {
         let mut upstream = open_read_only_connection(target).await?;
         let mut has_run = false;
         for (kind, RelationRepair { oid, sql, .. }) in repairs {
-            match run_query(&mut upstream, &format!("BEGIN READ WRITE; {sql} COMMIT")).await {
+            let transaction = format!("BEGIN READ WRITE; {sql} COMMIT");
+            match run_query(&mut upstream, &transaction).await {
                 Ok(_) => {}
                 Err(PostgresReadError::Query(QueryError::Server(server_error))) => {
                     run_query(&mut upstream, "ROLLBACK").await?;
@@ -179,8 +187,8 @@ impl GrantKeeper {
             }
 
             has_run = true;
-            self.attempts
-                .insert((kind, oid), Attempt { sql, at: Instant::now(), has_succeeded: false });
+            let attempt = Attempt { sql, at: Instant::now(), has_succeeded: false };
+            self.attempts.insert((kind, oid), attempt);
         }
 
         upstream.close().await;

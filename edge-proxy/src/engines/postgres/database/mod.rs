@@ -80,12 +80,15 @@ async fn open_internal_connection(
     let startup = startup.map(|(name, value)| (name.to_owned(), value.to_owned()));
 
     let mut upstream = match connect(target, &startup, limits).await {
+        Ok(upstream) => upstream,
         Err(error) if is_from_pooler(&error) => return Err(PostgresReadError::Pooler),
-        connected => connected?,
+        Err(error) => return Err(error.into()),
     };
 
-    let applied = "SELECT COALESCE(pg_catalog.current_setting('writ.edge', true), '')";
-    if expect_single_text_value(run_query(&mut upstream, applied).await?)? != "on" {
+    let marker_query = "SELECT COALESCE(pg_catalog.current_setting('writ.edge', true), '')";
+    let rows = run_query(&mut upstream, marker_query).await?;
+    let marker = expect_single_text_value(rows)?;
+    if marker != "on" {
         upstream.close().await;
         return Err(PostgresReadError::Pooler);
     }

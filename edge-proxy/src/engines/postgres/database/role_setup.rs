@@ -36,32 +36,30 @@ pub async fn set_up_roles(
         plain_sql += &plain;
     }
 
-    let mut upstream = open_internal_connection(
-        ConnectTarget { database: admin, credentials },
-        &READER_CONNECT_LIMITS,
-        SCRIPT_TIME_MAX,
-    )
-    .await
-    .map_err(failed)?;
+    let admin_target = ConnectTarget { database: admin, credentials };
+    let opened =
+        open_internal_connection(admin_target, &READER_CONNECT_LIMITS, SCRIPT_TIME_MAX).await;
+    let mut upstream = opened.map_err(failed)?;
 
-    let mut done = upstream.query(&sql).await;
+    let mut outcome = upstream.query(&sql).await;
     // Neon accepts no hashed password. Only a verified server gets the password itself.
     if admin.tls == UpstreamTls::VerifyFull
-        && matches!(&done, Err(QueryError::Server(error)) if error.message.contains("plaintext passwords"))
+        && matches!(&outcome, Err(QueryError::Server(error)) if error.message.contains("plaintext passwords"))
     {
         let _ = upstream.query("ROLLBACK").await;
         sql = plain_sql;
-        done = upstream.query(&sql).await;
+        outcome = upstream.query(&sql).await;
     }
 
     // An edge was correcting the same privileges at that moment.
-    if matches!(&done, Err(QueryError::Server(error)) if error.message.contains("concurrently")) {
+    if matches!(&outcome, Err(QueryError::Server(error)) if error.message.contains("concurrently"))
+    {
         let _ = upstream.query("ROLLBACK").await;
-        done = upstream.query(&sql).await;
+        outcome = upstream.query(&sql).await;
     }
 
     upstream.close().await;
-    match done {
+    match outcome {
         Ok(_) => {}
         Err(QueryError::Server(error)) if error.sqlstate == "42501" => {
             return Err(RoleSetupError::NotPermitted(error.message));
@@ -70,19 +68,15 @@ pub async fn set_up_roles(
     }
 
     for database in &entries {
-        let opened = open_internal_connection(
-            ConnectTarget { database, credentials },
-            &READER_CONNECT_LIMITS,
-            SCRIPT_TIME_MAX,
-        )
-        .await;
-        let refused = |error| {
-            RoleSetupError::Failed(format!(
-                "{} cannot log in; check pg_hba.conf: {error}",
-                database.username
-            ))
-        };
-        opened.map_err(refused)?.close().await;
+        let target = ConnectTarget { database, credentials };
+        match open_internal_connection(target, &READER_CONNECT_LIMITS, SCRIPT_TIME_MAX).await {
+            Ok(connection) => connection.close().await,
+            Err(error) => {
+                let role = &database.username;
+                let reason = format!("{role} cannot log in; check pg_hba.conf: {error}");
+                return Err(RoleSetupError::Failed(reason));
+            }
+        }
     }
     Ok(())
 }

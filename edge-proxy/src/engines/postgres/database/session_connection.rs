@@ -36,53 +36,44 @@ pub(crate) async fn connect(
     let target = served
         .connect_target_for_login(login)
         .ok_or_else(|| unusable_role_refusal(served, login, "is not configured"))?;
-    let mut upstream = connect_upstream(target, parameters, &ConnectLimits::default())
-        .await
-        .map_err(|e| match e {
-            ConnectError::Server(server)
-                if parameters.iter().any(|(name, _)| name == ROLE_PARAMETER) =>
-            {
-                set_role_failed_refusal(name, &server.to_string())
-            }
-            // The server rejected the value of one of the client's startup parameters.
-            ConnectError::Server(server) if server.sqlstate.starts_with("22") => {
-                ClientRefusal::new(
-                    SqlState("22023"),
-                    server.message,
-                    "correct or remove the startup parameter",
-                )
-            }
-            error if login != LoginKind::Main && affects_all_servers(&error) => {
-                login_failed_refusal(served, login, &error.to_string())
-            }
-            other => failed(other.to_string()),
-        })?;
+    let sets_role = parameters.iter().any(|(name, _)| name == ROLE_PARAMETER);
+    let connected = connect_upstream(target, parameters, &ConnectLimits::default()).await;
+    let mut upstream = connected.map_err(|error| match error {
+        ConnectError::Server(server) if sets_role => {
+            set_role_failed_refusal(name, &server.to_string())
+        }
+        // The server rejected the value of one of the client's startup parameters.
+        ConnectError::Server(server) if server.sqlstate.starts_with("22") => {
+            let hint = "correct or remove the startup parameter";
+            ClientRefusal::new(SqlState("22023"), server.message, hint)
+        }
+        error if login != LoginKind::Main && affects_all_servers(&error) => {
+            login_failed_refusal(served, login, &error.to_string())
+        }
+        other => failed(other.to_string()),
+    })?;
 
     if login != LoginKind::Main {
         // E9: the edge checks the privileges of the configured role only.
-        if let Some((_, user)) = upstream.parameters.iter().find(|(name, user)| {
-            name == "session_authorization" && !target.database.logs_in_as(user)
-        }) {
-            return Err(login_failed_refusal(
-                served,
-                login,
-                &format!(
+        for (parameter, user) in &upstream.parameters {
+            if parameter == "session_authorization" && !target.database.logs_in_as(user) {
+                let reason = format!(
                     "its secret names the user {user}; only the main login can have alternating users"
-                ),
-            ));
+                );
+                return Err(login_failed_refusal(served, login, &reason));
+            }
         }
 
         let faults =
             upstream.query(&role_faults_query()).await.map_err(|e| failed(e.to_string()))?;
         if let Some([Some(kind), Some(object)]) = faults.first().map(Vec::as_slice) {
-            let [kind, object] = [kind, object].map(|it| String::from_utf8_lossy(it).into_owned());
-            let (what, _) = RoleFault { kind, object }.description_and_remedy();
+            let kind = String::from_utf8_lossy(kind).into_owned();
+            let object = String::from_utf8_lossy(object).into_owned();
+            let (description, _) = RoleFault { kind, object }.description_and_remedy();
             upstream.close().await;
-            return Err(unusable_role_refusal(
-                served,
-                login,
-                &format!("{what}, so it would not protect masked columns"),
-            ));
+
+            let reason = format!("{description}, so it would not protect masked columns");
+            return Err(unusable_role_refusal(served, login, &reason));
         }
     }
 

@@ -43,12 +43,10 @@ impl PostgresTask {
             Effect::Stop(stop) => {
                 let now = self.supervisor.now();
                 let principal = &self.session.profile().principal;
-                if !self.supervisor.services.sessions.stop_own_session(
-                    principal,
-                    stop,
-                    "pg_terminate_backend",
-                    now,
-                ) {
+                let sessions = &self.supervisor.services.sessions;
+                let is_stopped =
+                    sessions.stop_own_session(principal, stop, "pg_terminate_backend", now);
+                if !is_stopped {
                     self.step(|session, cx| session.warn_no_session_to_stop(stop.process_id, cx));
                 }
             }
@@ -83,22 +81,17 @@ impl PostgresTask {
         let principal = self.session.profile().principal.clone();
 
         self.supervisor.services.background_runtime.spawn(async move {
-            let rows = async {
-                let request = EstimateRequest {
-                    search_path: &search_path,
-                    role: role.as_deref(),
-                    principal: &principal,
-                    sql: &text,
-                    parameters: Default::default(),
-                };
-                estimate_rows_without_values(
-                    served.connect_target_for_login(login)?,
-                    request,
-                    parameters,
-                )
-                .await
+            let request = EstimateRequest {
+                search_path: &search_path,
+                role: role.as_deref(),
+                principal: &principal,
+                sql: &text,
+                parameters: Default::default(),
             };
-            let rows = rows.await;
+            let rows = match served.connect_target_for_login(login) {
+                Some(target) => estimate_rows_without_values(target, request, parameters).await,
+                None => None,
+            };
             events.reply(EffectReply::Estimate(rows));
         });
     }

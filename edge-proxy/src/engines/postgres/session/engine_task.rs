@@ -150,11 +150,11 @@ impl EngineTask for PostgresTask {
             let from_client = self.process_requests(now);
 
             let effects = std::mem::take(&mut self.outbox.effects);
-            let idle = effects.is_empty() && from_client == 0 && from_upstream == 0;
+            let is_idle = effects.is_empty() && from_client == 0 && from_upstream == 0;
             for effect in effects {
                 self.execute_effect(effect);
             }
-            if idle || self.supervisor.end_reason.is_some() {
+            if is_idle || self.supervisor.end_reason.is_some() {
                 break;
             }
             was_active = true;
@@ -162,8 +162,9 @@ impl EngineTask for PostgresTask {
 
         let mut cx =
             StepContext { now, journal: &mut self.supervisor.journal, out: &mut self.outbox };
-        let is_over = !self.session.is_withholding_result() && self.session.end_reason().is_none();
-        if self.link.peer_mut().is_some_and(|side| side.eof) && is_over {
+        let can_end = !self.session.is_withholding_result() && self.session.end_reason().is_none();
+        let is_upstream_closed = self.link.peer_mut().is_some_and(|peer| peer.eof);
+        if is_upstream_closed && can_end {
             self.session.on_upstream_closed(&mut cx);
         } else if self.client.eof && self.session.end_reason().is_none() {
             self.session.on_client_eof(&mut cx);

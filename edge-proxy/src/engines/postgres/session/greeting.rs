@@ -45,11 +45,8 @@ pub(crate) fn encode_login_success_messages(
             severity: "NOTICE",
             ..DiagnosticMessage::error(SqlState("00000"), text, "")
         };
-        notice.write_encoded(
-            Charset::from_name(client_encoding(parameters)).unwrap_or(Charset::NOT_KNOWN),
-            b'N',
-            &mut out,
-        );
+        let charset = Charset::from_name(client_encoding(parameters)).unwrap_or(Charset::NOT_KNOWN);
+        notice.write_encoded(charset, b'N', &mut out);
     }
 
     framed(b'Z', &mut out, |out| out.put_u8(b'I'));

@@ -60,11 +60,11 @@ impl PostgresTask {
         let greeting = &leased.pooled.greeting;
         if !Arc::ptr_eq(&greeting.parameters, &sharing.reported_parameters) {
             for (name, value) in greeting.parameters.iter() {
-                if !sharing
-                    .reported_parameters
-                    .iter()
-                    .any(|reported| reported.0 == *name && reported.1 == *value)
-                {
+                let is_reported =
+                    sharing.reported_parameters.iter().any(|(reported_name, reported_value)| {
+                        reported_name == name && reported_value == value
+                    });
+                if !is_reported {
                     put_parameter_status(name, value, &mut self.outbox.to_client);
                 }
             }

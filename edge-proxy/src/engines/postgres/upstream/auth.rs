@@ -74,7 +74,7 @@ async fn authenticate_scram(
     used: &mut UsedCredentials,
 ) -> Result<(), ConnectError> {
     let database = target.database;
-    let bad = |_| {
+    let unproven_server_error = |_| {
         auth_refused_error(database, "the server's SCRAM response does not prove that it knows the password; check the credential and that this is the right server".to_owned())
     };
 
@@ -92,24 +92,22 @@ async fn authenticate_scram(
     };
 
     if !offers(mechanism) {
-        return Err(auth_refused_error(
-            database,
-            format!(
-                "the server offers {mechanisms:?} but not {SCRAM}; set password_encryption to scram-sha-256 on the server and reset the role's password"
-            ),
-        ));
+        let reason = format!(
+            "the server offers {mechanisms:?} but not {SCRAM}; set password_encryption to scram-sha-256 on the server and reset the role's password"
+        );
+        return Err(auth_refused_error(database, reason));
     }
 
     let password = used.password(target).await?;
     let mut scram = ScramSha256::new(password.expose().as_bytes(), binding);
-    let first = scram.message().to_vec();
-    let length = u32::try_from(first.len()).unwrap_or(u32::MAX).to_be_bytes();
-    send_auth_response(upstream, &[mechanism.as_bytes(), b"\0", &length, &first]).await?;
+    let client_first = scram.message().to_vec();
+    let length = u32::try_from(client_first.len()).unwrap_or(u32::MAX).to_be_bytes();
+    send_auth_response(upstream, &[mechanism.as_bytes(), b"\0", &length, &client_first]).await?;
 
     let ServerAuthRequest::SaslContinue(data) = read_auth_request(upstream, database).await? else {
         return Err(unexpected_message_error(b'R'));
     };
-    scram.update(&data).map_err(bad)?;
+    scram.update(&data).map_err(unproven_server_error)?;
     let proof = scram.message().to_vec();
     send_auth_response(upstream, &[&proof]).await?;
 
@@ -117,7 +115,7 @@ async fn authenticate_scram(
     let ServerAuthRequest::SaslFinal(data) = read_auth_request(upstream, database).await? else {
         return Err(unexpected_message_error(b'R'));
     };
-    scram.finish(&data).map_err(bad)?;
+    scram.finish(&data).map_err(unproven_server_error)?;
 
     match read_auth_request(upstream, database).await? {
         ServerAuthRequest::Nothing => Ok(()),

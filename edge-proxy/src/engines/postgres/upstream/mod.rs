@@ -162,16 +162,19 @@ async fn log_in_and_check_session_attrs(
 ) -> Result<UpstreamConnection, ConnectError> {
     let database = &target.database.with_server(server);
     let target = ConnectTarget { database, ..target };
-    let upstream = match used.prepare_login_attempt(target).await? {
+    let alternate_user = used.prepare_login_attempt(target).await?;
+    let upstream = match alternate_user {
         None => open_and_log_in(target, server, startup, wait, used).await?,
         // With alternating users, the second is a member of the first. Acting as the first gives all new objects one owner.
         Some(username) => {
-            let as_first = [&[("role".to_owned(), database.username.clone())], startup].concat();
-            let target =
-                ConnectTarget { database: &Database { username, ..database.clone() }, ..target };
-            match open_and_log_in(target, server, &as_first, wait, used).await {
-                Err(ConnectError::Server(it))
-                    if ["42501", "22023"].contains(&it.sqlstate.as_str()) =>
+            let role_parameter = ("role".to_owned(), database.username.clone());
+            let startup_with_role = [&[role_parameter], startup].concat();
+            let alternate_login = Database { username, ..database.clone() };
+            let target = ConnectTarget { database: &alternate_login, ..target };
+            match open_and_log_in(target, server, &startup_with_role, wait, used).await {
+                // The user may not assume the role, or the role does not exist.
+                Err(ConnectError::Server(error))
+                    if ["42501", "22023"].contains(&error.sqlstate.as_str()) =>
                 {
                     open_and_log_in(target, server, startup, wait, used).await?
                 }
@@ -291,12 +294,14 @@ async fn log_in(
         match tag {
             b'Z' => return Ok(upstream),
             b'K' => {
-                let key = body.split_first_chunk::<4>();
-                let key = key.filter(|(_, key)| CANCEL_KEY_BYTES.contains(&key.len()));
-                let (id, key) = key
-                    .ok_or_else(|| protocol_error("invalid cancel key length in BackendKeyData"))?;
-                upstream.cancel_key.process_id = i32::from_be_bytes(*id);
-                upstream.cancel_key.secret = key.to_vec();
+                let (process_id, secret) = match body.split_first_chunk::<4>() {
+                    Some((process_id, secret)) if CANCEL_KEY_BYTES.contains(&secret.len()) => {
+                        (process_id, secret)
+                    }
+                    _ => return Err(protocol_error("invalid cancel key length in BackendKeyData")),
+                };
+                upstream.cancel_key.process_id = i32::from_be_bytes(*process_id);
+                upstream.cancel_key.secret = secret.to_vec();
             }
             b'S' => upstream.store_parameter_status(&body),
             b'E' => {
@@ -318,14 +323,14 @@ fn startup_message(
     database: &Database,
     startup: &[(String, String)],
 ) -> Result<BytesMut, ConnectError> {
-    let own = [("user", &database.username), ("database", &database.dbname)];
-    let more = startup_options::to_startup_parameters(startup);
-    let more = more.iter().map(|(name, value)| (*name, value));
+    let login_parameters = [("user", &database.username), ("database", &database.dbname)];
+    let other_parameters = startup_options::to_startup_parameters(startup);
+    let other_parameters = other_parameters.iter().map(|(name, value)| (*name, value));
 
     let mut message = BytesMut::new();
     message.put_i32(0);
     message.put_i32(PROTOCOL_VERSION);
-    for (name, value) in own.into_iter().chain(more) {
+    for (name, value) in login_parameters.into_iter().chain(other_parameters) {
         for text in [name, value.as_str()] {
             if text.contains('\0') {
                 let why = format!("the startup parameter {name:?} contains a NUL byte");

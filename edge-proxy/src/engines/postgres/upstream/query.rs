@@ -71,29 +71,29 @@ impl UpstreamConnection {
 
         let mut rows = Vec::new();
         let mut bytes = 0_usize;
-        let mut failure = None;
+        let mut failure: Option<QueryError> = None;
         loop {
             let read =
                 frames::read_frame(&mut self.stream, &mut self.leftover, MESSAGE_BYTES_MAX).await;
-            let BackendFrame { tag, body } = match (read, failure.take()) {
-                (Ok(message), earlier) => {
-                    failure = earlier;
-                    message
-                }
+            let BackendFrame { tag, body } = match read {
+                Ok(message) => message,
                 // A server that ends the session says why, and then closes.
-                (Err(_), Some(server_error)) => return Err(server_error),
-                (Err(error), None) => return Err(error.into()),
+                Err(error) => return Err(failure.unwrap_or_else(|| error.into())),
             };
 
             match tag {
-                b'Z' => return failure.map_or(Ok(rows), Err),
+                b'Z' => match failure {
+                    Some(error) => return Err(error),
+                    None => return Ok(rows),
+                },
                 b'D' => {
                     bytes = bytes.saturating_add(body.len());
                     if bytes > RESULT_BYTES_MAX {
                         rows.clear();
                         failure.get_or_insert(QueryError::TooLarge(RESULT_BYTES_MAX));
                     } else {
-                        rows.push(parse_data_row(body)?);
+                        let row = parse_data_row(body)?;
+                        rows.push(row);
                     }
                 }
                 b'E' => failure = Some(QueryError::Server(parse_server_error(&body))),

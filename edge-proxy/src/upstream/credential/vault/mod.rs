@@ -139,25 +139,21 @@ fn login_from_response(
     }
 
     let data = &answer["data"];
-    // A static role has no lease. Its `ttl` is the time until the next rotation.
-    let (fields, username, lifetime) = match reference.is_static_role() {
-        true => (
-            data,
-            data["username"].as_str(),
-            SecretLifetime::Rotates(Duration::from_secs(data["ttl"].as_u64().unwrap_or(0))),
-        ),
-        false => (
-            &data["data"],
-            None,
-            answer["lease_duration"]
-                .as_u64()
-                .filter(|it| *it > 0)
-                .map(Duration::from_secs)
-                .map_or(SecretLifetime::Unlimited, SecretLifetime::Expires),
-        ),
+    let is_static_role = reference.is_static_role();
+    let fields = if is_static_role { data } else { &data["data"] };
+    let username = if is_static_role { data["username"].as_str() } else { None };
+    let lifetime = if is_static_role {
+        // A static role has no lease. Its `ttl` is the time until the next rotation.
+        let seconds = data["ttl"].as_u64().unwrap_or(0);
+        SecretLifetime::Rotates(Duration::from_secs(seconds))
+    } else {
+        match answer["lease_duration"].as_u64() {
+            None | Some(0) => SecretLifetime::Unlimited,
+            Some(seconds) => SecretLifetime::Expires(Duration::from_secs(seconds)),
+        }
     };
 
-    match fields[reference.field()].as_str().filter(|it| !it.is_empty()) {
+    match fields[reference.field()].as_str().filter(|password| !password.is_empty()) {
         Some(password) => Ok((StoredLogin::new(username, password), lifetime)),
         None if fields.is_null() => {
             refused("has no such secret, or its version was deleted".into())

@@ -183,28 +183,29 @@ impl AuthExchange<'_> {
     ) -> Result<Actor, ClientRefusal> {
         let mut nonce = [0; NONCE_BYTES];
         (self.attempt.authenticator.random)(&mut nonce);
-        let exchange = ExpectClientFirst::new(
-            &self.attempt.scram_verifier()?,
-            self.channel_binding.clone(),
-            &nonce,
-        );
+        let verifier = self.attempt.scram_verifier()?;
+        let exchange = ExpectClientFirst::new(&verifier, self.channel_binding.clone(), &nonce);
 
         let (exchange, challenge) = exchange.on_client_first(mechanism, first)?;
         self.send(&login::sasl_continue(&challenge)).await?;
 
-        let last = self.read_sasl_response().await?;
+        let client_final = self.read_sasl_response().await?;
         self.attempt.throttle_login(LoginFailureKind::Password).await?;
-        let proven = exchange.on_client_final(
-            &self.attempt.scram_verifier()?,
+
+        let latest_verifier = self.attempt.scram_verifier()?;
+        let proven = match exchange.on_client_final(
+            &latest_verifier,
             self.attempt.user,
-            last.expose(),
-        );
-        let proven = proven.map_err(|refused| {
-            if refused.code == sqlstate::BAD_PASSWORD {
-                self.attempt.record_failure(LoginFailureKind::Password);
+            client_final.expose(),
+        ) {
+            Ok(proven) => proven,
+            Err(refused) => {
+                if refused.code == sqlstate::BAD_PASSWORD {
+                    self.attempt.record_failure(LoginFailureKind::Password);
+                }
+                return Err(with_password_hint(refused).into());
             }
-            with_password_hint(refused)
-        })?;
+        };
 
         self.send(&login::sasl_final(proven.message())).await?;
         self.attempt.named_actor()

@@ -64,43 +64,43 @@ async fn read_sample(
 ) -> Result<(SampleOutcome, Vec<ResultRow>), PostgresReadError> {
     let is_scattered = tablesample_clause(relation, live).is_some();
     // If sampling across the whole table times out, fall back to its first rows.
-    for scatter in tablesample_clause(relation, live).into_iter().chain([String::new()]) {
-        match run_query(upstream, &sample_query(relation, &scatter)).await {
-            Ok(rows) if rows.is_empty() => {}
-            Ok(mut rows) => {
-                // The table is larger than the server thinks, as after a loss of its statistics.
-                if rows.len() >= SAMPLE_ROWS_MAX as usize
-                    && !is_scattered
-                    && relation.kind != RelationKind::ForeignTable
-                {
-                    let counted = count_rows_up_to_limit(upstream, relation).await?;
-                    if tablesample_clause(relation, counted).is_some() {
-                        return Box::pin(read_sample(upstream, relation, counted, is_standby))
-                            .await;
-                    }
-                }
-
-                sample_empty_columns(upstream, relation, live, &mut rows).await?;
-                return Ok((SampleOutcome::Rows, rows));
-            }
+    let clauses = tablesample_clause(relation, live).into_iter().chain([String::new()]);
+    for scatter in clauses {
+        let query = sample_query(relation, &scatter);
+        let mut rows = match run_query(upstream, &query).await {
+            Ok(rows) => rows,
             Err(PostgresReadError::Query(error)) if error.connection_is_usable() => {
                 let code = match &error {
                     QueryError::Server(server_error) => server_error.sqlstate.as_str(),
                     _ => "too large",
                 };
-                if code == STATEMENT_TIMEOUT_SQLSTATE && !scatter.is_empty() {
-                    continue;
-                }
-
-                let seen = match code {
-                    LOCK_TIMEOUT_SQLSTATE => SampleOutcome::Locked,
+                let outcome = match code {
+                    STATEMENT_TIMEOUT_SQLSTATE if !scatter.is_empty() => continue,
                     STATEMENT_TIMEOUT_SQLSTATE => SampleOutcome::Busy,
+                    LOCK_TIMEOUT_SQLSTATE => SampleOutcome::Locked,
                     _ => SampleOutcome::Refused,
                 };
-                return Ok((seen, Vec::new()));
+                return Ok((outcome, Vec::new()));
             }
             Err(error) => return Err(error),
+        };
+        if rows.is_empty() {
+            continue;
         }
+
+        // The table is larger than the server thinks, as after a loss of its statistics.
+        if rows.len() >= SAMPLE_ROWS_MAX as usize
+            && !is_scattered
+            && relation.kind != RelationKind::ForeignTable
+        {
+            let counted = count_rows_up_to_limit(upstream, relation).await?;
+            if tablesample_clause(relation, counted).is_some() {
+                return Box::pin(read_sample(upstream, relation, counted, is_standby)).await;
+            }
+        }
+
+        sample_empty_columns(upstream, relation, live, &mut rows).await?;
+        return Ok((SampleOutcome::Rows, rows));
     }
 
     Ok((empty_sample_outcome(relation, is_standby), Vec::new()))
@@ -140,23 +140,23 @@ async fn sample_empty_columns(
     live: u64,
     rows: &mut Vec<ResultRow>,
 ) -> Result<(), PostgresReadError> {
-    let empty = empty_column_indexes(relation, rows);
+    let empty_columns = empty_column_indexes(relation, rows);
     let is_whole_table = rows.len() < SAMPLE_ROWS_MAX as usize;
-    if empty.is_empty() || is_whole_table || relation.kind == RelationKind::ForeignTable {
+    if empty_columns.is_empty() || is_whole_table || relation.kind == RelationKind::ForeignTable {
         return Ok(());
     }
 
-    let has_value: Vec<String> = empty
+    let conditions: Vec<String> = empty_columns
         .iter()
-        .filter_map(|at| relation.columns.get(*at))
+        .filter_map(|index| relation.columns.get(*index))
         .map(|column| {
             format!("pg_catalog.length(t.{}::pg_catalog.text) > 0", quote_ident(&column.name))
         })
         .collect();
-    let percent =
-        (100.0 * SEARCHED_ROWS / relation.row_estimate.max(live as f32).max(1.0)).min(100.0);
+    let table_rows = relation.row_estimate.max(live as f32).max(1.0);
+    let percent = (100.0 * SEARCHED_ROWS / table_rows).min(100.0);
     let search =
-        format!(" TABLESAMPLE SYSTEM ({percent}) REPEATABLE (0) WHERE {}", has_value.join(" OR "));
+        format!(" TABLESAMPLE SYSTEM ({percent}) REPEATABLE (0) WHERE {}", conditions.join(" OR "));
 
     let found = match run_query(upstream, &sample_query(relation, &search)).await {
         Ok(found) => found,
@@ -164,6 +164,6 @@ async fn sample_empty_columns(
         Err(PostgresReadError::Query(error)) if error.connection_is_usable() => return Ok(()),
         Err(error) => return Err(error),
     };
-    rows.extend(found.into_iter().map(|row| keep_only_columns(row, &empty)));
+    rows.extend(found.into_iter().map(|row| keep_only_columns(row, &empty_columns)));
     Ok(())
 }

@@ -345,27 +345,26 @@ impl ConnectionPool {
         connect: impl Fn() -> F,
     ) -> Result<LeasedConnection, AcquireError<E>> {
         let began = Instant::now();
-        let served = self.wait_for_permit(key.held_permit_count()).await;
+        let has_permit = self.wait_for_permit(key.held_permit_count()).await;
         self.metrics.pool_wait.observe_since(began);
-        if !served {
+        if !has_permit {
             self.metrics.pool_timeouts.add(1);
             return Err(AcquireError::Busy);
         }
 
-        let right = PoolPermit(self, key.held_permit_count());
+        let permit = PoolPermit(self, key.held_permit_count());
         loop {
             match self.choose_reuse_or_connect(key) {
                 AcquireStep::Take(idle) => {
                     if let Some(pooled) = idle.into_connection_if_healthy() {
-                        return Ok(right.into_lease(pooled));
+                        return Ok(permit.into_lease(pooled));
                     }
                 }
                 AcquireStep::Connect(slot, evicted) => {
                     self.close_in_background(evicted);
                     let (upstream, names) = connect().await.map_err(AcquireError::Connect)?;
-                    return Ok(
-                        right.into_lease(self.register_new_connection(key, upstream, names, slot))
-                    );
+                    let pooled = self.register_new_connection(key, upstream, names, slot);
+                    return Ok(permit.into_lease(pooled));
                 }
             }
         }
@@ -410,12 +409,12 @@ impl ConnectionPool {
     ) -> Box<PooledConnection> {
         let UpstreamConnection { stream, leftover, parameters, cancel_key } = upstream;
         let mut state = self.state.lock();
-        let known = state.greetings.get(key);
-        let same = known.filter(|g| *g.names == names && *g.parameters == parameters).cloned();
-        let greeting = same.unwrap_or_else(|| ServerGreeting {
-            parameters: Arc::new(parameters),
-            names: Arc::new(names),
-        });
+        let greeting = match state.greetings.get(key) {
+            Some(cached) if *cached.names == names && *cached.parameters == parameters => {
+                cached.clone()
+            }
+            _ => ServerGreeting { parameters: Arc::new(parameters), names: Arc::new(names) },
+        };
         state.greetings.insert(key.clone(), greeting.clone());
         state.evict_unused_keys();
 
