@@ -274,11 +274,11 @@ impl AppComponents {
     ) -> Result<Routes, StartError> {
         let tls = ListenerTls::new(self.connector.clone(), self.config.host_names.clone())?;
         let ConnectionTimeouts { preface, unauthenticated, keep_alive } = self.config.timeouts;
-        let strangers = listener::new_unauthenticated_tracker(unauthenticated);
+        let unauthenticated_tracker = listener::new_unauthenticated_tracker(unauthenticated);
         let incoming = listener::accept_connections(
             listener,
             tls,
-            Arc::clone(&strangers),
+            Arc::clone(&unauthenticated_tracker),
             preface,
             self.stop.clone(),
         );
@@ -309,13 +309,13 @@ impl AppComponents {
             edges: edges.into(),
             replication: self.build_replication_handler(process).into(),
         });
-        let services = Routes::new(CallGuard {
+        let guard = CallGuard {
             handlers,
             login_limit: Arc::default(),
             forwarder,
-            unauthenticated: strangers,
-        })
-        .prepare();
+            unauthenticated: unauthenticated_tracker,
+        };
+        let services = Routes::new(guard).prepare();
 
         if let Some(http) = http {
             let routes = scim::router(services.clone(), Arc::clone(&self.leader), http.scheme());
@@ -422,8 +422,8 @@ impl AppComponents {
     /// Builds the service for edges and lakes, and starts the tasks that push changes to them.
     fn build_edge_handler(&self) -> EdgeHandler {
         let fleet = Arc::clone(&self.fleet);
-        let connections =
-            Arc::new(EdgeConnections::new(u64::try_from((self.clock)().0).unwrap_or(0)));
+        let now_micros = u64::try_from((self.clock)().0).unwrap_or(0);
+        let connections = Arc::new(EdgeConnections::new(now_micros));
 
         let publisher = Arc::new(ConfigPublisher::new(Arc::clone(&self.keys)));
         self.spawn(Arc::clone(&publisher).run(self.leader.watch_state()));

@@ -13,8 +13,8 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// Expires approvals when they are due (C4).
 pub(crate) async fn expire_when_due(leader: Arc<LeaderHandle>) {
     let mut state = leader.watch_state();
-    let mut looked_at = Arc::clone(&state.borrow());
-    let mut next = looked_at.next_approval_expiry();
+    let mut last_seen = Arc::clone(&state.borrow());
+    let mut next_expiry = last_seen.next_approval_expiry();
 
     loop {
         // Only the leader does this.
@@ -22,26 +22,22 @@ pub(crate) async fn expire_when_due(leader: Arc<LeaderHandle>) {
 
         let newest = Arc::clone(&state.borrow_and_update());
         // Most events are about something else, and there may be thousands of approvals.
-        if !newest.approvals.ptr_eq(&looked_at.approvals) {
-            next = newest.next_approval_expiry();
+        if !newest.approvals.ptr_eq(&last_seen.approvals) {
+            next_expiry = newest.next_approval_expiry();
         }
-        looked_at = newest;
+        last_seen = newest;
 
         let now = leader.log_time();
-        match next {
+        match next_expiry {
             None => {
                 if state.changed().await.is_err() {
                     return;
                 }
             }
             Some(at) if at <= now => {
-                if let Err(error) = leader
-                    .submit(
-                        ActorName::System,
-                        Command::Approvals(approvals::ApprovalCommand::ExpireDue),
-                    )
-                    .await
-                {
+                let command = Command::Approvals(approvals::ApprovalCommand::ExpireDue);
+                let submitted = leader.submit(ActorName::System, command).await;
+                if let Err(error) = submitted {
                     tracing::warn!(%error, "approvals could not be expired; will try again");
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }

@@ -45,10 +45,11 @@ pub(crate) async fn bootstrap(
     ids: &IdGenerator,
     leader: &LeaderHandle,
 ) -> Result<(PathBuf, PathBuf), StartError> {
-    let first = leader.state().last.0 == 0 && leader.cluster_view().borrow().is_single_node();
-    let first_login = if first { config.first_login.as_ref() } else { None };
+    let is_first_start =
+        leader.state().last.0 == 0 && leader.cluster_view().borrow().is_single_node();
+    let first_login = if is_first_start { config.first_login.as_ref() } else { None };
     let (admin, provider) = first_administrator(first_login)?;
-    if first {
+    if is_first_start {
         let group = GROUP_ADMINS.parse()?;
         let principal = Principal {
             id: admin.clone(),
@@ -80,7 +81,7 @@ pub(crate) async fn bootstrap(
     let admin_token_file = config.data_dir.join("admin.token");
     // C6: the first administrator's credential. Later administrators are invited, which the log
     // records.
-    if first && let Ok(admin) = leader.state().resolve_actor_chain(&admin) {
+    if is_first_start && let Ok(admin) = leader.state().resolve_actor_chain(&admin) {
         let now = leader.now();
         let expires_at = leader.now().plus(config.token_valid.min(TOKEN_LIFETIME_MAX));
         let token = sign(keys, ids, &admin, Audience::ControlPlane, now, expires_at)?;

@@ -172,9 +172,9 @@ pub(crate) fn parse_declarative_command(wire: v1::command::Command) -> Result<Co
     use v1::command::Command as Wire;
     Ok(match wire {
         Wire::AddPrincipal(v1::AddPrincipal { principal }) => {
-            Command::Identity(IdentityCommand::AddPrincipal {
-                principal: to_model(require_field("principal", principal)?)?,
-            })
+            let principal = require_field("principal", principal)?;
+            let principal = to_model(principal)?;
+            Command::Identity(IdentityCommand::AddPrincipal { principal })
         }
         Wire::SetGroups(v1::SetGroups { id: text, groups }) => {
             let groups: BTreeSet<GroupName> = parse_ids("groups", &groups)?;
@@ -182,9 +182,9 @@ pub(crate) fn parse_declarative_command(wire: v1::command::Command) -> Result<Co
         }
         Wire::AddEnvironment(wire) => parse_set_environment(wire)?,
         Wire::AddDatabase(v1::AddDatabase { database }) => {
-            Command::Databases(DatabaseCommand::SetDatabase {
-                database: to_model(require_field("database", database)?)?,
-            })
+            let database = require_field("database", database)?;
+            let database = to_model(database)?;
+            Command::Databases(DatabaseCommand::SetDatabase { database })
         }
         Wire::RemoveDatabase(v1::RemoveDatabase { name }) => {
             Command::Databases(DatabaseCommand::RemoveDatabase { name: parse_id("name", &name)? })
@@ -195,8 +195,10 @@ pub(crate) fn parse_declarative_command(wire: v1::command::Command) -> Result<Co
         Wire::OverrideClassification(wire) => parse_tag_override(wire)?,
         Wire::ResetClassification(wire) => parse_tag_reset(wire)?,
         Wire::SetRuleOptions(v1::RuleOptions { open_groups, step_up }) => {
-            let open_groups =
-                open_groups.map(|it| parse_ids("open_groups", &it.names)).transpose()?;
+            let open_groups = match open_groups {
+                Some(groups) => Some(parse_ids("open_groups", &groups.names)?),
+                None => None,
+            };
             ClusterCommand::SetRuleOptions { open_groups, step_up }.into()
         }
         Wire::ApplyPolicies(wire) => parse_apply_policies(wire)?,

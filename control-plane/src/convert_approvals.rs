@@ -54,9 +54,12 @@ fn parse_touched_column(wire: v1::TouchedColumn) -> TouchedColumn {
 pub(crate) fn parse_approval_request(wire: v1::ApprovalRequest) -> Result<ApprovalRequest, Status> {
     let subject = parse_subject(&wire)?;
     let impact = wire.impact().map(Box::new);
-    let delegation = (!wire.delegation.is_empty())
-        .then(|| parse_id("delegation", &wire.delegation))
-        .transpose()?;
+    let delegation = if wire.delegation.is_empty() {
+        None
+    } else {
+        let id = parse_id("delegation", &wire.delegation)?;
+        Some(RequestDelegation { id, purpose: wire.purpose })
+    };
 
     Ok(ApprovalRequest {
         idempotency_key: wire.idempotency_key,
@@ -86,7 +89,7 @@ pub(crate) fn parse_approval_request(wire: v1::ApprovalRequest) -> Result<Approv
         table_rows: wire.table_rows,
         objects: wire.objects,
         confirm: wire.confirm,
-        delegation: delegation.map(|id| RequestDelegation { id, purpose: wire.purpose }),
+        delegation,
         earlier_steps: wire.earlier_steps.into_iter().map(to_model).collect::<Result<_, _>>()?,
         impact,
         ticket_patterns: wire.ticket_patterns,
@@ -102,13 +105,23 @@ fn rows_to_f64(rows: u64) -> f64 {
 }
 
 fn request_to_proto(request: &ApprovalRequest) -> v1::ApprovalRequest {
-    let columns = request.columns.iter().map(|c| v1::TouchedColumn {
-        schema: c.schema.clone(),
-        relation: c.relation.clone(),
-        column: c.column.clone(),
-        tag: c.tag.clone(),
-        written: c.written,
+    let columns = request.columns.iter().map(|column| v1::TouchedColumn {
+        schema: column.schema.clone(),
+        relation: column.relation.clone(),
+        column: column.column.clone(),
+        tag: column.tag.clone(),
+        written: column.written,
     });
+    let (delegation, purpose) = match &request.delegation {
+        Some(delegation) => (delegation.id.to_string(), delegation.purpose.clone()),
+        None => (String::new(), String::new()),
+    };
+    let deployment_without_plan = request
+        .deployment()
+        .map(|deployment| RequestedDeployment { plan: String::new(), ..deployment.clone() });
+    let config = request
+        .config()
+        .map(|change| v1::ConfigChange { actions: change.actions.clone(), ..Default::default() });
 
     v1::ApprovalRequest {
         idempotency_key: request.idempotency_key.clone(),
@@ -140,8 +153,8 @@ fn request_to_proto(request: &ApprovalRequest) -> v1::ApprovalRequest {
         table_rows: request.table_rows,
         objects: request.objects.clone(),
         confirm: request.confirm,
-        delegation: request.delegation.as_ref().map(|it| it.id.to_string()).unwrap_or_default(),
-        purpose: request.delegation.as_ref().map(|it| it.purpose.clone()).unwrap_or_default(),
+        delegation,
+        purpose,
         earlier_steps: request.earlier_steps.iter().map(Into::into).collect(),
         impact_json: String::new(),
         ticket_patterns: request.ticket_patterns.clone(),
@@ -149,14 +162,8 @@ fn request_to_proto(request: &ApprovalRequest) -> v1::ApprovalRequest {
         approve_in_slack: request.approve_in_slack,
         template: request.template().map(Into::into),
         access: request.access().map(Into::into),
-        deployment_json: json_or_empty(
-            request
-                .deployment()
-                .map(|it| RequestedDeployment { plan: String::new(), ..it.clone() }),
-        ),
-        config: request
-            .config()
-            .map(|it| v1::ConfigChange { actions: it.actions.clone(), ..Default::default() }),
+        deployment_json: json_or_empty(deployment_without_plan),
+        config,
     }
 }
 
@@ -207,12 +214,14 @@ pub(crate) fn approval_to_proto(approval: &Approval) -> v1::Approval {
             reason: reason.clone(),
             at_micros: at.0,
             sessions: sessions.unwrap_or_default(),
-            slack_user: slack.as_ref().map(|it| it.user.clone()).unwrap_or_default(),
+            slack_user: slack.as_ref().map(|account| account.user.clone()).unwrap_or_default(),
         }
     });
 
     let mut request = request_to_proto(&approval.request);
     request.rows_estimate = approval.waiters.max_row_estimate().map(rows_to_f64);
+    let run_without_report =
+        approval.run.as_deref().map(|run| DeploymentRun { report: None, ..*run });
 
     v1::Approval {
         id: approval.id.to_string(),
@@ -228,9 +237,7 @@ pub(crate) fn approval_to_proto(approval: &Approval) -> v1::Approval {
         follow_up: approval.follow_up.as_ref().map(ToString::to_string).unwrap_or_default(),
         confirmer: approval.request.confirmer().map(ToString::to_string).unwrap_or_default(),
         confirmed_at_micros: approval.confirmed_at.unwrap_or_default().0,
-        run_json: json_or_empty(
-            approval.run.as_deref().map(|it| DeploymentRun { report: None, ..*it }),
-        ),
+        run_json: json_or_empty(run_without_report),
         script_run_json: json_or_empty(approval.script_run.as_ref()),
         ..v1::Approval::default()
     }
@@ -299,11 +306,11 @@ pub(crate) fn approval_with_sessions_to_proto(approval: &Approval) -> v1::Approv
     });
 
     let wire = approval_to_proto(approval);
-    let config = approval.request.config().map(|it| config_change_to_proto(approval, it));
-    let request = wire.request.map(|it| v1::ApprovalRequest {
+    let config = approval.request.config().map(|change| config_change_to_proto(approval, change));
+    let request = wire.request.map(|request| v1::ApprovalRequest {
         config,
         deployment_json: json_or_empty(approval.request.deployment()),
-        ..it.with_impact(approval.request.impact.as_deref())
+        ..request.with_impact(approval.request.impact.as_deref())
     });
 
     v1::Approval {

@@ -57,29 +57,37 @@ impl DeploymentLeases {
         state: &ControlState,
         now: Timestamp,
     ) -> Vec<(ApprovalId, &'static str)> {
-        let is_open = |it: &Approval| {
-            it.is_deploying() || (it.request.deployment().is_some() && it.status.can_expire())
+        let is_open = |approval: &Approval| {
+            approval.is_deploying()
+                || (approval.request.deployment().is_some() && approval.status.can_expire())
         };
 
         let mut renewals = self.0.lock();
         renewals.retain(|id, _| state.approvals.get(id).is_some_and(is_open));
 
-        let mut reason = |approval: &Approval| match &approval.run {
-            Some(run) if run.until <= now => Some("it reached its time limit"),
-            Some(_) if active_deployment_delegation(state, approval, now).is_none() => {
-                Some("its token or its requester's login was revoked")
+        let mut overdue = Vec::new();
+        for approval in state.approvals.values() {
+            if !is_open(approval) {
+                continue;
             }
-            _ => (renewals.entry(approval.id.clone()).or_insert_with(Instant::now).elapsed()
-                > LEASE_DURATION)
-                .then_some("`writ migrate` was killed, or lost the control plane"),
-        };
 
-        state
-            .approvals
-            .values()
-            .filter(|it| is_open(it))
-            .filter_map(|it| Some((it.id.clone(), reason(it)?)))
-            .collect()
+            let reason = match &approval.run {
+                Some(run) if run.until <= now => "it reached its time limit",
+                Some(_) if active_deployment_delegation(state, approval, now).is_none() => {
+                    "its token or its requester's login was revoked"
+                }
+                _ => {
+                    let renewed_at =
+                        renewals.entry(approval.id.clone()).or_insert_with(Instant::now);
+                    if renewed_at.elapsed() <= LEASE_DURATION {
+                        continue;
+                    }
+                    "`writ migrate` was killed, or lost the control plane"
+                }
+            };
+            overdue.push((approval.id.clone(), reason));
+        }
+        overdue
     }
 }
 

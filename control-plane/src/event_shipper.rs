@@ -175,7 +175,8 @@ impl EventShipper {
                 tokio::select! {
                     changed = state.changed() => changed.map_err(|e| e.to_string())?,
                     answer = &mut ship, if acks.is_none() => {
-                        acks = Some(answer.map_err(|e| e.message().to_owned())?.into_inner());
+                        let response = answer.map_err(|e| e.message().to_owned())?;
+                        acks = Some(response.into_inner());
                     }
                 }
                 continue;
@@ -184,14 +185,18 @@ impl EventShipper {
             let (last, last_hash) =
                 events.last().map(|last| (last.seq, last.hash())).unwrap_or_default();
             let ShippingCursor { source, mut chain } = self.cursor.clone();
-            let records = events.iter().map(|e| frame_record(&mut chain, &source, e)).collect();
+            let mut records = Vec::new();
+            for event in &events {
+                records.push(frame_record(&mut chain, &source, event));
+            }
             let batch = v1::ShipBatch { source, records };
             batches.send(batch).await.map_err(|_| "the lake closed the stream".to_owned())?;
 
             if acks.is_none() {
                 let answer = tokio::time::timeout(COMMIT_TIMEOUT, &mut ship).await;
                 let answer = answer.map_err(|_| "the lake does not answer".to_owned())?;
-                acks = Some(answer.map_err(|e| e.message().to_owned())?.into_inner());
+                let response = answer.map_err(|e| e.message().to_owned())?;
+                acks = Some(response.into_inner());
             }
 
             let Some(acks) = &mut acks else { continue };
@@ -212,9 +217,9 @@ impl EventShipper {
                 last_hash,
                 &self.connector.keys.current_key_set().current.config,
             );
-            let kept = tokio::time::timeout(COMMIT_TIMEOUT, heads.store_head(head)).await;
-            let kept = kept.map_err(|_| "the lake does not answer".to_owned())?;
-            kept.map_err(|refused| refused.message().to_owned())?;
+            let stored = tokio::time::timeout(COMMIT_TIMEOUT, heads.store_head(head)).await;
+            let stored = stored.map_err(|_| "the lake does not answer".to_owned())?;
+            stored.map_err(|refused| refused.message().to_owned())?;
         }
     }
 
@@ -234,39 +239,41 @@ impl EventShipper {
         &mut self,
         lake: &mut LakeIngestClient,
     ) -> Result<(), String> {
-        let own = base_stream_name(self.connector.identity.founder_id);
-        let mut other = None;
-        let mut found = false;
+        let base_name = base_stream_name(self.connector.identity.founder_id);
+        let mut foreign_stream = None;
+        let mut is_found = false;
 
         for number in 1..=STREAMS_MAX {
-            let source = stream_name(&own, number);
+            let source = stream_name(&base_name, number);
             let resume = v1::ResumeRequest { source: source.clone() };
             let reply = lake.resume(resume).await.map_err(|e| e.message().to_owned())?.into_inner();
 
-            if found {
+            if is_found {
                 // The stream after ours is empty, unless another copy of the log wrote to it.
-                other = (reply.seq > 0).then_some((source, reply.seq)).or(other);
+                if reply.seq > 0 {
+                    foreign_stream = Some((source, reply.seq));
+                }
                 break;
             }
-            found = self.seek_to_lake_position(&source, &reply).map_err(|e| e.to_string())?;
-            if !found {
-                other = Some((source, reply.seq));
+            is_found = self.seek_to_lake_position(&source, &reply).map_err(|e| e.to_string())?;
+            if !is_found {
+                foreign_stream = Some((source, reply.seq));
             }
         }
 
-        if let Some((source, seq)) = other {
+        if let Some((source, seq)) = foreign_stream {
             let reason = format!(
                 "the lake has {seq} events under {source} that another copy of the control plane's log wrote"
             );
             tracing::error!(%reason, "the event log has diverged from the lake: it was replaced, or another copy ran in its place");
-            let source = own.parse().map_err(|e: IdError| e.to_string())?;
+            let source = base_name.parse().map_err(|e: IdError| e.to_string())?;
             let command = Command::Fleet(fleet::FleetCommand::ReportLogDiverged { source, reason });
             self.leader.submit(ActorName::System, command).await.map_err(|e| e.to_string())?;
         }
 
-        if !found {
+        if !is_found {
             return Err(format!(
-                "the lake has {STREAMS_MAX} other logs under the name {own}; give this control plane another `node_id` or a new lake"
+                "the lake has {STREAMS_MAX} other logs under the name {base_name}; give this control plane another `node_id` or a new lake"
             ));
         }
 
@@ -289,20 +296,20 @@ impl EventShipper {
                 ShippingCursor { source: source.to_owned(), chain: ChainState::default() };
         }
 
-        let own = &mut self.cursor.chain;
-        while own.seq < *seq {
-            let next = EventSeq(own.seq.saturating_add(1));
-            let missing = usize::try_from(seq - own.seq).unwrap_or(usize::MAX);
+        let local_chain = &mut self.cursor.chain;
+        while local_chain.seq < *seq {
+            let next = EventSeq(local_chain.seq.saturating_add(1));
+            let missing = usize::try_from(seq - local_chain.seq).unwrap_or(usize::MAX);
             let page = self.store.read_events(next, missing.min(BATCH_RECORDS_MAX))?;
             if page.is_empty() {
                 break;
             }
             for envelope in &page {
-                frame_record(own, source, envelope);
+                frame_record(local_chain, source, envelope);
             }
         }
 
-        let is_ours = own.seq == *seq && (*seq == 0 || own.chain.0 == chain[..]);
+        let is_ours = local_chain.seq == *seq && (*seq == 0 || local_chain.chain.0 == chain[..]);
         if !is_ours {
             self.cursor = ShippingCursor::default();
             self.foreign_streams.insert(source.to_owned(), there.clone());

@@ -74,13 +74,14 @@ impl KeyRotator {
         let keys = &self.connector.keys;
         let now = self.leader.now();
 
-        let needed = || self.leader.state().min_overlap_covering_tokens(now, self.token_valid);
-        let stored = keys.generate_next_keys(now)?;
-        let new = keys.parse_key_generation(stored.expose())?;
+        let default_overlap =
+            || self.leader.state().min_overlap_covering_tokens(now, self.token_valid);
+        let serialized_keys = keys.generate_next_keys(now)?;
+        let new_keys = keys.parse_key_generation(serialized_keys.expose())?;
         let stage = KeyCommand::Stage {
-            token_key: new.token.token_key(),
-            ca: new.ca_digest(),
-            overlap: overlap.unwrap_or_else(needed),
+            token_key: new_keys.token.token_key(),
+            ca: new_keys.ca_digest(),
+            overlap: overlap.unwrap_or_else(default_overlap),
         };
 
         // A repeated request receives the results of its earlier attempts first, in order. That is
@@ -88,22 +89,23 @@ impl KeyRotator {
         let staged = loop {
             let outcome = self.submit(by.clone(), stage.clone()).await?;
             match outcome.events.last() {
-                Some(Event::KeysStaged { token_key, .. }) if token_key.id != new.token.id => {}
+                // An earlier attempt staged other keys.
+                Some(Event::KeysStaged { token_key, .. }) if token_key.id != new_keys.token.id => {}
                 Some(Event::KeysRotated { .. }) => {
-                    return self
-                        .wait_for_nodes(&outcome, &self.fleet.recently_reporting_nodes(now))
-                        .await;
+                    let nodes = self.fleet.recently_reporting_nodes(now);
+                    return self.wait_for_nodes(&outcome, &nodes).await;
                 }
                 _ => break outcome,
             }
         };
 
-        self.distribute_keys(stored.expose()).await?;
+        self.distribute_keys(serialized_keys.expose()).await?;
         // Edges must know the key before it signs a token.
         self.fleet.wait_for_epoch(staged.epoch).await;
 
-        let overlap = overlap.unwrap_or_else(needed);
-        self.submit_and_wait(by, KeyCommand::Activate { token_key_id: new.token.id, overlap }).await
+        let overlap = overlap.unwrap_or_else(default_overlap);
+        let activate = KeyCommand::Activate { token_key_id: new_keys.token.id, overlap };
+        self.submit_and_wait(by, activate).await
     }
 
     /// Ends the overlap now.

@@ -83,9 +83,11 @@ async fn check_csrf(console: &Console, request: Request) -> PageResult<Request> 
 
     let body = axum::body::to_bytes(body, FORM_BYTES_MAX).await;
     let body = body.map_err(|_| PageError::invalid("The form is too large; shorten its text."))?;
-    let token = url::form_urlencoded::parse(&body).find(|(name, _)| name == CSRF_FIELD);
+    let field = url::form_urlencoded::parse(&body).find(|(name, _)| name == CSRF_FIELD);
     // Comparing digests keeps the time independent of the token.
-    if token.map(|(_, token)| Sha256::digest(&*token)) != Some(Sha256::digest(&session.csrf)) {
+    let given_digest = field.map(|(_, token)| Sha256::digest(&*token));
+    let expected_digest = Sha256::digest(&session.csrf);
+    if given_digest != Some(expected_digest) {
         return Err(forged());
     }
 
@@ -129,8 +131,8 @@ pub(crate) async fn require_signed_in_user(
     }
 
     if let Some(page) = response.extensions_mut().remove::<Page>() {
-        *response.body_mut() =
-            layout::render_signed_in(&page, &user, &path).await.into_string().into();
+        let html = layout::render_signed_in(&page, &user, &path).await;
+        *response.body_mut() = html.into_string().into();
     }
     response
 }

@@ -91,7 +91,7 @@ async fn sign_in(
     };
 
     // Another site must not sign this browser in to an account of its choice.
-    if headers.get(header::ORIGIN).is_none_or(|it| *it != *console.settings.url) {
+    if headers.get(header::ORIGIN).is_none_or(|origin| *origin != *console.settings.url) {
         return refusal(StatusCode::FORBIDDEN, &format!("Sign in at {}.", console.settings.url));
     }
 
@@ -104,17 +104,17 @@ async fn sign_in(
             };
             (client.use_invitation(request).await, "This invitation is no longer valid.")
         }
-        BrowserCredential::Proof { principal, proof } => (
-            client.log_in(v1::LogInRequest { principal, proof }).await,
-            "This browser can no longer sign in to that account.",
-        ),
+        BrowserCredential::Proof { principal, proof } => {
+            let reply = client.log_in(v1::LogInRequest { principal, proof }).await;
+            (reply, "This browser can no longer sign in to that account.")
+        }
     };
 
     match reply.map(tonic::Response::into_inner) {
         Ok(login) => {
             let body = Json(json!({ "principal": login.principal }));
-            ([(header::SET_COOKIE, console.start_session_without_provider(&headers, login))], body)
-                .into_response()
+            let cookie = console.start_session_without_provider(&headers, login);
+            ([(header::SET_COOKIE, cookie)], body).into_response()
         }
         Err(status) if status.code() == Code::Unauthenticated => refusal(
             StatusCode::UNAUTHORIZED,

@@ -65,15 +65,16 @@ impl From<tonic::Status> for PageError {
             Code::PermissionDenied => Self::forbidden(message),
             Code::NotFound => {
                 let tag = status.metadata().get_bin(writ_proto::SUGGESTED_TAG_METADATA_KEY);
+                let tag_bytes = tag.and_then(|value| value.to_bytes().ok());
                 let suggested_tag =
-                    tag.and_then(|it| String::from_utf8(it.to_bytes().ok()?.to_vec()).ok());
+                    tag_bytes.and_then(|bytes| String::from_utf8(bytes.to_vec()).ok());
                 Self { suggested_tag, ..Self::not_found(message) }
             }
             Code::InvalidArgument => Self::invalid(message),
             Code::FailedPrecondition => {
-                let request =
-                    status.metadata().get(APPROVAL_METADATA_KEY).and_then(|it| it.to_str().ok());
-                let request = request.filter(|it| !it.is_empty()).map(str::to_owned);
+                let value = status.metadata().get(APPROVAL_METADATA_KEY);
+                let request_id = value.and_then(|value| value.to_str().ok());
+                let request = request_id.filter(|id| !id.is_empty()).map(str::to_owned);
                 Self { request, ..Self::new(StatusCode::CONFLICT, "Refused", message) }
             }
             Code::ResourceExhausted => {

@@ -139,18 +139,20 @@ impl EvidenceExport {
         let session: Weak<BrowserSession> = Arc::downgrade(&user.session);
         let task = tokio::spawn(async move {
             let turn = console.exports.acquire().await;
-            let result = tokio::time::timeout(
-                EXPORT_TIMEOUT,
-                run_export_command(command, &console.settings.export_dir, name),
-            )
-            .await;
+            let export = run_export_command(command, &console.settings.export_dir, name);
+            let finished = tokio::time::timeout(EXPORT_TIMEOUT, export).await;
             drop(turn);
-            let result = result
-                .unwrap_or_else(|_| Err(io::Error::other("the export took more than 10 minutes")));
-            sender.send_replace(Some(result.map(Arc::new).map_err(|error| error.to_string())));
+
+            let result = match finished {
+                Ok(pack) => pack.map(Arc::new).map_err(|error| error.to_string()),
+                Err(_) => Err("the export took more than 10 minutes".to_owned()),
+            };
+            sender.send_replace(Some(result));
+
             tokio::time::sleep(PACK_RETENTION).await;
             // A later export would have stopped this task, so the session's export is this one.
-            drop(session.upgrade().and_then(|session| session.export.lock().take()));
+            let expired_export = session.upgrade().and_then(|session| session.export.lock().take());
+            drop(expired_export);
         });
 
         let id = user.console.random_secret();
@@ -200,19 +202,23 @@ async fn run_export_command(
     let Ok(summary) = serde_json::from_slice(&output.stdout) else {
         let errors = String::from_utf8_lossy(&output.stderr);
         let reason = errors.lines().rev().find_map(|line| line.strip_prefix("writ: "));
-        return Err(io::Error::other(
-            reason
-                .map_or_else(|| format!("the export ended with {}", output.status), str::to_owned),
-        ));
+        let message = match reason {
+            Some(reason) => reason.to_owned(),
+            None => format!("the export ended with {}", output.status),
+        };
+        return Err(io::Error::other(message));
     };
 
     let finish = move || {
-        let results =
-            serde_json::from_reader(BufReader::new(File::open(pack.join(RESULTS_FILE))?))?;
-        let mut archive = tar::Builder::new(tempfile::tempfile_in(scratch.path())?);
-        archive.mode(tar::HeaderMode::Deterministic);
-        archive.append_dir_all(&name, &pack)?;
-        Ok(EvidencePack { summary, results, archive: archive.into_inner()?, name })
+        let results_file = File::open(pack.join(RESULTS_FILE))?;
+        let results = serde_json::from_reader(BufReader::new(results_file))?;
+
+        let archive_file = tempfile::tempfile_in(scratch.path())?;
+        let mut builder = tar::Builder::new(archive_file);
+        builder.mode(tar::HeaderMode::Deterministic);
+        builder.append_dir_all(&name, &pack)?;
+        let archive = builder.into_inner()?;
+        Ok(EvidencePack { summary, results, archive, name })
     };
     tokio::task::spawn_blocking(finish).await?
 }

@@ -107,20 +107,23 @@ impl SignedInUser {
     /// Connects to the lake, or reuses an idle connection.
     pub(crate) async fn lake_session(&self) -> PageResult<LakeSession> {
         let pool = &self.session.lake.0;
-        let is_usable = |it: &UserConnection| {
-            !it.lake.reader.is_closed()
-                && it.groups == self.principal.groups
-                && it.token_expires_at > self.now() + TOKEN_MARGIN_MICROS
+        let is_usable = |connection: &UserConnection| {
+            !connection.lake.reader.is_closed()
+                && connection.groups == self.principal.groups
+                && connection.token_expires_at > self.now() + TOKEN_MARGIN_MICROS
         };
 
-        let idle = std::iter::from_fn(|| pool.lock().pop()).map(|(_, it)| it).find(is_usable);
-        let connection = match idle {
-            Some(connection) => connection,
-            None => {
-                let connecting =
-                    tokio::time::timeout(CONNECT_TIMEOUT, self.connect_to_lake()).await;
-                connecting
-                    .map_err(|_| PageError::lake_failure("the lake did not answer in time"))??
+        // Idle connections that are no longer usable are dropped on the way.
+        let connection = loop {
+            let idle = pool.lock().pop();
+            let Some((_, connection)) = idle else {
+                let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.connect_to_lake())
+                    .await
+                    .map_err(|_| PageError::lake_failure("the lake did not answer in time"))?;
+                break connected?;
+            };
+            if is_usable(&connection) {
+                break connection;
             }
         };
 

@@ -224,7 +224,7 @@ pub(crate) async fn handle_callback(
     Query(query): Query<LoginQuery>,
 ) -> PageResult<Response> {
     if let Some(session) = console.session_from_cookie(&headers) {
-        let pending = session.step_up.lock().take_if(|it| it.login.state == query.state);
+        let pending = session.step_up.lock().take_if(|pending| pending.login.state == query.state);
         if let Some(pending) = pending {
             // C6: the thief of a session must not get its owner to complete the thief's action.
             if console.read_cookie(&headers, STEP_UP_COOKIE) != Some(&pending.step_up_cookie) {
@@ -309,18 +309,15 @@ async fn finish_step_up(
 
     let (secret, next) = match action {
         StepUpAction::Vote(id, command) => {
-            console
-                .control_plane_client(&fresh.token)
-                .submit(v1::Command { command: Some(*command) })
-                .await?;
+            let mut client = console.control_plane_client(&fresh.token);
+            client.submit(v1::Command { command: Some(*command) }).await?;
             return Ok(redirect(console, &format!("/approvals/{id}")));
         }
         StepUpAction::Connect(database) => {
             let token = user.issue_connection_token(&database.environment, fresh.token).await?;
-            (
-                token.map(|it| IssuedSecret::Connection(database.environment.clone(), it)),
-                database.url("/connect"),
-            )
+            let secret =
+                token.map(|token| IssuedSecret::Connection(database.environment.clone(), token));
+            (secret, database.url("/connect"))
         }
         StepUpAction::LinkSlack => {
             let code = SlackLinkCalls(&user).issue_code(fresh.token).await?;

@@ -169,27 +169,23 @@ pub(crate) async fn load_schema(
     address: SocketAddr,
     search: &str,
 ) -> PageResult<v1::QuerySchema> {
-    let request = query_request(
-        &user.console,
-        database,
-        address,
-        Work::Schema(v1::QuerySchemaSearch { text: search.to_owned() }),
-    );
+    let work = Work::Schema(v1::QuerySchemaSearch { text: search.to_owned() });
+    let request = query_request(&user.console, database, address, work);
 
     let ended = CancellationToken::new();
     let mut client = user.console_client();
     let _end_call = ended.clone().drop_guard();
     let call = async {
-        client.run_query(request_stream(request, ended)).await?.into_inner().message().await
+        let requests = request_stream(request, ended);
+        let mut updates = client.run_query(requests).await?.into_inner();
+        updates.message().await
     };
 
     let no_answer =
         || tonic::Status::aborted("the edge did not answer; reload the page to try again");
-    match tokio::time::timeout(SCHEMA_TIMEOUT, call)
-        .await
-        .map_err(|_| no_answer())??
-        .and_then(|it| it.update)
-    {
+    let reply = tokio::time::timeout(SCHEMA_TIMEOUT, call).await.map_err(|_| no_answer())?;
+    let message = reply?;
+    match message.and_then(|message| message.update) {
         Some(Update::Schema(schema)) => Ok(schema),
         Some(Update::Error(error)) => Err(tonic::Status::failed_precondition(error.message).into()),
         _ => Err(no_answer().into()),
@@ -249,7 +245,8 @@ fn start_work(
 
     let key = run_key(nonce, &database, &statement);
     let mut history = user.session.queries.lock();
-    if !history.started.insert(key) {
+    let is_new = history.started.insert(key);
+    if !is_new {
         return Ok(hex::encode(key));
     }
 
@@ -265,7 +262,7 @@ fn start_work(
     let clock = Arc::clone(&user.console.ports.clock);
     let memory = Arc::clone(&user.console.result_memory);
     let is_export = statement.is_export;
-    let own_state = state.clone();
+    let task_state = state.clone();
     let requests = request_stream(request, cancelled.clone());
     let ended = cancelled.clone();
     let principal = user.principal.id.clone();
@@ -274,11 +271,11 @@ fn start_work(
     let task = tokio::spawn(async move {
         let _end_call = ended.drop_guard();
         let mut steps = Vec::new();
-        let outcome =
-            follow_updates(client.run_query(requests).await, &own_state, &mut steps).await;
-        store_outcome(&own_state, clock().0, outcome, is_export, steps, &memory, &principal);
+        let call = client.run_query(requests).await;
+        let outcome = follow_updates(call, &task_state, &mut steps).await;
+        store_outcome(&task_state, clock().0, outcome, is_export, steps, &memory, &principal);
         tokio::time::sleep(RESULT_RETENTION).await;
-        own_state.send_modify(|it| it.data = None);
+        task_state.send_modify(|state| state.data = None);
     });
 
     history.add(QueryRun {
@@ -306,29 +303,21 @@ async fn follow_updates(
         ..v1::QueryError::default()
     };
 
-    let mut updates = call.map(tonic::Response::into_inner).map_err(|status| {
-        use tonic::Code;
-        // After these refusals, no edge has received the statement.
-        let refusals = [
-            Code::PermissionDenied,
-            Code::NotFound,
-            Code::InvalidArgument,
-            Code::Unauthenticated,
-            Code::ResourceExhausted,
-            Code::Aborted,
-        ];
-        failure(status.message(), !refusals.contains(&status.code()))
-    })?;
+    let mut updates = match call {
+        Ok(response) => response.into_inner(),
+        Err(status) => return Err(failure(status.message(), !is_refusal(&status))),
+    };
 
     loop {
-        match updates.message().await.ok().flatten().and_then(|it| it.update) {
-            Some(Update::Session(id)) => state.send_modify(|it| it.session = id),
-            Some(Update::Held(id)) => state.send_modify(|it| it.request = Some(id)),
+        let message = updates.message().await.ok().flatten();
+        match message.and_then(|message| message.update) {
+            Some(Update::Session(id)) => state.send_modify(|run| run.session = id),
+            Some(Update::Held(id)) => state.send_modify(|run| run.request = Some(id)),
             Some(Update::Step(step)) => steps.push(step),
             Some(Update::Requested(id)) => {
-                state.send_modify(|it| {
-                    it.request = Some(id);
-                    it.is_script_request = true;
+                state.send_modify(|run| {
+                    run.request = Some(id);
+                    run.is_script_request = true;
                 });
                 return Ok(v1::QueryResult {
                     command: "Requested".to_owned(),
@@ -353,30 +342,32 @@ fn store_outcome(
     memory: &ResultMemory,
     principal: &str,
 ) {
-    let (row_count, kept) = match &mut outcome {
-        _ if !steps.is_empty() => {
-            let results = steps.iter().filter_map(|it| it.result.as_ref());
-            let bytes = results.map(|it| size_of_rows(&it.rows)).sum();
-            (steps.len(), Some((ResultData::Steps(Arc::new(steps)), bytes)))
-        }
-        Ok(result) => (result.rows.len(), Some(take_rows(result, is_export))),
-        Err(_) => (0, None),
-    };
+    let mut row_count = 0;
+    let mut data_and_size = None;
+    if !steps.is_empty() {
+        let results = steps.iter().filter_map(|step| step.result.as_ref());
+        let bytes = results.map(|result| size_of_rows(&result.rows)).sum();
+        row_count = steps.len();
+        data_and_size = Some((ResultData::Steps(Arc::new(steps)), bytes));
+    } else if let Ok(result) = &mut outcome {
+        row_count = result.rows.len();
+        data_and_size = Some(take_rows(result, is_export));
+    }
 
     let mut data = None;
     let mut unkept_reason = None;
-    if let Some((kept, bytes)) = kept {
+    if let Some((result_data, bytes)) = data_and_size {
         match memory.reserve(principal, bytes) {
-            Ok(reservation) => data = Some((kept, Arc::new(reservation))),
+            Ok(reservation) => data = Some((result_data, Arc::new(reservation))),
             Err(reason) => unkept_reason = Some(reason),
         }
     }
 
-    state.send_modify(|it| {
-        it.outcome = Some((now, outcome));
-        it.row_count = row_count;
-        it.data = data;
-        it.unkept_reason = unkept_reason;
+    state.send_modify(|run| {
+        run.outcome = Some((now, outcome));
+        run.row_count = row_count;
+        run.data = data;
+        run.unkept_reason = unkept_reason;
     });
 }
 
@@ -398,4 +389,18 @@ fn take_rows(result: &mut v1::QueryResult, is_export: bool) -> (ResultData, usiz
 
 fn size_of_rows(rows: &[v1::QueryRow]) -> usize {
     rows.iter().flat_map(|it| &it.values).map(|it| it.text().len() + size_of_val(it)).sum()
+}
+
+/// Returns true for the refusals after which no edge has received the statement.
+fn is_refusal(status: &tonic::Status) -> bool {
+    use tonic::Code;
+    matches!(
+        status.code(),
+        Code::PermissionDenied
+            | Code::NotFound
+            | Code::InvalidArgument
+            | Code::Unauthenticated
+            | Code::ResourceExhausted
+            | Code::Aborted
+    )
 }

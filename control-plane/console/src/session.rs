@@ -78,12 +78,8 @@ impl BrowserSession {
         // A refresh token works only once. A browser that disconnects must not lose its successor.
         let renewal = tokio::spawn(async move {
             let request = v1::RefreshLoginRequest { refresh_token: tokens.refresh_token.clone() };
-            match console
-                .control_plane_client("")
-                .refresh_login(request)
-                .await
-                .map(tonic::Response::into_inner)
-            {
+            let reply = console.control_plane_client("").refresh_login(request).await;
+            match reply.map(tonic::Response::into_inner) {
                 Ok(login) if !login.token.is_empty() => {
                     *tokens = SessionTokens::new(login, console.now())
                 }
@@ -93,7 +89,8 @@ impl BrowserSession {
             }
             tokens.token.clone()
         });
-        Ok(renewal.await.map_err(|error| tonic::Status::internal(error.to_string()))?)
+        let token = renewal.await.map_err(|error| tonic::Status::internal(error.to_string()))?;
+        Ok(token)
     }
 
     /// Revokes the session's login, if the console made it. A link shares the login of the CLI.
@@ -126,29 +123,33 @@ impl Console {
         let now = self.now();
 
         // The forms in the same user's other tabs must keep working.
-        let replaced = self.end_session(headers).filter(|it| it.principal == login.principal);
+        let replaced = self.end_session(headers).filter(|ended| ended.principal == login.principal);
+        let csrf = match &replaced {
+            Some(replaced) => replaced.csrf.clone(),
+            None => self.random_secret(),
+        };
         let session = BrowserSession {
             principal: login.principal.clone(),
             provider,
-            csrf: replaced.as_ref().map_or_else(|| self.random_secret(), |it| it.csrf.clone()),
+            csrf,
             started_at: now,
             tokens: Arc::new(SessionTokens::new(login, now).into()),
             lake: LakePool::default(),
             recent_users: Mutex::default(),
             step_up: Mutex::default(),
             secret: Mutex::default(),
-            queries: replaced.map(|it| Arc::clone(&it.queries)).unwrap_or_default(),
+            queries: replaced.map(|replaced| Arc::clone(&replaced.queries)).unwrap_or_default(),
             doctor: Mutex::default(),
             export: Mutex::default(),
         };
 
         let mut sessions = self.sessions.0.lock();
         sessions.retain(|_, other| other.is_unexpired(now));
-        let own = || sessions.iter().filter(|(_, other)| other.principal == session.principal);
-        let oldest = own().min_by_key(|(_, other)| other.started_at).map(|(key, _)| *key);
-        if let Some(oldest) = oldest
-            && own().count() >= SESSIONS_PER_USER_MAX
-        {
+        let user_sessions =
+            sessions.iter().filter(|(_, other)| other.principal == session.principal);
+        let is_at_limit = user_sessions.clone().count() >= SESSIONS_PER_USER_MAX;
+        let oldest = user_sessions.min_by_key(|(_, other)| other.started_at).map(|(key, _)| *key);
+        if is_at_limit && let Some(oldest) = oldest {
             sessions.remove(&oldest);
         }
 

@@ -81,16 +81,17 @@ impl Caller {
             verifier.verify_cached(text, expected, leader.now(), leader.signature_cache())
         };
 
-        let own = verify(&Audience::ControlPlane);
-        let token = match &own {
-            Err(TokenError::Audience { found: edge @ Audience::Edge(_), .. }) => match verify(edge)
-            {
-                Ok(token) if token.delegation().and_then(Delegation::acts_for).is_none() => {
-                    own.clone()
-                }
-                other => other,
-            },
-            _ => own.clone(),
+        let for_control_plane = verify(&Audience::ControlPlane);
+        let token = match &for_control_plane {
+            Err(TokenError::Audience { found: edge @ Audience::Edge(_), .. }) => {
+                let for_edge = verify(edge);
+                let acts_for_nobody = for_edge
+                    .as_ref()
+                    .is_ok_and(|token| token.delegation().and_then(Delegation::acts_for).is_none());
+                // Any other token for an edge keeps its error about the audience.
+                if acts_for_nobody { for_control_plane.clone() } else { for_edge }
+            }
+            _ => for_control_plane.clone(),
         };
 
         let token = token.map_err(|e| Status::unauthenticated(e.to_string()))?;

@@ -32,18 +32,19 @@ impl LoginCallLimit {
             _ => return Ok(()),
         };
         let network = match client.to_canonical() {
+            // All addresses of a /64 network share one counter.
             IpAddr::V6(address) => Ipv6Addr::from(u128::from(address) >> 64 << 64).into(),
             address @ IpAddr::V4(_) => address,
         };
 
-        let mut all = self.0.lock();
-        if all.len() >= COUNTERS_MAX {
-            let mut times: Vec<_> = all.values().copied().collect();
-            let median = *times.select_nth_unstable(COUNTERS_MAX / 2).1;
-            all.retain(|_, full_at| *full_at > median);
+        let mut counters = self.0.lock();
+        if counters.len() >= COUNTERS_MAX {
+            let mut times: Vec<_> = counters.values().copied().collect();
+            let (_, &mut median, _) = times.select_nth_unstable(COUNTERS_MAX / 2);
+            counters.retain(|_, full_at| *full_at > median);
         }
 
-        let full_at = all.entry((network, operation.method)).or_insert(now);
+        let full_at = counters.entry((network, operation.method)).or_insert(now);
         if *full_at >= now + interval * BURST {
             return Err(Status::resource_exhausted(format!(
                 "too many login requests from {client}; try again in a few seconds"

@@ -72,32 +72,62 @@ impl Authenticator {
         let metadata = &presented.metadata;
         let certificate = presented.certificate.as_ref();
 
-        let principal = |caller| RequestSender::Principal(Box::new(caller));
-        let token = || Caller::authenticate(metadata, &state, &self.leader).map(principal);
-        let machine = |purpose| {
-            machine_proofs::verify(metadata, purpose, &self.keys, self.leader.now())
-                .map(RequestSender::Machine)
-        };
+        let verify_machine =
+            |purpose| machine_proofs::verify(metadata, purpose, &self.keys, self.leader.now());
 
         match operation.credential {
             Credential::Public | Credential::InMessage => Ok(RequestSender::Anonymous),
-            Credential::Token => token(),
-            Credential::TokenOrDelegation => Caller::authenticate_any_token(metadata, &state, &self.leader).map(principal),
-            Credential::ScimToken if has_scim_token(metadata, &state) => Ok(RequestSender::IdentityProvider),
-            Credential::ScimToken => Err(Status::unauthenticated("the SCIM token is missing or not valid")),
-            Credential::Machine(purpose) => machine(purpose).ok_or_else(|| {
-                Status::permission_denied("this call gives access to all keys; run `writ cluster backup` or `writ cluster invite` on a machine of the control plane")
-            }),
-            Credential::TokenOrMachine(purpose) => machine(purpose).map_or_else(token, Ok),
-            Credential::Node => Ok(RequestSender::Node(Box::new(CallingNode::from_certificate(certificate, &state)?))),
-            Credential::Edge => match CallingNode::from_certificate(certificate, &state)? {
-                edge if edge.enrolled.kind == NodeKind::Edge => Ok(RequestSender::Node(Box::new(edge))),
-                CallingNode { name, .. } => Err(Status::permission_denied(format!("{name} is a lake, but only edges may make this call"))),
-            },
-            Credential::ControlNode => match certificate.and_then(CertificateSubject::from_certificate) {
-                Some(CertificateSubject::ControlPlane(_)) => Ok(RequestSender::ControlNode),
-                _ => Err(Status::permission_denied("only control plane nodes may make this call")),
-            },
+            Credential::Token => {
+                let caller = Caller::authenticate(metadata, &state, &self.leader)?;
+                Ok(RequestSender::Principal(Box::new(caller)))
+            }
+            Credential::TokenOrDelegation => {
+                let caller = Caller::authenticate_any_token(metadata, &state, &self.leader)?;
+                Ok(RequestSender::Principal(Box::new(caller)))
+            }
+            Credential::ScimToken => {
+                if !has_scim_token(metadata, &state) {
+                    return Err(Status::unauthenticated("the SCIM token is missing or not valid"));
+                }
+                Ok(RequestSender::IdentityProvider)
+            }
+            Credential::Machine(purpose) => {
+                let Some(proof) = verify_machine(purpose) else {
+                    return Err(Status::permission_denied(
+                        "this call gives access to all keys; run `writ cluster backup` or `writ cluster invite` on a machine of the control plane",
+                    ));
+                };
+                Ok(RequestSender::Machine(proof))
+            }
+            Credential::TokenOrMachine(purpose) => {
+                if let Some(proof) = verify_machine(purpose) {
+                    return Ok(RequestSender::Machine(proof));
+                }
+                let caller = Caller::authenticate(metadata, &state, &self.leader)?;
+                Ok(RequestSender::Principal(Box::new(caller)))
+            }
+            Credential::Node => {
+                let node = CallingNode::from_certificate(certificate, &state)?;
+                Ok(RequestSender::Node(Box::new(node)))
+            }
+            Credential::Edge => {
+                let node = CallingNode::from_certificate(certificate, &state)?;
+                if node.enrolled.kind != NodeKind::Edge {
+                    let message =
+                        format!("{} is a lake, but only edges may make this call", node.name);
+                    return Err(Status::permission_denied(message));
+                }
+                Ok(RequestSender::Node(Box::new(node)))
+            }
+            Credential::ControlNode => {
+                let subject = certificate.and_then(CertificateSubject::from_certificate);
+                if !matches!(subject, Some(CertificateSubject::ControlPlane(_))) {
+                    return Err(Status::permission_denied(
+                        "only control plane nodes may make this call",
+                    ));
+                }
+                Ok(RequestSender::ControlNode)
+            }
         }
     }
 
@@ -108,21 +138,21 @@ impl Authenticator {
         presented: &PresentedCredentials,
     ) -> Result<RequestSender, Status> {
         let sender = self.authenticate(operation, presented);
-        if let (Err(refusal), Credential::ScimToken) = (&sender, operation.credential) {
+        if operation.credential == Credential::ScimToken
+            && let Err(refusal) = &sender
+        {
             self.leader.record_anonymous_refusal("provision".to_owned(), refusal.message()).await;
         }
 
-        if let (Ok(RequestSender::Principal(caller)), Some(groups)) = (&sender, operation.groups)
+        if let Ok(RequestSender::Principal(caller)) = &sender
+            && let Some(groups) = operation.groups
             && let Err(refusal) = require_member(&self.leader.state(), caller.id(), groups)
         {
-            if operation.routes.iter().all(|route| route.verb != "GET") {
-                self.leader
-                    .record_refusal(
-                        caller.id(),
-                        method_to_words(operation.method),
-                        refusal.message().to_owned(),
-                    )
-                    .await;
+            let is_change = operation.routes.iter().all(|route| route.verb != "GET");
+            if is_change {
+                let command = method_to_words(operation.method);
+                let reason = refusal.message().to_owned();
+                self.leader.record_refusal(caller.id(), command, reason).await;
             }
             return Err(refusal);
         }

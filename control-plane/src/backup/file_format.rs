@@ -214,23 +214,27 @@ impl<R: Read> PartOpener<R> {
             return Err(SealError::DevelopmentBuild);
         }
 
-        let known = prefix.strip_prefix(MAGIC).ok_or(SealError::NoBackup)?;
-        let (format, name) = known.split_first().ok_or(SealError::CutOff)?;
+        let after_magic = prefix.strip_prefix(MAGIC).ok_or(SealError::NoBackup)?;
+        let (format, name) = after_magic.split_first().ok_or(SealError::CutOff)?;
         match *format {
             FORMAT_VERSION => {}
             0 => return Err(SealError::Altered),
             _ => return Err(SealError::Newer),
         }
-        let needed = RecoveryKeyName(name.try_into().map_err(|_| SealError::CutOff)?);
+
+        let name_bytes = name.try_into().map_err(|_| SealError::CutOff)?;
+        let needed = RecoveryKeyName(name_bytes);
         let given = key.recipient.name();
         if needed != given {
             return Err(SealError::OtherKey { needed, given });
         }
+
         let mut secret = vec![0; KEY_BYTES];
         file.read_exact(&mut secret).map_err(map_read_error)?;
         let suite = DH_KEM_X25519_HKDF_SHA256_AES_256;
         let opener = suite.setup_opener(&EncapsulatedSecret(secret), &prefix, &key.secret);
-        Ok(Self { file, opener: opener.map_err(|_| SealError::Altered)? })
+        let opener = opener.map_err(|_| SealError::Altered)?;
+        Ok(Self { file, opener })
     }
 
     pub(crate) fn read_part<M: Message + Default>(&mut self) -> Result<M, SealError> {

@@ -200,34 +200,35 @@ pub(super) async fn recover_events(
     let mut logs =
         ControlLogServiceClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
 
-    let own = event_shipper::base_stream_name(lake.node_id);
+    let base_name = event_shipper::base_stream_name(lake.node_id);
     let first = end.links.seq().0.saturating_add(1);
     let mut unproven = None;
     let mut doubtful = None;
 
     // The highest-numbered stream that continues this log is the most recent history.
     for number in (1..=STREAMS_MAX).rev() {
-        let source = stream_name(&own, number);
+        let source = stream_name(&base_name, number);
         let resume = v1::ResumeRequest { source: source.clone() };
-        let there = streams.resume(resume).await.map_err(RecoveryStop::from)?.into_inner().seq;
-        if there < first {
+        let reply = streams.resume(resume).await.map_err(RecoveryStop::from)?;
+        let last_in_lake = reply.into_inner().seq;
+        if last_in_lake < first {
             continue;
         }
 
-        let mut later = LakeEventReader::open_stream(&mut logs, &source, end, &nodes.keys).await?;
-        let is_doubtful = later.head.0 < EventSeq(first) && later.is_continuation_of_log().await?;
-        if is_doubtful
-            && LakeEventReader::open_stream(&mut logs, &source, end, &nodes.keys)
-                .await?
-                .has_key_rotation()
-                .await?
-        {
-            return Err("the keys were rotated after this backup; restore a backup that was made after the rotation".to_owned());
+        let mut reader = LakeEventReader::open_stream(&mut logs, &source, end, &nodes.keys).await?;
+        let is_doubtful =
+            reader.head.0 < EventSeq(first) && reader.is_continuation_of_log().await?;
+        if is_doubtful {
+            let mut second_reader =
+                LakeEventReader::open_stream(&mut logs, &source, end, &nodes.keys).await?;
+            if second_reader.has_key_rotation().await? {
+                return Err("the keys were rotated after this backup; restore a backup that was made after the rotation".to_owned());
+            }
         }
 
         let mut last = end.links;
         loop {
-            match later.next_proven_events().await {
+            match reader.next_proven_events().await {
                 Ok(events) if events.is_empty() => break,
                 Ok(events) => {
                     last = store.append_stored_events(last, &events).map_err(|e| e.to_string())?
@@ -237,17 +238,26 @@ pub(super) async fn recover_events(
             }
         }
 
-        let left = last.seq().0.saturating_add(1);
-        let rest = (left <= there).then_some(UnprovenEvents { source, first: left, last: there });
-        if left > first {
+        let first_missing = last.seq().0.saturating_add(1);
+        let remainder = if first_missing <= last_in_lake {
+            Some(UnprovenEvents { source, first: first_missing, last: last_in_lake })
+        } else {
+            None
+        };
+
+        let has_recovered_events = first_missing > first;
+        if has_recovered_events {
             // Removing the proof of the newest stream must not let an attacker select an older
             // stream.
-            return doubtful.map_or(Ok(rest), |newer| Err(RecoveryStop::Unproven(newer).into()));
+            if let Some(newer) = doubtful {
+                return Err(RecoveryStop::Unproven(newer).into());
+            }
+            return Ok(remainder);
         }
-        if is_doubtful {
-            doubtful = doubtful.or_else(|| rest.clone());
+        if is_doubtful && doubtful.is_none() {
+            doubtful = remainder.clone();
         }
-        unproven = unproven.or(rest);
+        unproven = unproven.or(remainder);
     }
 
     Ok(unproven)

@@ -91,18 +91,13 @@ impl ClaimedDataDir {
         directory::check_format(dir, DirectoryKind::Server)?;
         ensure_private_directory(dir).map_err(io_error_at(dir))?;
 
-        let is_empty = || -> io::Result<bool> {
-            let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name()));
-            let names = names.collect::<io::Result<Vec<_>>>()?;
-            Ok(names.iter().all(|name| holds_no_data(&name.to_string_lossy())))
-        };
-        let resumes = is_unfinished(dir);
-        if !resumes && !is_empty().map_err(io_error_at(dir))? {
+        let is_resuming = is_unfinished(dir);
+        if !is_resuming && !has_no_data(dir).map_err(io_error_at(dir))? {
             return Err(BackupError::NotEmpty(dir.to_owned()));
         }
 
         let path = dir.join(RESTORE_MARKER_FILE);
-        let marker = OpenOptions::new().write(true).create_new(!resumes).open(&path);
+        let marker = OpenOptions::new().write(true).create_new(!is_resuming).open(&path);
         let marker = marker.map_err(io_error_at(&path))?;
         match marker.try_lock() {
             // A restore that has just finished removes its marker before it releases the lock.
@@ -114,7 +109,7 @@ impl ClaimedDataDir {
         }
 
         let target = Self { dir: dir.to_owned(), marker };
-        if resumes {
+        if is_resuming {
             // Discard the files of a restore that was killed.
             target.remove_restored_files().map_err(io_error_at(dir))?;
         }
@@ -217,9 +212,10 @@ pub async fn restore(
         let BackupPart { events, end, .. } = backup.read_part().map_err(refused)?;
         last = store.append_stored_events(last, &events).map_err(io_error_at(&log))?;
         if end > 0 {
-            let is_whole = end == last.seq().0;
-            let checked = is_whole.then_some(()).ok_or(SealError::Altered);
-            backup.expect_eof().and(checked).map_err(refused)?;
+            backup.expect_eof().map_err(refused)?;
+            if end != last.seq().0 {
+                return Err(refused(SealError::Altered));
+            }
             break;
         }
     }
@@ -242,9 +238,9 @@ pub async fn restore(
         let identity =
             MemberIdentity { id: lake.node_id, log: String::new(), founder_id: lake.node_id };
         let nodes = PeerConnector { keys: Arc::clone(&keys), clock: ports.clock.clone(), identity };
-        let taken = recover_events(&store, end, &nodes, lake).await;
+        let recovered = recover_events(&store, end, &nodes, lake).await;
         let failed = |reason| BackupError::Lake { address: lake.address.clone(), reason };
-        unproven = taken.map_err(failed)?;
+        unproven = recovered.map_err(failed)?;
         store.sync().map_err(self::io_error_at(&log))?;
         state = replay_log(&store, &log)?;
     }
@@ -273,4 +269,13 @@ pub async fn restore(
         recovered_events,
         unproven,
     })
+}
+
+/// Returns true if no entry of `dir` holds data.
+fn has_no_data(dir: &Path) -> io::Result<bool> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        names.push(entry?.file_name());
+    }
+    Ok(names.iter().all(|name| holds_no_data(&name.to_string_lossy())))
 }

@@ -188,7 +188,8 @@ async fn read_position(
 
         for row in &rows {
             let newest = columns::parse_u64(row, "newest")?;
-            position.newest.insert(columns::required_column_text(row, "kind")?.to_owned(), newest);
+            let kind = columns::required_column_text(row, "kind")?;
+            position.newest.insert(kind.to_owned(), newest);
             position.end = position.end.max(newest + 1);
         }
         if !rows.is_empty() {

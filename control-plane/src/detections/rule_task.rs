@@ -81,20 +81,19 @@ impl RuleTask {
         let mut first = self.find_first_record(lake, &position, known_end).await?;
 
         while first < position.end {
-            if !position.may_have_records(&self.rule.record_kinds, first)
-                && self.failures_in_a_row == 0
-            {
+            let is_retry = self.failures_in_a_row > 0;
+            if !position.may_have_records(&self.rule.record_kinds, first) && !is_retry {
                 break;
             }
 
             let end = position.end.min(first.saturating_add(self.records_per_run));
-            let ran =
-                lake.run_rule(&self.rule, &(first..=end - 1), self.failures_in_a_row > 0).await;
-            if let Err(RunError::TooManyRows | RunError::TimedOut(_)) = ran {
+            let records = first..=end - 1;
+            let outcome = lake.run_rule(&self.rule, &records, is_retry).await;
+            if let Err(RunError::TooManyRows | RunError::TimedOut(_)) = outcome {
                 self.records_per_run = ((end - first) / SHRINK_FACTOR).max(1);
             }
 
-            let reported = match ran {
+            let reported = match outcome {
                 Ok(findings) => self.report_run(findings, end).await,
                 Err(RunError::TooManyRows) if end - first > 1 => continue,
                 Err(error) => {
@@ -105,8 +104,8 @@ impl RuleTask {
                 }
             };
             if let Err(problem) = reported {
-                self.update_status(|it| {
-                    it.problem = Some(format!("its alerts could not be logged: {problem}"))
+                self.update_status(|status| {
+                    status.problem = Some(format!("its alerts could not be logged: {problem}"))
                 });
                 return Ok(());
             }
@@ -117,9 +116,9 @@ impl RuleTask {
         }
 
         let now = self.detector.leader.now();
-        self.update_status(|it| {
-            it.progress.next_record = position.end;
-            it.progress.checked_at = now;
+        self.update_status(|status| {
+            status.progress.next_record = position.end;
+            status.progress.checked_at = now;
         });
         Ok(())
     }
@@ -134,11 +133,11 @@ impl RuleTask {
         let name = &self.rule.name;
         let state = self.detector.leader.state();
         let logged = &state.log.monitoring.progress;
-        let running = self.detector.statuses.lock().get(name).map(|it| it.progress.clone());
-        let known = running.or_else(|| logged.get(name).cloned());
+        let running = self.detector.statuses.lock().get(name).map(|status| status.progress.clone());
+        let earlier_progress = running.or_else(|| logged.get(name).cloned());
 
-        let is_new = known.is_none();
-        let mut progress = known.unwrap_or_default();
+        let is_new = earlier_progress.is_none();
+        let mut progress = earlier_progress.unwrap_or_default();
         if is_new {
             progress.next_record = match known_end {
                 Some(end) => end,
@@ -154,12 +153,12 @@ impl RuleTask {
 
         let first = progress.next_record.min(position.end);
         // The counts of a logged report are not counted again.
-        self.update_status(|it| {
-            it.progress.next_record = first;
-            it.progress.checked_at = progress.checked_at;
+        self.update_status(|status| {
+            status.progress.next_record = first;
+            status.progress.checked_at = progress.checked_at;
         });
         if is_new || has_lost_records {
-            self.detector.log_progress(|it| it == name).await;
+            self.detector.log_progress(|rule| rule == name).await;
         }
 
         Ok(first)

@@ -58,7 +58,8 @@ pub(crate) fn verify(
         return Err(JwtError::Expired);
     }
     let latest = now.seconds().saturating_add(CLOCK_SKEW_SECONDS_MAX);
-    if [time("nbf"), time("iat")].into_iter().flatten().any(|start| start > latest) {
+    let is_in_future = |claim: &str| time(claim).is_some_and(|start| start > latest);
+    if is_in_future("nbf") || is_in_future("iat") {
         return Err(JwtError::NotYet);
     }
 

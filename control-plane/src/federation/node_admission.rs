@@ -76,14 +76,14 @@ impl NodeAdmission {
         let account = subject.strip_prefix("system:serviceaccount:");
 
         // Only the issuer of a matching rule is contacted, never a URL from the token.
-        let matches = |(rule, client): &&(EnrollmentRule, Arc<IssuerClient>)| {
+        let matching_rule = self.0.iter().find(|(rule, client)| {
             client.url() == issuer && account == Some(&rule.service_account)
-        };
-        let (rule, client) = self.0.iter().find(matches).ok_or_else(|| {
-            LoginError::Refused(format!(
+        });
+        let Some((rule, client)) = matching_rule else {
+            return Err(LoginError::Refused(format!(
                 "no enrollment rule matches {subject} from {issuer}; add one to the control plane's configuration"
-            ))
-        })?;
+            )));
+        };
 
         let claims = client.verify_token(token, AUDIENCE, now).await?;
         let name =

@@ -78,20 +78,20 @@ impl OidcClient {
         secret: Option<String>,
     ) -> Result<Self, LoginError> {
         let metadata = issuer.metadata().await?;
-        let found = &metadata.discovery;
-        let endpoints = found.authorization_endpoint.clone().zip(found.token_endpoint.clone());
-        let (authorize, token) =
-            endpoints.ok_or_else(|| issuer.unavailable_error("it has no login for users"))?;
+        let discovery = &metadata.discovery;
+        let no_login = || issuer.unavailable_error("it has no login for users");
+        let authorize = discovery.authorization_endpoint.clone().ok_or_else(no_login)?;
+        let token = discovery.token_endpoint.clone().ok_or_else(no_login)?;
         issuer.check_endpoint_is_secure(&authorize)?;
 
-        let device = found.device_authorization_endpoint.clone();
+        let device = discovery.device_authorization_endpoint.clone();
         let mut oauth = oauth2::Client::new(ClientId::new(provider.settings.client_id.clone()))
             .set_auth_uri(AuthUrl::from_url(authorize))
             .set_token_uri(TokenUrl::from_url(token))
             .set_device_authorization_url_option(device.map(DeviceAuthorizationUrl::from_url));
 
         if let Some(secret) = secret {
-            let methods = &found.token_endpoint_auth_methods_supported;
+            let methods = &discovery.token_endpoint_auth_methods_supported;
             let has_basic =
                 methods.is_empty() || methods.iter().any(|m| m == "client_secret_basic");
             let method = if has_basic { AuthType::BasicAuth } else { AuthType::RequestBody };
@@ -134,16 +134,15 @@ impl OidcClient {
 
         let mut parameters = self.provider.settings.authorization_parameters.clone();
         if fresh {
-            parameters.extend(
-                [("prompt", "login"), ("max_age", "0")]
-                    .map(|(name, value)| (name.to_owned(), value.to_owned())),
-            );
+            parameters.insert("prompt".to_owned(), "login".to_owned());
+            parameters.insert("max_age".to_owned(), "0".to_owned());
         }
         for (name, value) in parameters {
             request = request.add_extra_param(name, value);
         }
 
-        (request.url().0.into(), flow)
+        let (url, _) = request.url();
+        (url.into(), flow)
     }
 
     /// Exchanges an authorization code for tokens.
@@ -257,16 +256,18 @@ impl OidcClient {
         }
 
         let bearer = Some(tokens.access_token().secret().as_str());
-        let mut all: Claims = self.issuer.fetch_json(url.as_str(), bearer).await?;
-        if all.subject()? != claims.subject()? {
+        let mut user_info: Claims = self.issuer.fetch_json(url.as_str(), bearer).await?;
+        if user_info.subject()? != claims.subject()? {
             return Err(self
                 .issuer
                 .unavailable_error("its UserInfo endpoint described another user"));
         }
 
         // Only the signed ID token may say who the user is and how they authenticated.
-        all.0.retain(|claim, _| !["auth_time", "acr", "amr", "oid"].contains(&claim.as_str()));
-        all.0.extend(claims.0);
-        Ok(all)
+        user_info
+            .0
+            .retain(|claim, _| !["auth_time", "acr", "amr", "oid"].contains(&claim.as_str()));
+        user_info.0.extend(claims.0);
+        Ok(user_info)
     }
 }

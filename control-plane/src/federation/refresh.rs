@@ -108,14 +108,13 @@ impl FederationService {
         }
 
         let renewed = self.refresh_at_provider(&mut grant).await;
-        match self.record_if_login_refused(&via, renewed).await {
+        let renewed = self.record_if_login_refused(&via, renewed).await;
+        match renewed {
             Ok(token) => {
                 grant.token_expires_at = token.expires_at;
                 grant.was_interrupted = false;
-                Ok(LoginProgress::Done {
-                    token,
-                    refresh_token: Some(self.encrypt_login_state(GRANT_SEALING_PURPOSE, &grant)?),
-                })
+                let refresh_token = self.encrypt_login_state(GRANT_SEALING_PURPOSE, &grant)?;
+                Ok(LoginProgress::Done { token, refresh_token: Some(refresh_token) })
             }
             Err(refused @ LoginError::Refused(_))
                 if grant.should_refusal_end_login(self.leader.now()) =>

@@ -115,59 +115,66 @@ impl FederationService {
         request: ScimRequest,
     ) -> Result<ScimResponse, ScimError> {
         let ScimRequest { method, base_url, path, query, body } = request;
-        let body = || {
+        let parse_body = || {
             serde_json::from_slice::<Value>(&body)
                 .map_err(|e| scim_refusal("invalidSyntax", e.to_string()))
         };
-
-        let parameters = url::form_urlencoded::parse(query.as_bytes());
-        let query =
-            parse_query(&parameters.map(|(name, value)| (name, value.into_owned())).collect());
-        let path = path.trim_matches('/');
-        let (endpoint, id) = path.split_once('/').unwrap_or((path, ""));
-
         let read = |kinds: &[ResourceKind], id: &str, query| {
             self.read_resources(token, &base_url, kinds.to_vec(), id.to_owned(), query)
         };
 
+        let parameters = url::form_urlencoded::parse(query.as_bytes());
+        let parameters: Value =
+            parameters.map(|(name, value)| (name, value.into_owned())).collect();
+        let query = parse_query(&parameters);
+        let path = path.trim_matches('/');
+        let (endpoint, id) = path.split_once('/').unwrap_or((path, ""));
+
         let kind =
             ResourceKind::ALL.into_iter().find(|kind| endpoint == format!("{}s", kind.name()));
         let Some(kind) = kind else {
-            return Ok(response(
-                200,
-                &match (method.as_str(), endpoint) {
-                    ("POST", ".search") => {
-                        read(&ResourceKind::ALL, "", parse_query(&body()?)).await?
-                    }
-                    _ => serve_discovery(&method, &base_url, endpoint, id)?,
-                },
-            ));
+            if method.as_str() == "POST" && endpoint == ".search" {
+                let search = parse_query(&parse_body()?);
+                let resources = read(&ResourceKind::ALL, "", search).await?;
+                return Ok(response(200, &resources));
+            }
+            let description = serve_discovery(&method, &base_url, endpoint, id)?;
+            return Ok(response(200, &description));
         };
 
         let (status, id, write) = match (method.as_str(), id) {
-            ("GET", _) => return Ok(response(200, &read(&[kind], id, query).await?)),
-            ("POST", ".search") => {
-                return Ok(response(200, &read(&[kind], "", parse_query(&body()?)).await?));
+            ("GET", _) => {
+                let resources = read(&[kind], id, query).await?;
+                return Ok(response(200, &resources));
             }
-            ("POST", "") => (201, self.new_retry_stable_id("scim"), ScimWrite::Create(body()?)),
+            ("POST", ".search") => {
+                let search = parse_query(&parse_body()?);
+                let resources = read(&[kind], "", search).await?;
+                return Ok(response(200, &resources));
+            }
+            ("POST", "") => {
+                (201, self.new_retry_stable_id("scim"), ScimWrite::Create(parse_body()?))
+            }
             ("POST", _) | (_, "") => return Err(method_not_allowed_error()),
-            ("PUT", _) => (200, id.to_owned(), ScimWrite::Replace(body()?)),
+            ("PUT", _) => (200, id.to_owned(), ScimWrite::Replace(parse_body()?)),
             // Returning all members after each change would make a large sync quadratic.
             ("PATCH", _) if kind == ResourceKind::Group => {
-                (204, id.to_owned(), ScimWrite::Patch(body()?))
+                (204, id.to_owned(), ScimWrite::Patch(parse_body()?))
             }
-            ("PATCH", _) => (200, id.to_owned(), ScimWrite::Patch(body()?)),
+            ("PATCH", _) => (200, id.to_owned(), ScimWrite::Patch(parse_body()?)),
             ("DELETE", _) => (204, id.to_owned(), ScimWrite::Delete),
             _ => return Err(method_not_allowed_error()),
         };
 
         let request = ScimCommand { token, kind, id: id.clone(), write };
-        self.leader
-            .submit(ActorName::System, FederationCommand::Provision { request }.into())
-            .await?;
+        let command = FederationCommand::Provision { request };
+        self.leader.submit(ActorName::System, command.into()).await?;
 
-        let body = if status == 204 { Value::Null } else { read(&[kind], &id, query).await? };
-        Ok(response(status, &body))
+        if status == 204 {
+            return Ok(response(status, &Value::Null));
+        }
+        let resource = read(&[kind], &id, query).await?;
+        Ok(response(status, &resource))
     }
 
     /// Returns the resource with this id, or a list if the id is empty. A filter may read the whole
@@ -243,21 +250,9 @@ fn serve_discovery(
     id: &str,
 ) -> Result<Value, ScimError> {
     let not_found = || ScimError::new(404, "there is no such endpoint or resource");
-    let meta = |kind: &str, path: &str| json!({ "resourceType": kind, "location": format!("{base_url}/{path}") });
-    let describe = |kind: ResourceKind| match endpoint {
-        "Schemas" => json!({
-            "schemas": [format!("{CORE_SCHEMA_URN_PREFIX}:Schema")], "id": kind.urn(), "name": kind.name(),
-            "attributes": kind.describe_attributes(),
-            "meta": meta("Schema", &format!("Schemas/{}", kind.urn())),
-        }),
-        _ => json!({
-            "schemas": [format!("{CORE_SCHEMA_URN_PREFIX}:ResourceType")], "id": kind.name(), "name": kind.name(),
-            "endpoint": format!("/{}s", kind.name()), "schema": kind.urn(),
-            "meta": meta("ResourceType", &format!("ResourceTypes/{}", kind.name())),
-        }),
-    };
-    let all = ResourceKind::ALL.map(describe);
-    let no = json!({ "supported": false });
+    let descriptions =
+        ResourceKind::ALL.map(|kind| describe_resource_kind(base_url, endpoint, kind));
+    let unsupported = json!({ "supported": false });
 
     match (endpoint, id) {
         ("ServiceProviderConfig" | "Schemas" | "ResourceTypes", _) if method != "GET" => {
@@ -265,20 +260,54 @@ fn serve_discovery(
         }
         ("ServiceProviderConfig", "") => Ok(json!({
             "schemas": [format!("{CORE_SCHEMA_URN_PREFIX}:ServiceProviderConfig")],
-            "patch": { "supported": true }, "changePassword": no, "sort": no, "etag": no,
+            "patch": { "supported": true },
+            "changePassword": unsupported,
+            "sort": unsupported,
+            "etag": unsupported,
             "filter": { "supported": true, "maxResults": PAGE_SIZE_MAX },
             "bulk": { "supported": false, "maxOperations": 0, "maxPayloadSize": 0 },
             "authenticationSchemes": [{
                 "type": "oauthbearertoken", "name": "Bearer token",
                 "description": "A token from `writ identity-providers scim-token`",
             }],
-            "meta": meta(endpoint, endpoint),
+            "meta": discovery_meta(base_url, endpoint, endpoint),
         })),
-        ("Schemas" | "ResourceTypes", "") => Ok(list_response(&all, all.len(), 1)),
+        ("Schemas" | "ResourceTypes", "") => {
+            Ok(list_response(&descriptions, descriptions.len(), 1))
+        }
         ("Schemas" | "ResourceTypes", _) => {
             let id = id.replace("%3A", ":");
-            all.into_iter().find(|it| it["id"] == id).ok_or_else(not_found)
+            descriptions
+                .into_iter()
+                .find(|description| description["id"] == id)
+                .ok_or_else(not_found)
         }
         _ => Err(not_found()),
     }
+}
+
+/// Describes `kind` as a schema for the `Schemas` endpoint, and as a resource type otherwise.
+fn describe_resource_kind(base_url: &str, endpoint: &str, kind: ResourceKind) -> Value {
+    match endpoint {
+        "Schemas" => json!({
+            "schemas": [format!("{CORE_SCHEMA_URN_PREFIX}:Schema")],
+            "id": kind.urn(),
+            "name": kind.name(),
+            "attributes": kind.describe_attributes(),
+            "meta": discovery_meta(base_url, "Schema", &format!("Schemas/{}", kind.urn())),
+        }),
+        _ => json!({
+            "schemas": [format!("{CORE_SCHEMA_URN_PREFIX}:ResourceType")],
+            "id": kind.name(),
+            "name": kind.name(),
+            "endpoint": format!("/{}s", kind.name()),
+            "schema": kind.urn(),
+            "meta": discovery_meta(base_url, "ResourceType", &format!("ResourceTypes/{}", kind.name())),
+        }),
+    }
+}
+
+/// Returns the `meta` attribute of the description at `path`.
+fn discovery_meta(base_url: &str, resource_type: &str, path: &str) -> Value {
+    json!({ "resourceType": resource_type, "location": format!("{base_url}/{path}") })
 }

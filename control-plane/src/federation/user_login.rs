@@ -180,22 +180,26 @@ impl FederationService {
         let (tokens, nonce) = match flow {
             FlowState::Browser(flow) => {
                 let nonce = flow.nonce.clone();
-                (client.redeem_code(flow, code).await?, Some(nonce))
+                let tokens = client.redeem_code(flow, code).await?;
+                (tokens, Some(nonce))
             }
-            FlowState::Device(flow) => match client.poll_device_flow(&flow).await? {
-                DevicePoll::Done(tokens) => (*tokens, None),
-                DevicePoll::Pending { slow_down } => {
-                    return Ok(LoginProgress::Pending { slow_down });
+            FlowState::Device(flow) => {
+                let poll = client.poll_device_flow(&flow).await?;
+                match poll {
+                    DevicePoll::Done(tokens) => (*tokens, None),
+                    DevicePoll::Pending { slow_down } => {
+                        return Ok(LoginProgress::Pending { slow_down });
+                    }
                 }
-            },
+            }
         };
 
         let claims = client.verified_id_token_claims(&tokens, self.leader.now()).await?;
-        let claims = claims
-            .filter(|claims| nonce.is_none() || claims.string_claim("nonce") == nonce.as_deref());
-        let claims = claims.ok_or_else(|| {
-            LoginError::Refused(format!("{provider} sent no ID token for this login"))
-        })?;
+        let is_for_this_login =
+            |claims: &Claims| nonce.is_none() || claims.string_claim("nonce") == nonce.as_deref();
+        let Some(claims) = claims.filter(is_for_this_login) else {
+            return Err(LoginError::Refused(format!("{provider} sent no ID token for this login")));
+        };
 
         let login = self.new_retry_stable_id("login");
         let authentication = claims.authentication_facts();
@@ -213,10 +217,8 @@ impl FederationService {
         let refresh_token =
             self.issue_initial_refresh_token(account, &actor, &login, &authentication, &tokens)?;
 
-        Ok(LoginProgress::Done {
-            token: self.sign_login_token(&actor, login, authentication)?,
-            refresh_token,
-        })
+        let token = self.sign_login_token(&actor, login, authentication)?;
+        Ok(LoginProgress::Done { token, refresh_token })
     }
 
     /// Returns the client of a provider, unless that name now stands for another issuer.
@@ -246,24 +248,22 @@ impl FederationService {
         let issuer = claims.string_claim("iss").unwrap_or_default().to_owned();
         let subject = client.provider.subject(&claims)?.to_owned();
 
-        let before = self.leader.state();
-        if let Some(id) = before
-            .credentials
-            .federation
-            .user_for_account(&issuer, &subject)
-            .filter(|id| check_withheld_groups(&before, id).is_err())
+        let state_before = self.leader.state();
+        let linked_user = state_before.credentials.federation.user_for_account(&issuer, &subject);
+        if let Some(id) = linked_user
+            && check_withheld_groups(&state_before, id).is_err()
         {
             // The claims may confirm the membership. If they do not, the log must show no login.
-            self.submit(FederationCommand::LogInUser {
+            let update_without_login = FederationCommand::LogInUser {
                 provider: provider.clone(),
                 claims: claims.clone(),
                 login: None,
-            })
-            .await?;
+            };
+            self.submit(update_without_login).await?;
+
             if let Err(refusal) = check_withheld_groups(&self.leader.state(), id) {
-                self.leader
-                    .record_anonymous_refusal(format!("log in as {id}"), &refusal.to_string())
-                    .await;
+                let attempt = format!("log in as {id}");
+                self.leader.record_anonymous_refusal(attempt, &refusal.to_string()).await;
                 return Err(refusal.into());
             }
         }
@@ -274,10 +274,13 @@ impl FederationService {
         // The provider or the link may have been removed since the command was decided.
         let state = self.leader.state();
         state.credentials.federation.provider(provider)?;
-        let id = state.credentials.federation.user_for_account(&issuer, &subject);
-        let id = id.ok_or_else(|| LoginError::Refused("your account was unlinked".to_owned()))?;
+        let Some(id) = state.credentials.federation.user_for_account(&issuer, &subject) else {
+            return Err(LoginError::Refused("your account was unlinked".to_owned()));
+        };
         check_withheld_groups(&state, id)?;
-        Ok(state.resolve_actor_chain(id).map_err(Refusal::from)?)
+
+        let actor = state.resolve_actor_chain(id).map_err(Refusal::from)?;
+        Ok(actor)
     }
 }
 

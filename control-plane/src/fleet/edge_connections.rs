@@ -154,29 +154,34 @@ impl EdgeConnections {
         edge: &EdgeId,
         make: impl Fn(u64) -> ToEdge,
     ) -> EdgeReplies {
-        let waiting = self.send_queries(edge, make);
-        if waiting.is_empty() {
+        let queries = self.send_queries(edge, make);
+        if queries.is_empty() {
             let problem = "is not connected to this node of the control plane".to_owned();
             return EdgeReplies { answers: Vec::new(), problem };
         }
 
-        let process_count = waiting.len();
+        let process_count = queries.len();
         let deadline = tokio::time::Instant::now() + REPLY_TIMEOUT;
         let mut answers = Vec::with_capacity(process_count);
-        for mut one in waiting {
-            if let Ok(Ok(answer)) = tokio::time::timeout_at(deadline, &mut one.answer).await {
+        for mut query in queries {
+            let Ok(received) = tokio::time::timeout_at(deadline, &mut query.answer).await else {
+                continue;
+            };
+            if let Ok(answer) = received {
                 answers.push(answer);
             }
         }
 
-        let silent = process_count - answers.len();
-        let within = REPLY_TIMEOUT.as_millis();
-        let problem = match silent {
-            0 => String::new(),
-            _ if process_count == 1 => format!("did not answer within {within} ms"),
-            _ => format!(
-                "{silent} of its {process_count} processes did not answer within {within} ms"
-            ),
+        let silent_count = process_count - answers.len();
+        let timeout_ms = REPLY_TIMEOUT.as_millis();
+        let problem = if silent_count == 0 {
+            String::new()
+        } else if process_count == 1 {
+            format!("did not answer within {timeout_ms} ms")
+        } else {
+            format!(
+                "{silent_count} of its {process_count} processes did not answer within {timeout_ms} ms"
+            )
         };
         EdgeReplies { answers, problem }
     }

@@ -342,17 +342,21 @@ impl FleetTracker {
 
     /// Returns the status of every enrolled node.
     pub(crate) fn node_statuses(&self, state: &ControlState) -> Vec<v1::EdgeStatus> {
-        let mut all = self.reports.lock();
+        let mut reports = self.reports.lock();
         // Removed nodes are forgotten here too.
-        all.retain(|name, live| !live.connections.is_empty() || state.nodes.contains_key(name));
+        reports.retain(|name, live| !live.connections.is_empty() || state.nodes.contains_key(name));
 
-        let nodes = state.nodes.iter().map(|(name, node)| {
-            let live = all.get(name);
+        let mut statuses = Vec::new();
+        for (name, node) in state.nodes.iter() {
+            let live = reports.get(name);
             let report = live.map(NodeReports::merged_report).unwrap_or_default();
-            let main_port = report.heartbeat.listeners.first();
-            v1::EdgeStatus {
+            let main_listener = report.heartbeat.listeners.first();
+            let address = main_listener.and_then(|listener| listener_address(node, listener));
+            let drain = node.drain.as_ref();
+
+            statuses.push(v1::EdgeStatus {
                 id: name.to_string(),
-                address: main_port.and_then(|it| listener_address(node, it)).unwrap_or_default(),
+                address: address.unwrap_or_default(),
                 clock_ahead_ms: report.clock_ahead_ms,
                 audit_lag_ms: report.heartbeat.audit_lag_ms,
                 kind: node_kind_to_proto(node.kind).into(),
@@ -368,21 +372,17 @@ impl FleetTracker {
                 certificate_expires_at_micros: node.certificate_expires_at.0,
                 software_version: report.software_version,
                 draining: report.heartbeat.draining,
-                drained_by: node
-                    .drain
-                    .as_ref()
-                    .map(|d| d.started_by.to_string())
-                    .unwrap_or_default(),
-                drain_reason: node.drain.as_ref().map(|d| d.reason.clone()).unwrap_or_default(),
-                drain_deadline_micros: node.drain.as_ref().map_or(0, |d| d.deadline.0),
+                drained_by: drain.map(|drain| drain.started_by.to_string()).unwrap_or_default(),
+                drain_reason: drain.map(|drain| drain.reason.clone()).unwrap_or_default(),
+                drain_deadline_micros: drain.map_or(0, |drain| drain.deadline.0),
                 diverged: report.heartbeat.diverged,
                 served_epoch: report.heartbeat.epoch,
                 unreachable_databases: report.heartbeat.unreachable_databases,
                 database_errors: report.heartbeat.database_errors,
                 behind_pooler: report.heartbeat.behind_pooler,
-            }
-        });
-        nodes.collect()
+            });
+        }
+        statuses
     }
 }
 

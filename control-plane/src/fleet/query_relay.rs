@@ -144,19 +144,29 @@ impl ClaimedQuery {
 
         tokio::spawn(async move {
             let _registration = registration;
-            let instruct = async {
+            let instruct_edge = async {
                 // If the edge has gone, its updates end too.
                 let _ = jobs.send(Ok(job)).await;
+
+                // Any further request, or the end of the console's call, cancels the statement.
                 let _ = requests.message().await;
-                let _ = jobs.send(Ok(v1::QueryJob::default())).await;
+                let cancellation = v1::QueryJob::default();
+                let _ = jobs.send(Ok(cancellation)).await;
                 console.closed().await;
             };
-            let forward = async {
-                while let Ok(Some(update)) = updates.message().await
-                    && console.send(Ok(update)).await.is_ok()
-                {}
+            let forward_updates = async {
+                while let Ok(Some(update)) = updates.message().await {
+                    if console.send(Ok(update)).await.is_err() {
+                        break;
+                    }
+                }
             };
-            tokio::select! { () = instruct => {}, () = forward => {}, () = stop.cancelled() => {} }
+
+            tokio::select! {
+                () = instruct_edge => {}
+                () = forward_updates => {}
+                () = stop.cancelled() => {}
+            }
         });
 
         ReceiverStream::new(stream)

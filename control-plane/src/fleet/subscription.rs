@@ -278,8 +278,8 @@ impl Subscription {
     /// Handles the configuration uploaded by a node that is ahead of the log.
     async fn adopt_uploaded_config(&mut self, known: v1::Snapshot) {
         let keys = self.keys.current_key_set();
-        let signer =
-            keys.config_verification_key(known.signed.as_ref().map_or("", |it| &it.key_id));
+        let key_id = known.signed.as_ref().map_or("", |signed| &signed.key_id);
+        let signer = keys.config_verification_key(key_id);
         let mut store = ConfigStore::new(
             self.subscriber.environment.as_ref(),
             &signer.id,
@@ -287,30 +287,35 @@ impl Subscription {
         );
 
         // Verify that this control plane signed it. That is slow for a large configuration.
-        let known = tokio::task::spawn_blocking(move || store.accept_snapshot(known)).await;
+        let task_result = tokio::task::spawn_blocking(move || store.accept_snapshot(known)).await;
         let node = &self.subscriber.name;
-        let known = match known {
-            Ok(Ok(known)) => Box::new(known),
-            Ok(Err(error)) => {
-                return tracing::error!(%node, %error, "a node claims to be ahead of this control plane, but its configuration failed verification");
-            }
+        let verification = match task_result {
+            Ok(verification) => verification,
             Err(error) => {
-                return tracing::error!(%node, %error, "could not read the configuration uploaded by a node");
+                tracing::error!(%node, %error, "could not read the configuration uploaded by a node");
+                return;
+            }
+        };
+        let uploaded = match verification {
+            Ok(config) => Box::new(config),
+            Err(error) => {
+                tracing::error!(%node, %error, "a node claims to be ahead of this control plane, but its configuration failed verification");
+                return;
             }
         };
 
         let state = self.leader.state();
         // The upload must be the epoch that the node proved in its hello.
-        let Some(ahead) =
-            self.progress.ahead_version.take().filter(|held| held.epoch == known.epoch)
-        else {
+        let Some(ahead) = self.progress.ahead_version.take() else { return };
+        if ahead.epoch != uploaded.epoch {
             return;
-        };
+        }
 
-        let missing = missing_object_names(&state, &known);
+        let missing = missing_object_names(&state, &uploaded);
         // Only the first node reports what is missing: a later one may hold items that have since
         // been removed.
-        if !self.advance_epoch_past(ahead, Some(known)).await || missing.is_empty() {
+        let has_advanced = self.advance_epoch_past(ahead, Some(uploaded)).await;
+        if !has_advanced || missing.is_empty() {
             return;
         }
 
@@ -391,18 +396,17 @@ impl Subscription {
     /// due, and sends edges the budget usage of other edges.
     async fn send_periodic_updates(&mut self, silence: Pin<&mut Sleep>) -> Option<()> {
         let now = Instant::now();
-        if silence.deadline() <= now + 2 * KEEPALIVE_LEEWAY {
+        let is_keepalive_due = silence.deadline() <= now + 2 * KEEPALIVE_LEEWAY;
+        if is_keepalive_due {
             let state = self.leader.state();
-            let is_small = state.nodes.size() <= SMALL_FLEET_NODES_MAX;
-            let every = if is_small { KEEPALIVE_INTERVAL } else { LARGE_FLEET_KEEPALIVE_INTERVAL };
-            silence.reset(now + every + KEEPALIVE_LEEWAY);
+            let is_small_fleet = state.nodes.size() <= SMALL_FLEET_NODES_MAX;
+            let interval =
+                if is_small_fleet { KEEPALIVE_INTERVAL } else { LARGE_FLEET_KEEPALIVE_INTERVAL };
+            silence.reset(now + interval + KEEPALIVE_LEEWAY);
+
             // E5: a node with another history must not take an equal epoch for a confirmation.
-            self.send_keepalive(if self.progress.ahead_version.is_some() {
-                Epoch(0)
-            } else {
-                state.epoch
-            })
-            .await?;
+            let epoch = if self.progress.ahead_version.is_some() { Epoch(0) } else { state.epoch };
+            self.send_keepalive(epoch).await?;
         }
 
         if self.progress.awaits_declaration
@@ -418,11 +422,9 @@ impl Subscription {
         }
 
         let Some(environment) = &self.subscriber.environment else { return Some(()) };
-        let Some((usage, last)) = self.fleet.usage_since(environment, self.progress.sent_usage)
-        else {
-            return Some(());
-        };
-        self.progress.sent_usage = last;
+        let unsent_usage = self.fleet.usage_since(environment, self.progress.sent_usage);
+        let Some((usage, last_sent)) = unsent_usage else { return Some(()) };
+        self.progress.sent_usage = last_sent;
         self.send_message(ToEdge::Usage(usage)).await
     }
 
@@ -480,18 +482,20 @@ impl Subscription {
     /// Sends the node any updates that it does not have yet.
     async fn push_updates(&mut self) -> Option<()> {
         let state = self.leader.state();
-        let held_by_it = |node: &FleetNode| node.is_bound_to_key(&self.subscriber.key);
-        if !state.nodes.get(&self.subscriber.name).is_some_and(held_by_it) {
-            let refused = not_enrolled_error(&state, &self.subscriber.name, &self.subscriber.key);
-            let _ = self.sender.send(Err(refused)).await;
+        let node: Option<&FleetNode> = state.nodes.get(&self.subscriber.name);
+        let is_enrolled = node.is_some_and(|node| node.is_bound_to_key(&self.subscriber.key));
+        if !is_enrolled {
+            let refusal = not_enrolled_error(&state, &self.subscriber.name, &self.subscriber.key);
+            let _ = self.sender.send(Err(refusal)).await;
             return None;
         }
 
         self.push_drain_status(&state).await?;
         let ConfigFeed { set, changes, .. } = self.feed.borrow_and_update().clone();
-        let Some(set) = set.filter(|set| set.version().epoch >= self.progress.min_epoch) else {
+        let Some(set) = set else { return Some(()) };
+        if set.version().epoch < self.progress.min_epoch {
             return Some(());
-        };
+        }
 
         self.push_approved_templates(changes).await?;
         let is_sent =
@@ -502,14 +506,20 @@ impl Subscription {
 
         // A node that reconnects with the newest set gets a fresh signature, which confirms that it
         // is current.
-        let held = self.progress.held_version.replace(set.version());
+        let previous_version = self.progress.held_version.replace(set.version());
         self.progress.config_sent = true;
-        for message in set.encoded_update_since(held, &self.keys, self.leader.now()).await?.iter() {
+        let update =
+            set.encoded_update_since(previous_version, &self.keys, self.leader.now()).await?;
+        for message in update.iter() {
             self.sender.send(Ok(message.clone())).await.ok()?;
         }
-        for principal in held.iter().flat_map(|held| set.principals_revoked_since(held)) {
-            let principal = principal.to_string();
-            self.send_message(ToEdge::EndSessions(v1::EndSessions { principal })).await?;
+        drop(update);
+
+        if let Some(previous_version) = &previous_version {
+            for principal in set.principals_revoked_since(previous_version) {
+                let principal = principal.to_string();
+                self.send_message(ToEdge::EndSessions(v1::EndSessions { principal })).await?;
+            }
         }
 
         Some(())

@@ -107,42 +107,37 @@ impl AccessEvaluator {
         request: &v1::DescribeAccessRequest,
     ) -> v1::DescribeAccessReply {
         let search = request.search.trim().to_lowercase();
-        let mut found: Vec<_> = state
-            .databases
-            .iter()
-            .filter(|(_, it)| {
-                qualified_name(it.environment.as_str(), it.name.as_str())
-                    .to_lowercase()
-                    .contains(&search)
-            })
-            .filter_map(|(key, it)| {
-                let environment = state.environments.get(&it.environment)?;
-                let database =
-                    SimulatedDatabase { entry: it.clone(), is_protected: environment.protected };
-                self.connect(&self.actor, &database)?;
-                Some((key, environment, database))
-            })
-            .collect();
-        found.sort_by_key(|(_, environment, it)| (&environment.name, it.entry.name.clone()));
+        let mut reachable = Vec::new();
+        for (key, entry) in state.databases.iter() {
+            let name = qualified_name(entry.environment.as_str(), entry.name.as_str());
+            if !name.to_lowercase().contains(&search) {
+                continue;
+            }
+            let Some(environment) = state.environments.get(&entry.environment) else { continue };
 
-        let database_count = u32::try_from(found.len()).unwrap_or(u32::MAX);
-        let page = found.into_iter().skip(request.skip as usize).take(DATABASES_MAX);
-        let page: Vec<OpenDatabase<'_>> = page
-            .map(|(key, environment, database)| {
-                let columns =
-                    state.classifications.get(key).map(|it| it.effective_classifications());
-                OpenDatabase { database, environment, columns: columns.unwrap_or_default() }
-            })
-            .collect();
-
-        v1::DescribeAccessReply {
-            databases: page
-                .iter()
-                .filter_map(|it| self.describe_database(it, request.with_columns))
-                .collect(),
-            database_count,
-            offers: self.offers(state),
+            let database =
+                SimulatedDatabase { entry: entry.clone(), is_protected: environment.protected };
+            if self.connect(&self.actor, &database).is_some() {
+                reachable.push((key, environment, database));
+            }
         }
+        reachable.sort_by_key(|(_, environment, database)| {
+            (&environment.name, database.entry.name.clone())
+        });
+
+        let database_count = u32::try_from(reachable.len()).unwrap_or(u32::MAX);
+        let page = reachable.into_iter().skip(request.skip as usize).take(DATABASES_MAX);
+        let mut databases = Vec::new();
+        for (key, environment, database) in page {
+            let classifications = state.classifications.get(key);
+            let columns = classifications.map(|stored| stored.effective_classifications());
+            let open = OpenDatabase { database, environment, columns: columns.unwrap_or_default() };
+            if let Some(access) = self.describe_database(&open, request.with_columns) {
+                databases.push(access);
+            }
+        }
+
+        v1::DescribeAccessReply { databases, database_count, offers: self.offers(state) }
     }
 
     fn describe_database(
@@ -155,8 +150,10 @@ impl AccessEvaluator {
 
         // An edge refuses every statement of a session whose masks cannot be determined.
         let views = column_views(&session, columns);
+        let are_masks_unknown = views.is_err();
+        let views = views.unwrap_or_default();
         let permission = |activity| match permission_for(&session, columns, activity) {
-            _ if views.is_err() => v1::Permission::Denied,
+            _ if are_masks_unknown => v1::Permission::Denied,
             None => v1::Permission::Unspecified,
             Some(Permission::Allowed) => v1::Permission::Allowed,
             Some(Permission::SomeTables) => v1::Permission::SomeTables,
@@ -164,16 +161,12 @@ impl AccessEvaluator {
             Some(Permission::Denied) => v1::Permission::Denied,
         };
 
-        let views = || views.iter().flatten();
-        let is_listed = |it: &&ColumnView<'_>| {
-            with_columns && (it.found.tag.is_some() || it.sees != UNMASKED_LABEL)
-        };
-        let column = |it: &ColumnView<'_>| v1::ColumnAccess {
-            column: it.found.column.to_string(),
-            tag: it.found.tag.as_ref().map(ToString::to_string).unwrap_or_default(),
-            sees: it.sees.to_owned(),
-            reason: it.reason.clone(),
-        };
+        let mut listed_columns = Vec::new();
+        for view in &views {
+            if with_columns && (view.found.tag.is_some() || view.sees != UNMASKED_LABEL) {
+                listed_columns.push(column_view_to_proto(view));
+            }
+        }
 
         Some(v1::DatabaseAccess {
             environment: environment.name.to_string(),
@@ -184,9 +177,9 @@ impl AccessEvaluator {
             export: permission(Activity::Export).into(),
             change_rows: permission(Activity::ChangeRows).into(),
             change_schema: permission(Activity::ChangeSchema).into(),
-            masked_tags: count_tags(views().filter(|it| it.is_masked)),
-            unmasked_tags: count_tags(views().filter(|it| it.sees == UNMASKED_LABEL)),
-            columns: views().filter(is_listed).map(column).collect(),
+            masked_tags: count_tags(views.iter().filter(|view| view.is_masked)),
+            unmasked_tags: count_tags(views.iter().filter(|view| view.sees == UNMASKED_LABEL)),
+            columns: listed_columns,
             console_connect: environment.console.connect,
             console_query: environment.console.query,
         })
@@ -221,32 +214,28 @@ impl AccessEvaluator {
 
         let mut tags = BTreeSet::new();
         for (key, entry) in state.databases.iter() {
-            let known = state
+            let classifications = state
                 .classifications
                 .get(key)
-                .map(|it| it.effective_classifications())
+                .map(|stored| stored.effective_classifications())
                 .unwrap_or_default();
-            let mut columns = tagged_columns(&known);
-            columns.retain(|it| !tags.contains(it.tag.as_str()));
+            let mut columns = tagged_columns(&classifications);
+            columns.retain(|tagged| !tags.contains(tagged.tag.as_str()));
 
-            let is_protected =
-                state.environments.get(&entry.environment).is_none_or(|it| it.protected);
+            let environment = state.environments.get(&entry.environment);
+            let is_protected = environment.is_none_or(|environment| environment.protected);
             let database = SimulatedDatabase { entry: entry.clone(), is_protected };
-            let masks = |actor| self.connect(actor, &database)?.masks_for_columns(&columns).ok();
-            let is_unmasked = |masks: &Option<ColumnMasks>, it: &ColumnRef| {
-                let of_table =
-                    masks.as_ref().map(|masks| masks.masks_of_relation(&it.schema, &it.relation));
-                of_table.is_some_and(|masked| {
-                    masked.is_none_or(|masked| !masked.contains_key(&it.column))
-                })
-            };
+            let masks_of = |actor| self.connect(actor, &database)?.masks_for_columns(&columns).ok();
+            let outsider_masks = masks_of(&outsider);
+            let member_masks = masks_of(&member);
 
-            let before = masks(&outsider);
-            let after = masks(&member);
-            let lifted = columns
-                .iter()
-                .filter(|it| is_unmasked(&after, &it.column) && !is_unmasked(&before, &it.column));
-            tags.extend(lifted.map(|it| it.tag.to_string()));
+            for tagged in &columns {
+                if is_column_unmasked(member_masks.as_ref(), &tagged.column)
+                    && !is_column_unmasked(outsider_masks.as_ref(), &tagged.column)
+                {
+                    tags.insert(tagged.tag.to_string());
+                }
+            }
         }
 
         tags.into_iter().collect()
@@ -259,4 +248,21 @@ fn count_tags<'a>(views: impl Iterator<Item = &'a ColumnView<'a>>) -> BTreeMap<S
         *counts.entry(tag.to_string()).or_default() += 1;
     }
     counts
+}
+
+/// Converts what a session sees of one column to its wire form.
+fn column_view_to_proto(view: &ColumnView<'_>) -> v1::ColumnAccess {
+    v1::ColumnAccess {
+        column: view.found.column.to_string(),
+        tag: view.found.tag.as_ref().map(ToString::to_string).unwrap_or_default(),
+        sees: view.sees.to_owned(),
+        reason: view.reason.clone(),
+    }
+}
+
+/// Returns whether `column` is shown as it is. Without `masks`, it is out of reach.
+fn is_column_unmasked(masks: Option<&ColumnMasks>, column: &ColumnRef) -> bool {
+    let Some(masks) = masks else { return false };
+    let table_masks = masks.masks_of_relation(&column.schema, &column.relation);
+    table_masks.is_none_or(|masked| !masked.contains_key(&column.column))
 }

@@ -440,26 +440,27 @@ impl AdminService for AdminRpcs {
     ) -> Result<Response<v1::ListEnvironmentsReply>, Status> {
         let caller = auth::caller(&request)?;
         let state = self.leader.state();
-        let all = state.is_member(caller.id(), &APPROVAL_READERS);
-        let databases = match all {
-            true => Vec::new(),
-            false => self.visibility.visible_databases(&state, &caller, self.leader.now()),
-        };
 
-        let seen = |environment: &&Environment| {
+        if state.is_member(caller.id(), &APPROVAL_READERS) {
+            let environments = state.environments.values().map(v1::Environment::from).collect();
+            let databases = state.databases.values().map(redacted_database).collect();
+            return Ok(Response::new(v1::ListEnvironmentsReply { environments, databases }));
+        }
+
+        let visible_databases =
+            self.visibility.visible_databases(&state, &caller, self.leader.now());
+        let has_visible_database = |environment: &&Environment| {
             let name = environment.name.as_str();
-            all || databases.iter().any(|database| database.environment == name)
+            visible_databases.iter().any(|database| database.environment == name)
         };
-        let environments =
-            state.environments.values().filter(seen).map(v1::Environment::from).collect();
+        let environments = state
+            .environments
+            .values()
+            .filter(has_visible_database)
+            .map(v1::Environment::from)
+            .collect();
 
-        let databases = if all {
-            state.databases.values().map(redacted_database).collect()
-        } else {
-            Vec::new()
-        };
-
-        Ok(Response::new(v1::ListEnvironmentsReply { environments, databases }))
+        Ok(Response::new(v1::ListEnvironmentsReply { environments, databases: Vec::new() }))
     }
 
     async fn describe_access(

@@ -45,54 +45,56 @@ impl AdminHandler {
             if let Some(Change::Command(command)) = &change {
                 plan += &convert::policy_plan(command);
             }
-            let parsed = self.parse_change(require_field("change", change)?);
-            let (command, target) = parsed.map_err(|error| prefix_error(&label, &error))?;
+            let change = require_field("change", change)?;
+            let (command, target) =
+                self.parse_change(change).map_err(|error| prefix_error(&label, &error))?;
             commands.push(command);
             checks.push((label, target));
         }
 
         let state = self.leader.state();
-        let by = (&caller.actor_name(), self.leader.log_time());
-        let results = match decide_commands_in_order(&state, by, &commands, &|_| Ok(())) {
-            Ok(events) => events
-                .iter()
-                .map(|it| v1::ChangeResult {
-                    has_effect: !it.is_empty(),
-                    needs_approval: needs_approval(&state, it),
-                })
-                .collect(),
+        let actor = caller.actor_name();
+        let at = self.leader.log_time();
+        let mut results = Vec::new();
+        match decide_commands_in_order(&state, (&actor, at), &commands, &|_| Ok(())) {
+            Ok(events_by_command) => {
+                for events in &events_by_command {
+                    results.push(v1::ChangeResult {
+                        has_effect: !events.is_empty(),
+                        needs_approval: needs_approval(&state, events),
+                    });
+                }
+            }
             Err((index, refusal)) if dry_run => {
                 let label = checks.get(index).map_or("", |(label, _)| label);
                 return Err(prefix_error(label, &to_status(&refusal.into())));
             }
             // This may be the retry of a request that succeeded. Submitting it finds that out.
-            Err(_) => Vec::new(),
-        };
+            Err(_) => {}
+        }
 
         for ((command, (label, target)), result) in commands.iter().zip(&checks).zip(&results) {
             if result.has_effect {
-                let checked = self.probe_server_named_by_command(command, target.as_ref()).await;
-                checked.map_err(|error| prefix_error(label, &error))?;
+                let probe = self.probe_server_named_by_command(command, target.as_ref()).await;
+                probe.map_err(|error| prefix_error(label, &error))?;
             }
         }
 
+        let batch = Command::Batch(commands);
         if dry_run {
-            let submission = Submission {
-                actor: caller.actor_name(),
-                at: by.1,
-                command: Command::Batch(commands),
-            };
-            self.leader
+            let submission = Submission { actor, at, command: batch };
+            let compilation = self
+                .leader
                 .compile_policies(&submission)
                 .await
-                .map_err(|error| to_status(&error))?
-                .transpose()
-                .map_err(invalid_argument)?;
+                .map_err(|error| to_status(&error))?;
+            if let Some(Err(problem)) = compilation {
+                return Err(invalid_argument(problem));
+            }
             return Ok(v1::ApplyReply { results, epoch: state.epoch.0 });
         }
 
-        let outcome =
-            self.submit_or_request_approval(caller, Command::Batch(commands), plan).await?;
+        let outcome = self.submit_or_request_approval(caller, batch, plan).await?;
         Ok(v1::ApplyReply { results, epoch: outcome.epoch.0 })
     }
 

@@ -52,27 +52,34 @@ pub(crate) fn delegation_session_approvals(
     wanted: &v1::FindApprovalsRequest,
 ) -> Vec<v1::Approval> {
     let environment = state.nodes.get(edge).and_then(|node| node.environment.as_ref());
-    let of_delegation = state.approvals.values().filter(|Approval { request, .. }| {
-        Some(&request.environment) == environment
-            && request.delegation.as_ref().is_some_and(|it| it.id.as_str() == wanted.delegation)
-    });
-    let seats = of_delegation.flat_map(|it| it.waiters.iter().map(move |seat| (it, seat)));
-    let seats = seats.filter(|(_, seat)| seat.session.session.as_str() == wanted.session);
 
-    let mut found = Vec::new();
-    for (approval, seat) in seats {
-        let mut wire = session_approval_to_proto(approval, seat);
-        let request = wire.request.get_or_insert_default();
-        request.statement_text = String::new();
-        request.bind_summary = String::new();
-        request.columns = Vec::new();
-        wire.sessions
-            .push(v1::WaitingSession { edge: seat.session.edge.to_string(), ..Default::default() });
-        found.push(wire);
+    let mut approvals = Vec::new();
+    for approval in state.approvals.values() {
+        let Some(delegation) = &approval.request.delegation else { continue };
+        let is_same_environment = Some(&approval.request.environment) == environment;
+        if !is_same_environment || delegation.id.as_str() != wanted.delegation {
+            continue;
+        }
+
+        for waiter in approval.waiters.iter() {
+            if waiter.session.session.as_str() != wanted.session {
+                continue;
+            }
+
+            let mut wire = session_approval_to_proto(approval, waiter);
+            let request = wire.request.get_or_insert_default();
+            request.statement_text = String::new();
+            request.bind_summary = String::new();
+            request.columns = Vec::new();
+
+            let edge = waiter.session.edge.to_string();
+            wire.sessions.push(v1::WaitingSession { edge, ..Default::default() });
+            approvals.push(wire);
+        }
     }
 
-    found.sort_by_key(|approval| approval.requested_at_micros);
-    found
+    approvals.sort_by_key(|approval| approval.requested_at_micros);
+    approvals
 }
 
 impl AdminHandler {
@@ -103,31 +110,32 @@ impl AdminHandler {
         caller: &Caller,
         request: v1::RequestAccessRequest,
     ) -> Result<v1::Approval, Status> {
-        let access = to_model(require_field("access", request.access)?)?;
+        let wire_access = require_field("access", request.access)?;
+        let access = to_model(wire_access)?;
         let state = self.leader.state();
         let now = self.leader.now();
 
-        let user = state
+        let actor = state
             .resolve_actor_chain(caller.id())
-            .map_err(|error| Status::permission_denied(error.to_string()))?
-            .principal;
-        let amr: Vec<String> =
-            caller.authentication_facts().iter().flat_map(|it| it.amr.iter().cloned()).collect();
-        let permitted = self
-            .visibility
-            .compiled_policies(&state)?
-            .decide_access_request(&user, &access, now, &amr);
-        let (rule, terms) = permitted
-            .map_err(|it| Status::permission_denied(format!("{}; {}", it.reason, it.next_step)))?;
+            .map_err(|error| Status::permission_denied(error.to_string()))?;
+        let user = actor.principal;
+        let amr: Vec<String> = caller
+            .authentication_facts()
+            .iter()
+            .flat_map(|facts| facts.amr.iter().cloned())
+            .collect();
+
+        let policies = self.visibility.compiled_policies(&state)?;
+        let decision = policies.decide_access_request(&user, &access, now, &amr);
+        let (rule, terms) = decision.map_err(|denial| {
+            Status::permission_denied(format!("{}; {}", denial.reason, denial.next_step))
+        })?;
 
         let reason = request.reason;
         let basis = state.policy_and_groups_digest(&user.id);
         let request = Box::new(PermittedAccess { access, reason, rule, terms, basis });
-        let command = ApprovalCommand::RequestAccess {
-            id: parse_id("id", &self.ids.new_id("apr", now))?,
-            request,
-        };
-        self.submit_request(caller, command).await
+        let id = parse_id("id", &self.ids.new_id("apr", now))?;
+        self.submit_request(caller, ApprovalCommand::RequestAccess { id, request }).await
     }
 
     /// Requests observe mode for a service.
@@ -195,28 +203,27 @@ impl AdminHandler {
 
         // The same error for a missing approval and a hidden one, so that its existence is not
         // leaked.
-        let approval =
-            state.approvals.get(&id).filter(|a| can_view_approval(&state, caller.actor(), a));
-        let approval =
-            approval.ok_or_else(|| not_found_error("approval", &id, "writ approvals list"))?;
+        let approval = state
+            .approvals
+            .get(&id)
+            .filter(|approval| can_view_approval(&state, caller.actor(), approval))
+            .ok_or_else(|| not_found_error("approval", &id, "writ approvals list"))?;
 
         let mut wire = approval_with_sessions_to_proto(approval);
         wire.unmasks = self.tags_unmasked_by_request(&state, &approval.request).unwrap_or_default();
+
         let may_see_values = approval.request.principal == *caller.id()
             || state.is_member(caller.id(), &[GROUP_ADMINS]);
         if may_see_values
-            && let Some(change) = wire.request.as_mut().and_then(|it| it.config.as_mut())
+            && let Some(request) = &mut wire.request
+            && let Some(change) = &mut request.config
         {
-            let values =
-                self.decrypt_proposed_command(approval).into_iter().flat_map(|it| it.values);
-            change.values = values
-                .map(|ChangedValue { object, setting, old, new }| v1::ChangedValue {
-                    object,
-                    setting,
-                    old,
-                    new,
-                })
-                .collect();
+            let proposed = self.decrypt_proposed_command(approval);
+            let values = proposed.map(|proposed| proposed.values).unwrap_or_default();
+            change.values.clear();
+            for ChangedValue { object, setting, old, new } in values {
+                change.values.push(v1::ChangedValue { object, setting, old, new });
+            }
         }
 
         Ok(self.add_display_fields(&state, caller, approval, wire))
@@ -234,40 +241,53 @@ impl AdminHandler {
         let rows_estimate = approval.waiters.max_row_estimate();
         let request = ApprovalRequest { rows_estimate, ..approval.request.clone() };
 
-        let check = || {
-            state.check_voter_eligible(&caller.actor_name(), self.leader.log_time(), approval).err()
-        };
-        let confirms = approval.is_unconfirmed() && approval.is_confirmer(&caller.actor_name());
-        let is_open = approval.status == ApprovalStatus::Pending && !confirms;
-        let refusal = is_open.then(check).flatten();
+        let voter = caller.actor_name();
+        let is_pending = approval.status == ApprovalStatus::Pending;
+        let caller_must_confirm = approval.is_unconfirmed() && approval.is_confirmer(&voter);
+        let is_open = is_pending && !caller_must_confirm;
+
+        let mut cannot_vote_reason = String::new();
+        if is_open
+            && let Err(refusal) =
+                state.check_voter_eligible(&voter, self.leader.log_time(), approval)
+        {
+            cannot_vote_reason = refusal.to_string();
+        }
 
         let at = self.leader.log_time();
-        let step = is_open
-            .then(|| state.first_incomplete_step(&request, &state.valid_approvers(approval, at)));
-        let replaced = if is_open { state.templates_replaced_by(approval).next() } else { None };
-        let replacing =
-            replaced.map(|old| format!(", replacing the template of that name ({})", old.id));
+        let mut waits_for = Vec::new();
+        let mut replacement_note = String::new();
+        if is_open {
+            let approvers = state.valid_approvers(approval, at);
+            if let Some((_, step)) = state.first_incomplete_step(&request, &approvers) {
+                waits_for = to_strings(&step.approvers);
+            }
+            if let Some(replaced) = state.templates_replaced_by(approval).next() {
+                replacement_note =
+                    format!(", replacing the template of that name ({})", replaced.id);
+            }
+        }
+
         let requesters = [&request.principal].into_iter().chain(&approval.excluded_voters);
+        let credential_holders = requesters
+            .flat_map(|requester| state.describe_credential_holders(requester, at))
+            .collect();
+        let membership = state.membership_granted_by(approval, at);
+        let description = if is_pending {
+            summary::describe_request(&request) + &replacement_note
+        } else {
+            summary::describe_past_request(&request)
+        };
 
         v1::Approval {
-            credential_holders: requesters
-                .flat_map(|it| state.describe_credential_holders(it, at))
-                .collect(),
-            waits_for: step
-                .flatten()
-                .map(|(_, step)| to_strings(&step.approvers))
-                .unwrap_or_default(),
-            access_ends_at_micros: state
-                .membership_granted_by(approval, at)
-                .map_or(0, |it| it.until.0),
-            summary: match approval.status == ApprovalStatus::Pending {
-                true => summary::describe_request(&request) + &replacing.unwrap_or_default(),
-                false => summary::describe_past_request(&request),
-            },
+            credential_holders,
+            waits_for,
+            access_ends_at_micros: membership.map_or(0, |membership| membership.until.0),
+            summary: description,
             danger: summary::describe_danger(&request).unwrap_or_default(),
             consequence: summary::describe_effect(&request),
             link: approval_link(self.notifier.console_url.as_deref(), approval),
-            cannot_vote_reason: refusal.map(|refusal| refusal.to_string()).unwrap_or_default(),
+            cannot_vote_reason,
             ..wire
         }
     }

@@ -58,51 +58,49 @@ impl AdminHandler {
         author: Option<&PrincipalId>,
         request: v1::AddChannelRequest,
     ) -> Result<(Command, ChannelTarget), Status> {
-        let v1::AddChannelRequest {
-            name,
-            target: wire,
-            filter: wire_filter,
-            allow_private,
-            replace,
-        } = request;
+        let v1::AddChannelRequest { name, target, filter, allow_private, replace } = request;
         let name = parse_id("name", &name)?;
+        let wire_target = require_field("target", target)?;
 
-        let mut target = parse_target(require_field("target", wire)?);
-        if let (ChannelTarget::Webhook { secret, issued_to, .. }, Some(author)) =
-            (&mut target, author)
+        let mut target = parse_target(wire_target);
+        if let Some(author) = author
+            && let ChannelTarget::Webhook { secret, issued_to, .. } = &mut target
             && secret.is_empty()
         {
+            let authors_secret_in = |sealed: &String| {
+                let decrypted = self.notifier.decrypt_target(&name, sealed)?;
+                let signing_secret = decrypted.signing_secret_for(author)?;
+                Some(signing_secret.to_vec())
+            };
+
             // A repeated command must find its request.
             let state = self.leader.state();
-            let own = |sealed: &String| {
-                Some(
-                    self.notifier
-                        .decrypt_target(&name, sealed)?
-                        .signing_secret_for(author)?
-                        .to_vec(),
-                )
-            };
-            let in_use = state.channel(&name).ok().and_then(|it| own(&it.channel.sealed_target));
-            let proposed =
-                state.proposed_secrets().filter_map(own).find(|it| Some(it) != in_use.as_ref());
-            *secret = proposed.unwrap_or_else(|| rand::random::<[u8; 32]>().to_vec());
+            let existing = state.channel(&name).ok();
+            let secret_in_use =
+                existing.and_then(|entry| authors_secret_in(&entry.channel.sealed_target));
+            let proposed_secret = state
+                .proposed_secrets()
+                .filter_map(authors_secret_in)
+                .find(|proposed| Some(proposed) != secret_in_use.as_ref());
+            *secret = proposed_secret.unwrap_or_else(|| rand::random::<[u8; 32]>().to_vec());
             *issued_to = Some(author.clone());
         }
 
-        let mut wire_filter = wire_filter.unwrap_or_default();
+        let mut wire_filter = filter.unwrap_or_default();
         if matches!(target, ChannelTarget::Pagerduty { .. }) && wire_filter.events.is_empty() {
             wire_filter.events = PAGERDUTY_DEFAULT_EVENTS.map(str::to_owned).into();
         }
 
+        let destination = target.validate_and_describe(allow_private).map_err(invalid_argument)?;
+        let sealed_target =
+            self.notifier.encrypt_target(&name, &target).map_err(Status::internal)?;
+        let filter = parse_channel_filter(wire_filter)?;
         let channel = Channel {
             kind: target.kind(),
-            destination: target.validate_and_describe(allow_private).map_err(invalid_argument)?,
-            sealed_target: self
-                .notifier
-                .encrypt_target(&name, &target)
-                .map_err(Status::internal)?,
+            destination,
+            sealed_target,
             allow_private,
-            filter: parse_channel_filter(wire_filter)?,
+            filter,
             name,
         };
         Ok((NotificationCommand::AddChannel { channel, replace }.into(), target))
@@ -142,32 +140,30 @@ impl AdminHandler {
 
     /// Tells an approver which channels get another URL from `sealed` targets. The URLs themselves are secret.
     pub(super) fn describe_url_changes(&self, sealed: &[String]) -> Vec<ChangedValue> {
-        let changed = |Channel { name, sealed_target, .. }: &Channel| {
-            let url = |sealed: &String| match self.notifier.decrypt_target(name, sealed)? {
+        let state = self.leader.state();
+        let mut changes = Vec::new();
+        for entry in state.log.notifications.channels.values() {
+            let Channel { name, sealed_target, .. }: &Channel = &entry.channel;
+            let decrypt_url = |sealed: &String| match self.notifier.decrypt_target(name, sealed)? {
                 // The key selects the receiver.
                 ChannelTarget::Pagerduty { url, routing_key } => {
                     Some(format!("{url} {routing_key}"))
                 }
                 other => other.url().ok().map(String::from),
             };
-            sealed.iter().filter_map(url).any(|new| Some(new) != url(sealed_target)).then(|| {
-                ChangedValue {
+
+            let mut proposed_urls = sealed.iter().filter_map(decrypt_url);
+            let is_changed = proposed_urls.any(|url| Some(url) != decrypt_url(sealed_target));
+            if is_changed {
+                changes.push(ChangedValue {
                     object: format!("channel {name}"),
                     setting: "url".to_owned(),
                     old: "the current URL".to_owned(),
                     new: "a different URL".to_owned(),
-                }
-            })
-        };
-
-        self.leader
-            .state()
-            .log
-            .notifications
-            .channels
-            .values()
-            .filter_map(|it| changed(&it.channel))
-            .collect()
+                });
+            }
+        }
+        changes
     }
 
     pub(crate) async fn delete_channel(

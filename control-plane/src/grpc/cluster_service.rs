@@ -188,7 +188,7 @@ impl ClusterService for ClusterHandler {
         let nodes = self.leader.cluster_view().borrow().nodes.clone();
         let highest_node_id = nodes.keys().last().copied().unwrap_or(self.identity.id);
 
-        let join = || {
+        let submit_join = || {
             let join = cluster::ClusterCommand::JoinNode {
                 hash,
                 address: address.clone(),
@@ -198,11 +198,17 @@ impl ClusterService for ClusterHandler {
         };
 
         // Without a valid token only a retry can succeed, so find that out before doing any work.
-        let is_good = self.leader.state().log.nodes.invitations.contains_key(&hash);
-        let again = if is_good { None } else { Some(join().await.map_err(|e| to_status(&e))?) };
+        let is_token_valid = self.leader.state().log.nodes.invitations.contains_key(&hash);
+        let mut retried_join = None;
+        if !is_token_valid {
+            let outcome = submit_join().await.map_err(|e| to_status(&e))?;
+            retried_join = Some(outcome);
+        }
+
         // C6: retrying an earlier request must not readmit a node that has since been removed.
         let removed = &self.leader.state().log.nodes.removed;
-        if again.as_ref().and_then(joined_node_id).is_some_and(|id| removed.contains(&id)) {
+        let earlier_id = retried_join.as_ref().and_then(joined_node_id);
+        if earlier_id.is_some_and(|id| removed.contains(&id)) {
             return Err(Status::permission_denied(
                 "this node was removed; invite it again with `writ cluster invite`",
             ));
@@ -213,20 +219,20 @@ impl ClusterService for ClusterHandler {
             backup::encrypt_keys(&self.local.data_dir, &recipient).map_err(invalid_argument)?;
         raft::snapshot_and_purge(self.leader.raft()).await.map_err(Status::unavailable)?;
 
-        let taken = nodes.iter().find(|(_, known)| **known == address);
-        if again.is_none()
-            && let Some((id, _)) = taken
+        let address_holder = nodes.iter().find(|(_, node_address)| **node_address == address);
+        if retried_join.is_none()
+            && let Some((id, _)) = address_holder
         {
             return Err(Status::already_exists(format!(
                 "node {id} already uses the address {address}; choose another host name or port, or, if that node no longer exists, run `writ cluster remove {id}` first"
             )));
         }
 
-        let joined = match again {
-            Some(joined) => joined,
-            None => join().await.map_err(|e| to_status(&e))?,
+        let outcome = match retried_join {
+            Some(outcome) => outcome,
+            None => submit_join().await.map_err(|e| to_status(&e))?,
         };
-        let id = joined_node_id(&joined)
+        let id = joined_node_id(&outcome)
             .ok_or_else(|| Status::internal("no id was assigned to the node"))?;
         let node = BasicNode { addr: address };
         self.change_membership(self.leader.raft().add_learner(id, node, false)).await?;
@@ -262,19 +268,21 @@ impl ClusterService for ClusterHandler {
             )));
         }
 
-        let one = BTreeSet::from([id]);
-        let gone = match self.is_voter(id) {
-            Ok(true) => {
-                self.check_quorum_without(id)?;
-                Some(ChangeMembers::RemoveVoters(one))
+        match self.is_voter(id) {
+            Ok(is_voter) => {
+                let ids = BTreeSet::from([id]);
+                let removal = if is_voter {
+                    self.check_quorum_without(id)?;
+                    ChangeMembers::RemoveVoters(ids)
+                } else {
+                    ChangeMembers::RemoveNodes(ids)
+                };
+                self.change_membership(self.leader.raft().change_membership(removal, false))
+                    .await?;
             }
-            Ok(false) => Some(ChangeMembers::RemoveNodes(one)),
             // An earlier attempt changed the membership and failed before it shut the node out.
-            Err(_) if self.leader.state().log.nodes.is_admitted(id) => None,
-            Err(unknown) => return Err(unknown),
-        };
-        if let Some(gone) = gone {
-            self.change_membership(self.leader.raft().change_membership(gone, false)).await?;
+            Err(_) if self.leader.state().log.nodes.is_admitted(id) => {}
+            Err(unknown_node) => return Err(unknown_node),
         }
 
         // Last, because the change of membership may need this node's vote.

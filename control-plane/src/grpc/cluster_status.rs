@@ -14,42 +14,46 @@ impl AdminHandler {
     pub(crate) fn local_cluster_status(&self, is_led: bool) -> v1::ClusterStatusReply {
         let state = self.leader.state();
         let metrics = self.leader.raft().metrics().borrow_watched().clone();
-        let ShippingStatus { last_shipped: recorded, error: unrecorded } =
-            self.shipping.borrow().clone();
+        let ShippingStatus { last_shipped, error: lake_problem } = self.shipping.borrow().clone();
 
         let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
-        let members = metrics.membership_config.nodes().map(|(id, node)| {
+        let mut members = Vec::new();
+        for (&id, node) in metrics.membership_config.nodes() {
             let ReplicationProgress { lag, is_silent } =
-                replication_progress(self.leader.raft(), *id);
-            let address = node.addr.clone();
-            let voter = voters.contains(id);
-            let report = self.leader.peers().last_report(*id);
+                replication_progress(self.leader.raft(), id);
+            let report = self.leader.peers().last_report(id);
             let clock_ahead_ms =
                 if report.exceeds_clock_skew() { report.clock_ahead_ms } else { 0 };
-            let level = if *id == metrics.id {
-                writ_control_core::LATEST_FORMAT_LEVEL
-            } else {
-                report.level
-            };
-            v1::Member {
-                id: *id,
-                address,
-                voter,
+            let is_this_node = id == metrics.id;
+            let level =
+                if is_this_node { writ_control_core::LATEST_FORMAT_LEVEL } else { report.level };
+            members.push(v1::Member {
+                id,
+                address: node.addr.clone(),
+                voter: voters.contains(&id),
                 unresponsive: is_silent,
                 entries_behind: lag,
                 clock_ahead_ms,
                 level,
-            }
-        });
+            });
+        }
+
+        let open_groups = crate::convert::to_strings(&state.rule_options.open_groups);
+        let rule_options = v1::RuleOptions {
+            open_groups: Some(v1::GroupList { names: open_groups }),
+            step_up: Some(state.rule_options.step_up),
+        };
+
+        let restore_undeclared = restore::awaits_restore_declaration(&state);
+        let diverged = if restore_undeclared {
+            restore::UNDECLARED_RESTORE_REASON.to_owned()
+        } else {
+            state.log.diverged.clone().unwrap_or_default()
+        };
 
         v1::ClusterStatusReply {
             node: metrics.id,
-            rule_options: Some(v1::RuleOptions {
-                open_groups: Some(v1::GroupList {
-                    names: crate::convert::to_strings(&state.rule_options.open_groups),
-                }),
-                step_up: Some(state.rule_options.step_up),
-            }),
+            rule_options: Some(rule_options),
             console_url: self.notifier.console_url.clone().unwrap_or_default(),
             two_administrators: state.needs_two_administrators(),
             leader: if is_led { metrics.current_leader.unwrap_or_default() } else { 0 },
@@ -58,15 +62,11 @@ impl AdminHandler {
             last_event: state.last.0,
             last_event_hash: state.last_hash.0.to_vec(),
             epoch: state.epoch.0,
-            members: members.collect(),
-            last_event_in_lake: recorded,
-            lake_problem: unrecorded,
-            diverged: if restore::awaits_restore_declaration(&state) {
-                restore::UNDECLARED_RESTORE_REASON.to_owned()
-            } else {
-                state.log.diverged.clone().unwrap_or_default()
-            },
-            restore_undeclared: restore::awaits_restore_declaration(&state),
+            members,
+            last_event_in_lake: last_shipped,
+            lake_problem,
+            diverged,
+            restore_undeclared,
             administrators: state.admins_able_to_log_in(self.leader.log_time()).count() as u64,
             level: state.log.level,
             now_micros: self.leader.now().0,

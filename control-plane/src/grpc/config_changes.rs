@@ -45,25 +45,28 @@ fn request_status_error(
     approval: &Approval,
 ) -> Status {
     let Approval { id, request, .. } = approval;
-    let who = if request.quorum == 1 { "another administrator" } else { "two administrators" };
-    let next = match request.config().is_some_and(|it| it.applies_on_approval()) {
-        true => "the change then takes effect",
-        false => "then run this command again to get the secret",
+    let approvers =
+        if request.quorum == 1 { "another administrator" } else { "two administrators" };
+    let applies_on_approval = request.config().is_some_and(|change| change.applies_on_approval());
+    let next_step = if applies_on_approval {
+        "the change then takes effect"
+    } else {
+        "then run this command again to get the secret"
     };
 
     let may_vote = |id: &&writ_model::PrincipalId| {
         state.check_voter_eligible(&ActorName::Principal((*id).clone()), at, approval).is_ok()
     };
-    let voters = state.admins_able_to_log_in(at).filter(may_vote).count() + approval.votes.len();
-    let stuck = match voters < request.quorum as usize {
-        true => {
-            ". Too few administrators are left to approve it: run `writ cluster recover --single-administrator` on a control plane machine"
-        }
-        false => "",
+    let remaining_voters = state.admins_able_to_log_in(at).filter(may_vote).count();
+    let possible_votes = remaining_voters + approval.votes.len();
+    let recovery_hint = if possible_votes < request.quorum as usize {
+        ". Too few administrators are left to approve it: run `writ cluster recover --single-administrator` on a control plane machine"
+    } else {
+        ""
     };
 
     let message = format!(
-        "nothing has changed yet: {who} must approve request {id} in the console or with `writ approvals approve {id}`; {next}{stuck}"
+        "nothing has changed yet: {approvers} must approve request {id} in the console or with `writ approvals approve {id}`; {next_step}{recovery_hint}"
     );
     pending_approval_error(message, id.as_str())
 }
@@ -80,43 +83,49 @@ impl AdminHandler {
         let command = self.attach_proposed_command_to_vote(command)?;
 
         // The diff must start from the set that the digest covers, which cannot be older than this one.
-        let in_force = self.leader.state().policies.clone();
-        let mut needed = loop {
-            match self.leader.submit(caller.actor_name(), command.clone()).await {
-                Err(SubmitError::Refused(Refusal::NeedsApproval(needed))) => break needed,
+        let policies_in_force = self.leader.state().policies.clone();
+        let mut unapproved = loop {
+            let submitted = self.leader.submit(caller.actor_name(), command.clone()).await;
+            let outcome = match submitted {
+                Ok(outcome) => outcome,
+                Err(SubmitError::Refused(Refusal::NeedsApproval(unapproved))) => break unapproved,
                 Err(error) => return Err(to_status(&error)),
-                Ok(outcome) => {
-                    if let Some(outcome) = self.resolve_retried_outcome(outcome)? {
-                        return Ok(outcome);
-                    }
-                }
+            };
+            // Without an outcome, the command must run again to collect its secret.
+            if let Some(outcome) = self.resolve_retried_outcome(outcome)? {
+                return Ok(outcome);
             }
         };
 
-        let requested =
-            |it: &Approval| request_status_error(&self.leader.state(), self.leader.log_time(), it);
-        if let Some(proposed) = needed.change.policies.clone() {
+        if let Some(proposed) = unapproved.change.policies.clone() {
             let state = self.leader.state();
-            let pending = state
-                .find_pending_config_change(needed.digest, self.leader.log_time())
-                .and_then(|it| it.request.config());
-            let plan = pending.map_or(plan, |it| it.plan.clone());
+            let pending_change = state
+                .find_pending_config_change(unapproved.digest, self.leader.log_time())
+                .and_then(|approval| approval.request.config());
+            let plan = match pending_change {
+                Some(change) => change.plan.clone(),
+                None => plan,
+            };
             if plan.is_empty() {
-                return Err(pending_approval_error(
-                    "a second administrator must approve this policy; send it with its plan"
-                        .to_owned(),
-                    "",
-                ));
+                let message =
+                    "a second administrator must approve this policy; send it with its plan";
+                return Err(pending_approval_error(message.to_owned(), ""));
             }
-            needed.change.diff = self.policy_diff(in_force.to_vec(), proposed).await?;
-            needed.change.plan = plan;
+            unapproved.change.diff = self.policy_diff(policies_in_force.to_vec(), proposed).await?;
+            unapproved.change.plan = plan;
         }
 
-        let id = self.request_change_approval(caller, command, needed).await?;
-        let new = id.and_then(|id| self.leader.state().approvals.get(&id).map(requested));
-        Err(new.unwrap_or_else(|| {
-            Status::aborted("the request was just decided; see `writ approvals list --all`")
-        }))
+        let request_id = self.request_change_approval(caller, command, unapproved).await?;
+        if let Some(id) = request_id
+            && let Some(approval) = self.leader.state().approvals.get(&id)
+        {
+            return Err(request_status_error(
+                &self.leader.state(),
+                self.leader.log_time(),
+                approval,
+            ));
+        }
+        Err(Status::aborted("the request was just decided; see `writ approvals list --all`"))
     }
 
     /// Returns the result of a command. If this is the retry of a call that made a request, that depends on the request's state.

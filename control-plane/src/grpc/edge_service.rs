@@ -276,36 +276,40 @@ impl EdgeService for EdgeHandler {
         &self,
         request: Request<v1::ApprovalRequest>,
     ) -> Result<Response<v1::ApprovalTicket>, Status> {
-        let name = auth::calling_node(&request)?.name;
+        let edge = auth::calling_node(&request)?.name;
         let wire = request.into_inner();
-        let claimed = wire.claimed_approval.clone();
+        let claimed_id = wire.claimed_approval.clone();
         let request = Box::new(convert_approvals::parse_approval_request(wire)?);
 
-        let command = if claimed.is_empty() {
+        let command = if claimed_id.is_empty() {
             let id = convert::parse_id("id", &self.ids.new_id("apr", self.leader.now()))?;
             approvals::ApprovalCommand::RequestApproval { id, request: request.clone() }
         } else {
-            let id = convert::parse_id("claimed_approval", &claimed)?;
+            let id = convert::parse_id("claimed_approval", &claimed_id)?;
             approvals::ApprovalCommand::ClaimGrant { id, request: request.clone() }
         };
-        self.submit(name.clone(), command.into()).await?;
+        self.submit(edge.clone(), command.into()).await?;
 
         let state = self.leader.state();
-        let seated = state.find_waiter(&name, &request.idempotency_key, None);
-        let approval = seated
-            .map(|(approval, _)| approval)
-            .or_else(|| state.find_duplicate_request(self.leader.log_time(), &request))
-            .ok_or_else(|| {
-                Status::internal("the approval request was not found after it was submitted")
-            })?;
+        let waiting = state.find_waiter(&edge, &request.idempotency_key, None);
+        let is_granted = waiting.is_some_and(|(_, waiter)| waiter.session.is_claim);
+        let approval = match waiting {
+            Some((approval, _)) => Some(approval),
+            None => state.find_duplicate_request(self.leader.log_time(), &request),
+        };
+        let Some(approval) = approval else {
+            return Err(Status::internal(
+                "the approval request was not found after it was submitted",
+            ));
+        };
+
+        let preceding_denial = state.find_preceding_denial(approval);
         Ok(Response::new(v1::ApprovalTicket {
             id: approval.id.to_string(),
             expires_at_micros: approval.expires_at.0,
-            is_granted: seated.is_some_and(|(_, waiter)| waiter.session.is_claim),
+            is_granted,
             link: convert_approvals::approval_link(self.console_url.as_deref(), approval),
-            denied_before: state
-                .find_preceding_denial(approval)
-                .map(convert_approvals::denial_to_proto),
+            denied_before: preceding_denial.map(convert_approvals::denial_to_proto),
         }))
     }
 

@@ -81,28 +81,39 @@ impl CallGuard {
             self.forwarder.identify_client(&mut request)?;
         }
 
-        let sender = || authenticator.authenticate(operation, &presented_credentials(&request));
+        let authenticate =
+            || authenticator.authenticate(operation, &presented_credentials(&request));
         let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
-        let peer = connection.and_then(|it| it.get_ref().remote_addr());
+        let peer = connection.and_then(|connection| connection.get_ref().remote_addr());
 
         // The node that received a forwarded call has counted it.
-        let is_forwarded =
-            request.extensions().get::<OriginalClient>().is_some_and(|it| it.relayed);
-        if !is_forwarded
-            && let Some(client) =
-                peer.map(|it| it.ip()).or_else(writ_node::client_address::current_http_client_ip)
-        {
-            self.login_limit.check_rate_limit(operation, client, std::time::Instant::now())?;
+        let original_client = request.extensions().get::<OriginalClient>();
+        let is_forwarded = original_client.is_some_and(|client| client.relayed);
+        if !is_forwarded {
+            let client_ip = match peer {
+                Some(address) => Some(address.ip()),
+                None => writ_node::client_address::current_http_client_ip(),
+            };
+            if let Some(client_ip) = client_ip {
+                self.login_limit.check_rate_limit(
+                    operation,
+                    client_ip,
+                    std::time::Instant::now(),
+                )?;
+            }
         }
 
-        if let Some(address) = peer.filter(|it| self.unauthenticated.contains(*it)) {
+        if let Some(address) = peer
+            && self.unauthenticated.contains(address)
+        {
             // Only an authenticated connection may stay open.
-            match sender() {
-                Ok(RequestSender::Principal(caller)) if caller.delegation().is_none() => {
-                    self.unauthenticated.mark_authenticated(address)
-                }
-                Ok(RequestSender::Machine(_)) => self.unauthenticated.mark_authenticated(address),
-                _ => {}
+            let may_stay_open = match authenticate() {
+                Ok(RequestSender::Principal(caller)) => caller.delegation().is_none(),
+                Ok(RequestSender::Machine(_)) => true,
+                _ => false,
+            };
+            if may_stay_open {
+                self.unauthenticated.mark_authenticated(address);
             }
         }
 
@@ -110,19 +121,16 @@ impl CallGuard {
         let size = if is_local || operation.size == SizeLimit::Small {
             operation.size
         } else {
-            authenticator.request_size_limit(operation, sender())?
+            authenticator.request_size_limit(operation, authenticate())?
         };
 
-        let mut call = AuthorizingService { handlers: Arc::clone(&self.handlers), operation, size };
-        Ok(match is_local {
-            true => call.call(request),
-            false => self.forwarder.serve_or_forward(
-                call,
-                request,
-                operation.routing,
-                size.bytes() + MESSAGE_HEADER_BYTES,
-            ),
-        })
+        let mut service =
+            AuthorizingService { handlers: Arc::clone(&self.handlers), operation, size };
+        if is_local {
+            return Ok(service.call(request));
+        }
+        let bytes_max = size.bytes() + MESSAGE_HEADER_BYTES;
+        Ok(self.forwarder.serve_or_forward(service, request, operation.routing, bytes_max))
     }
 }
 

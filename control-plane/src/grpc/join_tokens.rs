@@ -22,18 +22,18 @@ impl AdminHandler {
     ) -> Result<v1::IssueJoinTokenReply, Status> {
         let v1::IssueJoinTokenRequest { kind, environment, valid_ms, replaces } = request;
         let replaces =
-            (!replaces.is_empty()).then(|| parse_id("replaces", &replaces)).transpose()?;
-        let valid = if valid_ms == 0 { DEFAULT_JOIN_TOKEN_LIFETIME } else { DurationMs(valid_ms) };
+            if replaces.is_empty() { None } else { Some(parse_id("replaces", &replaces)?) };
+        let lifetime =
+            if valid_ms == 0 { DEFAULT_JOIN_TOKEN_LIFETIME } else { DurationMs(valid_ms) };
 
         let join_token = self.keys.derive_retry_stable_secret("writ-join", &self.ids);
-        let expires_at = self.leader.log_time().plus(valid);
-        let command = FleetCommand::IssueJoinToken {
-            hash: EventHash::digest(join_token.as_bytes()),
-            kind: convert::parse_node_kind(kind)?,
-            environment: convert::parse_environment(&environment)?,
-            expires_at,
-            replaces,
-        };
+        let hash = EventHash::digest(join_token.as_bytes());
+        let expires_at = self.leader.log_time().plus(lifetime);
+        let kind = convert::parse_node_kind(kind)?;
+        let environment = convert::parse_environment(&environment)?;
+
+        let command =
+            FleetCommand::IssueJoinToken { hash, kind, environment, expires_at, replaces };
         let outcome =
             self.submit_or_request_approval(caller, command.into(), String::new()).await?;
 

@@ -106,30 +106,32 @@ impl OriginalClient {
         log: &str,
         removed: &BTreeSet<u64>,
     ) -> Result<(), Status> {
-        let own = peer_certificate(request);
-        let passed_on = request.headers_mut().remove(FORWARDED_CLIENT_HEADER);
-        let by_node = match own.as_ref().and_then(CertificateSubject::from_certificate) {
-            Some(CertificateSubject::ControlPlane(id)) if removed.contains(&id) => {
-                return Err(Status::permission_denied(format!("node {id} was removed")));
-            }
-            Some(CertificateSubject::ControlPlane(_)) => true,
-            _ => false,
-        };
+        let sender_certificate = peer_certificate(request);
+        let forwarded_header = request.headers_mut().remove(FORWARDED_CLIENT_HEADER);
 
-        let client = match passed_on {
-            Some(header) if by_node => {
-                let text = header.to_str().unwrap_or_default();
-                let Some((_, certificate)) = text.split_once(' ').filter(|(its, _)| *its == log)
-                else {
+        let sender = sender_certificate.as_ref().and_then(CertificateSubject::from_certificate);
+        let is_from_node = matches!(sender, Some(CertificateSubject::ControlPlane(_)));
+        if let Some(CertificateSubject::ControlPlane(id)) = sender
+            && removed.contains(&id)
+        {
+            return Err(Status::permission_denied(format!("node {id} was removed")));
+        }
+
+        let client = if is_from_node && let Some(header) = forwarded_header {
+            let text = header.to_str().unwrap_or_default();
+            let certificate_hex = match text.split_once(' ') {
+                Some((senders_log, certificate_hex)) if senders_log == log => certificate_hex,
+                _ => {
                     return Err(Status::unavailable(
                         "the request was forwarded by a node with a different log",
                     ));
-                };
-                let bytes = hex::decode(certificate).unwrap_or_default();
-                let certificate = (!bytes.is_empty()).then(|| bytes.into());
-                Self { certificate, relayed: true }
-            }
-            _ => Self { certificate: own, relayed: false },
+                }
+            };
+            let bytes = hex::decode(certificate_hex).unwrap_or_default();
+            let certificate = if bytes.is_empty() { None } else { Some(bytes.into()) };
+            Self { certificate, relayed: true }
+        } else {
+            Self { certificate: sender_certificate, relayed: false }
         };
 
         request.extensions_mut().insert(client);
@@ -252,17 +254,17 @@ impl LeaderForwarder {
         let is_stream = routing == Routing::LeaderStream;
         if self.view.borrow().is_single_node() {
             return Box::pin(async move {
-                let answer = match is_stream || request_id(request.headers()).is_none() {
-                    true => service.call(request).await,
-                    false => {
-                        let answer =
-                            relay.serve_single_node(&mut service, request, bytes_max).await;
-                        Ok(answer.unwrap_or_else(Status::into_http))
-                    }
+                let is_retryable_call = !is_stream && request_id(request.headers()).is_some();
+                let answer = if is_retryable_call {
+                    let served = relay.serve_single_node(&mut service, request, bytes_max).await;
+                    Ok(served.unwrap_or_else(Status::into_http))
+                } else {
+                    service.call(request).await
                 };
+
                 // While the response streams, other nodes may join and take over leadership.
-                let gone = relay.wait_for_leader_change(relay.connector.identity.id);
-                answer.map(|answer| abort_response_when(answer, gone, Arc::default()))
+                let leader_change = relay.wait_for_leader_change(relay.connector.identity.id);
+                answer.map(|answer| abort_response_when(answer, leader_change, Arc::default()))
             });
         }
 
@@ -287,25 +289,27 @@ impl LeaderForwarder {
         let mut request_body = if routing == Routing::LeaderStream {
             ForwardedBody::Stream(Some(body))
         } else {
-            ForwardedBody::Whole(read_body(body, bytes_max).await?)
+            let bytes = read_body(body, bytes_max).await?;
+            ForwardedBody::Whole(bytes)
         };
 
-        let is_status = routing == Routing::LeaderOrLocal && !client.relayed;
-        let give_up = match request_id(&parts.headers) {
-            _ if is_status => STATUS_LEADER_WAIT_TIMEOUT,
-            Some(_) => RETRYABLE_LEADER_WAIT_TIMEOUT,
-            None => LEADER_WAIT_TIMEOUT,
+        let may_serve_locally = routing == Routing::LeaderOrLocal && !client.relayed;
+        let has_request_id = request_id(&parts.headers).is_some();
+        let timeout = if may_serve_locally {
+            STATUS_LEADER_WAIT_TIMEOUT
+        } else if has_request_id {
+            RETRYABLE_LEADER_WAIT_TIMEOUT
+        } else {
+            LEADER_WAIT_TIMEOUT
         };
-        let give_up = Instant::now() + give_up;
+        let deadline = Instant::now() + timeout;
 
-        if request_id(&parts.headers).is_none() {
-            let id = http::HeaderValue::from_str(&self.ids.new_secret("req"));
-            parts.headers.insert(
-                REQUEST_ID_HEADER,
-                id.map_err(|_| Status::internal("could not create a request id"))?,
-            );
+        if !has_request_id {
+            let new_id = http::HeaderValue::from_str(&self.ids.new_secret("req"))
+                .map_err(|_| Status::internal("could not create a request id"))?;
+            parts.headers.insert(REQUEST_ID_HEADER, new_id);
         }
-        let id = match &request_body {
+        let digest = match &request_body {
             ForwardedBody::Whole(body) => request_dedup_key(&parts, &client, body),
             // A stream is never retried.
             ForwardedBody::Stream(_) => {
@@ -318,18 +322,19 @@ impl LeaderForwarder {
                 &mut service,
                 &parts,
                 &mut request_body,
-                &id,
+                &digest,
                 &client,
-                give_up,
+                deadline,
             )
             .await;
-        if !is_status || !is_retryable(&answer) {
+        if !may_serve_locally || !is_retryable(&answer) {
             return Ok(answer);
         }
 
+        // No leader replied, so this node answers.
         parts.extensions.insert(NoLeaderMarker);
         let request = http::Request::from_parts(parts, request_body.clone_or_take_body());
-        Ok(self.serve_locally(&mut service, request, &id).await)
+        Ok(self.serve_locally(&mut service, request, &digest).await)
     }
 
     /// Tries successive leaders until one replies or `give_up` is reached.
@@ -345,41 +350,41 @@ impl LeaderForwarder {
     where
         S: LocalService,
     {
-        let mut fate = RetryOutcome::default();
+        let mut outcome = RetryOutcome::default();
         loop {
             let leader = match self.wait_for_leader(give_up, client.relayed).await {
                 Ok(leader) => leader,
-                Err(status) => return fate.final_response(status.into_http()),
+                Err(status) => return outcome.final_response(status.into_http()),
             };
 
             let request =
                 http::Request::from_parts(parts.clone(), request_body.clone_or_take_body());
-            let answer = async {
-                match leader == self.connector.identity.id {
-                    true => self.serve_as_leader(service, request, id).await,
-                    false => self.forward_to_leader(leader, client, request).await,
+            let attempt = async {
+                if leader == self.connector.identity.id {
+                    self.serve_as_leader(service, request, id).await
+                } else {
+                    self.forward_to_leader(leader, client, request).await
                 }
             };
             let answer = tokio::select! {
-                answer = answer => answer.unwrap_or_else(Status::into_http),
+                answer = attempt => answer.unwrap_or_else(Status::into_http),
                 () = self.wait_for_leader_change(leader) => unknown_outcome_status().into_http(),
             };
 
             if !is_retryable(&answer) {
-                let gone = self.wait_for_leader_change(leader);
+                let leader_change = self.wait_for_leader_change(leader);
                 let stop = self.stop.clone();
-                let ends = async move {
-                    tokio::select! { () = gone => {}, () = stop.cancelled() => {} }
+                let leader_change_or_stop = async move {
+                    tokio::select! { () = leader_change => {}, () = stop.cancelled() => {} }
                 };
-                return abort_response_when(answer, ends, Arc::default());
+                return abort_response_when(answer, leader_change_or_stop, Arc::default());
             }
 
-            fate.record_failure(&answer);
-            if client.relayed
-                || matches!(request_body, ForwardedBody::Stream(_))
-                || Instant::now() >= give_up
-            {
-                return fate.final_response(answer);
+            outcome.record_failure(&answer);
+            let is_stream = matches!(request_body, ForwardedBody::Stream(_));
+            // The forwarding node retries a relayed request itself, and a stream is never retried.
+            if client.relayed || is_stream || Instant::now() >= give_up {
+                return outcome.final_response(answer);
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -397,21 +402,21 @@ impl LeaderForwarder {
     /// Waits for a leader and returns its id. Returns this node only once it has applied all writes
     /// acknowledged before its term.
     async fn wait_for_leader(&self, give_up: Instant, relayed: bool) -> Result<u64, Status> {
-        let mut standing = self.view.clone();
+        let mut view_updates = self.view.clone();
         loop {
-            let now = standing.borrow_and_update().clone();
-            if now.is_leader() {
-                let is_sure = self.caught_up_term.load(Ordering::Relaxed) == now.term;
-                if is_sure && has_recent_quorum(&self.raft) {
-                    return Ok(now.own_id);
+            let view = view_updates.borrow_and_update().clone();
+            if view.is_leader() {
+                let is_caught_up = self.caught_up_term.load(Ordering::Relaxed) == view.term;
+                if is_caught_up && has_recent_quorum(&self.raft) {
+                    return Ok(view.own_id);
                 }
-                if let Some(term) = self.confirm_leadership().await {
-                    self.caught_up_term.store(term, Ordering::Relaxed);
-                    if term == now.term {
-                        return Ok(now.own_id);
+                if let Some(confirmed_term) = self.confirm_leadership().await {
+                    self.caught_up_term.store(confirmed_term, Ordering::Relaxed);
+                    if confirmed_term == view.term {
+                        return Ok(view.own_id);
                     }
                 }
-            } else if let Some(leader) = now.leader
+            } else if let Some(leader) = view.leader
                 && !relayed
             {
                 return Ok(leader);
@@ -419,9 +424,9 @@ impl LeaderForwarder {
 
             // The forwarding node retries with its own view of the leader.
             if relayed || Instant::now() >= give_up {
-                return Err(no_leader_error(&now));
+                return Err(no_leader_error(&view));
             }
-            let _ = tokio::time::timeout(RETRY_DELAY, standing.changed()).await;
+            let _ = tokio::time::timeout(RETRY_DELAY, view_updates.changed()).await;
         }
     }
 
@@ -515,29 +520,28 @@ impl LeaderForwarder {
         let address =
             address.ok_or_else(|| Status::unavailable(format!("node {id} has no address")))?;
 
-        let mut open = self.channels.lock();
+        let mut channels = self.channels.lock();
         // Requests in flight keep using the connections that are dropped here.
-        open.retain(|known| self.connector.is_certificate_stamp_current(&known.stamp));
-        let has_room = |known: &&ForwardingChannel| {
-            let is_there = known.node_id == id && known.address == address;
-            is_there && Arc::strong_count(&known.in_flight) <= REQUESTS_PER_CONNECTION
-        };
-        if let Some(known) = open.iter().find(has_room) {
-            return Ok((known.channel.clone(), Arc::clone(&known.in_flight)));
+        channels.retain(|open| self.connector.is_certificate_stamp_current(&open.stamp));
+        for open in channels.iter() {
+            let is_to_node = open.node_id == id && open.address == address;
+            if is_to_node && Arc::strong_count(&open.in_flight) <= REQUESTS_PER_CONNECTION {
+                return Ok((open.channel.clone(), Arc::clone(&open.in_flight)));
+            }
         }
 
         let stamp = self.connector.current_certificate_stamp();
         let channel = self.connector.channel(id, &address).map_err(Status::unavailable)?;
         let in_flight = Arc::new(());
-        let place = Arc::clone(&in_flight);
-        open.push(ForwardingChannel {
+        let request_guard = Arc::clone(&in_flight);
+        channels.push(ForwardingChannel {
             node_id: id,
             address,
             channel: channel.clone(),
             stamp,
             in_flight,
         });
-        Ok((channel, place))
+        Ok((channel, request_guard))
     }
 }
 

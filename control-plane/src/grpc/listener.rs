@@ -129,19 +129,21 @@ pub(crate) fn accept_connections(
     preface_timeout: Duration,
     stop: CancellationToken,
 ) -> ReceiverStream<io::Result<AcceptedTlsStream>> {
-    let (sender, accepted) = mpsc::channel(QUEUED_CONNECTIONS_MAX);
-    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let room = (files / HANDSHAKE_FD_LIMIT_DIVISOR).min(CONCURRENT_HANDSHAKES_MAX);
-    let mut handshakes = HandshakeLimiter::with_capacity(usize::try_from(room).unwrap_or_default());
+    let (sender, admitted_streams) = mpsc::channel(QUEUED_CONNECTIONS_MAX);
+    let open_files_max = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let handshakes_max =
+        (open_files_max / HANDSHAKE_FD_LIMIT_DIVISOR).min(CONCURRENT_HANDSHAKES_MAX);
+    let mut handshakes =
+        HandshakeLimiter::with_capacity(usize::try_from(handshakes_max).unwrap_or_default());
 
     tokio::spawn(async move {
         loop {
-            let socket = tokio::select! {
-                socket = listener.accept() => socket,
+            let accepted = tokio::select! {
+                accepted = listener.accept() => accepted,
                 () = stop.cancelled() => return,
             };
-            let socket = match socket {
-                Ok(socket) => socket,
+            let (socket, address) = match accepted {
+                Ok(connection) => connection,
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
@@ -149,7 +151,6 @@ pub(crate) fn accept_connections(
                 }
             };
 
-            let (socket, address) = socket;
             let _ = socket.set_nodelay(true);
             let handshake = handshakes.run_handshake(tls.acceptor().accept(socket));
             let sender = sender.clone();
@@ -157,20 +158,26 @@ pub(crate) fn accept_connections(
             let keys = Arc::clone(&tls.connector.keys);
 
             tokio::spawn(async move {
-                match handshake.await {
-                    Some(Ok(stream)) => {
-                        if let Some(stream) =
-                            admit_connection(stream, address, &keys, &strangers, preface_timeout)
-                        {
-                            let _ = sender.send(Ok(stream)).await;
-                        }
+                let Some(handshake_result) = handshake.await else {
+                    tracing::debug!("a TLS handshake took too long");
+                    return;
+                };
+                let stream = match handshake_result {
+                    Ok(stream) => stream,
+                    Err(error) => {
+                        tracing::debug!(%error, "a TLS handshake failed");
+                        return;
                     }
-                    Some(Err(error)) => tracing::debug!(%error, "a TLS handshake failed"),
-                    None => tracing::debug!("a TLS handshake took too long"),
+                };
+
+                let admitted =
+                    admit_connection(stream, address, &keys, &strangers, preface_timeout);
+                if let Some(stream) = admitted {
+                    let _ = sender.send(Ok(stream)).await;
                 }
             });
         }
     });
 
-    ReceiverStream::new(accepted)
+    ReceiverStream::new(admitted_streams)
 }

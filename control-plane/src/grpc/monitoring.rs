@@ -48,12 +48,18 @@ impl MonitoringRpcs {
             records,
             sessions,
         } = finding;
+        let closure = closed.as_ref();
 
         let state = self.0.leader.state();
         let actor = caller.actor_name();
         let now = self.0.leader.log_time();
-        let refusal =
-            closed.is_none().then(|| state.check_may_close_alert(&actor, now, alert).err());
+        let mut why_caller_cannot_close = String::new();
+        if closure.is_none()
+            && let Err(refusal) = state.check_may_close_alert(&actor, now, alert)
+        {
+            why_caller_cannot_close = refusal.to_string();
+        }
+
         v1::Alert {
             number: *number,
             rule: source.rule.clone(),
@@ -69,10 +75,10 @@ impl MonitoringRpcs {
             count: *count,
             records: records.iter().copied().collect(),
             sessions: to_strings(sessions),
-            closed_by: closed.as_ref().map(|it| it.by.to_string()).unwrap_or_default(),
-            closed_at_micros: closed.as_ref().map_or(0, |it| it.at.0),
-            close_reason: closed.as_ref().map(|it| it.reason.clone()).unwrap_or_default(),
-            why_caller_cannot_close: refusal.flatten().map(|it| it.to_string()).unwrap_or_default(),
+            closed_by: closure.map(|closure| closure.by.to_string()).unwrap_or_default(),
+            closed_at_micros: closure.map_or(0, |closure| closure.at.0),
+            close_reason: closure.map(|closure| closure.reason.clone()).unwrap_or_default(),
+            why_caller_cannot_close,
         }
     }
 }
@@ -99,17 +105,16 @@ impl MonitoringService for MonitoringRpcs {
         let caller = auth::caller(&request)?;
         // A retry is recognized by its whole request, so it cannot get digests for other values without a record.
         let v1::DisclosureSearchRequest { values, principal, reason } = request.into_inner();
-        let search = match (principal.as_str(), values.len()) {
-            ("", value_count) => DisclosureSearch::Disclosed { value_count },
-            (principal, 0) => {
-                DisclosureSearch::Exposure { principal: parse_id("principal", principal)? }
-            }
-            _ => {
-                return Err(invalid_argument("search for values or for a principal, not for both"));
-            }
+        let search = if principal.is_empty() {
+            DisclosureSearch::Disclosed { value_count: values.len() }
+        } else if values.is_empty() {
+            let principal = parse_id("principal", &principal)?;
+            DisclosureSearch::Exposure { principal }
+        } else {
+            return Err(invalid_argument("search for values or for a principal, not for both"));
         };
 
-        if values.iter().any(|it| contains_value(&reason, it)) {
+        if values.iter().any(|value| contains_value(&reason, value)) {
             return Err(invalid_argument(
                 "the reason is logged for ever, so it must not contain a searched value",
             ));
@@ -119,21 +124,26 @@ impl MonitoringService for MonitoringRpcs {
 
         let state = self.0.leader.state();
         let keys = self.0.keys.current_key_set();
-        let digest_in = |environment: &writ_model::EnvironmentName| {
+        let mut environments = Vec::new();
+        for environment in state.searchable_environments(caller.id()) {
             let key = DigestKey::new(keys.password_sealer.disclosure_key(environment).expose());
-            let digests =
-                values.iter().map(|it| Some(key.digest(it, &mut String::new())?.to_string()));
-            let digests = digests.collect::<Option<_>>();
-            let digests = digests.ok_or_else(|| {
-                invalid_argument("a value is empty, or has only zeros and punctuation")
-            })?;
-            Ok(v1::EnvironmentDigests { environment: environment.to_string(), digests })
-        };
+            let mut digests = Vec::new();
+            for value in &values {
+                let Some(digest) = key.digest(value, &mut String::new()) else {
+                    return Err(invalid_argument(
+                        "a value is empty, or has only zeros and punctuation",
+                    ));
+                };
+                digests.push(digest.to_string());
+            }
+            environments
+                .push(v1::EnvironmentDigests { environment: environment.to_string(), digests });
+        }
 
-        let environments = state.searchable_environments(caller.id()).map(digest_in);
+        let settings = &*state.log.monitoring.disclosure_index;
         Ok(Response::new(v1::DisclosureSearchReply {
-            environments: environments.collect::<Result<_, Status>>()?,
-            settings: Some((&*state.log.monitoring.disclosure_index).into()),
+            environments,
+            settings: Some(settings.into()),
         }))
     }
 

@@ -24,19 +24,24 @@ pub(super) async fn list(
     let state = admin.leader.state();
     let reviews = &state.log.reviews;
     let sees_all = state.is_member(caller.id(), &READERS);
-    let is_visible =
-        |group| sees_all || state.is_member(caller.id(), &[reviews.settings.reviewer_of(group)]);
 
-    let is_open = |id, item| state.review_status(id, item).is_open();
-    let mut listed: Vec<_> = reviews
-        .items()
-        .filter(|(id, group, item)| (all || is_open(id, item)) && is_visible(group))
-        .collect();
+    let mut listed = Vec::new();
+    let mut lists_open_item = false;
+    for (id, group, item) in reviews.items() {
+        let is_open = state.review_status(id, item).is_open();
+        if !all && !is_open {
+            continue;
+        }
+        if sees_all || state.is_member(caller.id(), &[reviews.settings.reviewer_of(group)]) {
+            listed.push((id, group, item));
+            lists_open_item |= is_open;
+        }
+    }
     listed.sort_by_key(|(id, group, _)| (*group, *id));
 
-    let needs_usage = with_usage && listed.iter().any(|(id, _, item)| is_open(id, item));
+    let needs_usage = with_usage && lists_open_item;
     let examination = if needs_usage { admin.reviews.examine().await } else { None };
-    let usage_problem = match examination.as_ref().map(|it| &it.usage) {
+    let usage_problem = match examination.as_ref().map(|examination| &examination.usage) {
         Some(Err(problem)) => problem.clone(),
         None if needs_usage => "Writ is still replaying the members' statements".to_owned(),
         Some(Ok(_)) | None => String::new(),
@@ -48,17 +53,19 @@ pub(super) async fn list(
         examination: examination.as_deref(),
         members: BTreeMap::new(),
     };
+    let mut items = Vec::new();
+    for (id, group, item) in listed {
+        items.push(writer.write_item(id, group, item));
+    }
+
     let (latest_review, started_at) = reviews.latest.unwrap_or_default();
     v1::ListReviewsReply {
-        items: listed
-            .into_iter()
-            .map(|(id, group, item)| writer.write_item(id, group, item))
-            .collect(),
+        items,
         settings: sees_all.then(|| settings_to_proto(&reviews.settings)),
         latest_review,
         started_at_micros: started_at.0,
-        next_review_at_micros: admin.reviews.next_start(&state).map_or(0, |it| it.0),
-        examined_at_micros: examination.as_ref().map_or(0, |it| it.at.0),
+        next_review_at_micros: admin.reviews.next_start(&state).map_or(0, |start| start.0),
+        examined_at_micros: examination.as_ref().map_or(0, |examination| examination.at.0),
         usage_problem,
     }
 }
@@ -98,15 +105,20 @@ impl<'a> ItemWriter<'a> {
         let (caller, at) = self.caller;
         let decision = item.decision.as_ref();
         let status = state.review_status(id, item);
-        let refusal =
-            state.check_may_review(&ActorName::Principal(caller.clone()), at, id, group).err();
 
-        let found = if status.is_open() {
-            self.examination.and_then(|it| it.find(id, group))
-        } else {
-            None
+        let reviewer = ActorName::Principal(caller.clone());
+        let refusal = state.check_may_review(&reviewer, at, id, group).err();
+        let is_in_callers_inbox =
+            status == ItemStatus::Waiting && refusal.is_none() && self.is_for_caller(id, group);
+
+        let finding = match self.examination {
+            Some(examination) if status.is_open() => examination.find(id, group),
+            _ => None,
         };
-        let usage = found.map(|it| it.usage).or_else(|| decision?.usage);
+        let usage = match finding {
+            Some(finding) => Some(finding.usage),
+            None => decision.and_then(|decision| decision.usage),
+        };
         let provider = state.provider_of_membership(id, group);
 
         v1::ReviewItem {
@@ -115,19 +127,19 @@ impl<'a> ItemWriter<'a> {
             review: item.review,
             due_at_micros: item.due_at.0,
             status: status.as_str().to_owned(),
-            need: usage.map_or("", |it| it.need.as_str()).to_owned(),
-            need_at_micros: usage.map_or(0, |it| it.at.0),
-            need_reason: found.map(|it| it.reason.clone()).unwrap_or_default(),
+            need: usage.map_or("", |usage| usage.need.as_str()).to_owned(),
+            need_at_micros: usage.map_or(0, |usage| usage.at.0),
+            need_reason: finding.map(|finding| finding.reason.clone()).unwrap_or_default(),
             reviewer_group: state.log.reviews.settings.reviewer_of(group).to_owned(),
             provider: provider.map(|(name, _)| name.to_string()).unwrap_or_default(),
-            provider_group: provider.map_or("", |(_, name)| name).to_owned(),
-            decided_by: decision.map(|it| it.by.to_string()).unwrap_or_default(),
-            decided_at_micros: decision.map_or(0, |it| it.at.0),
-            note: decision.map(|it| it.note.clone()).unwrap_or_default(),
-            is_in_callers_inbox: status == ItemStatus::Waiting
-                && refusal.is_none()
-                && self.is_for_caller(id, group),
-            why_caller_cannot_decide: refusal.map(|it| it.to_string()).unwrap_or_default(),
+            provider_group: provider.map_or("", |(_, group_name)| group_name).to_owned(),
+            decided_by: decision.map(|decision| decision.by.to_string()).unwrap_or_default(),
+            decided_at_micros: decision.map_or(0, |decision| decision.at.0),
+            note: decision.map(|decision| decision.note.clone()).unwrap_or_default(),
+            is_in_callers_inbox,
+            why_caller_cannot_decide: refusal
+                .map(|refusal| refusal.to_string())
+                .unwrap_or_default(),
         }
     }
 }

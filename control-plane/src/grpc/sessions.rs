@@ -74,25 +74,23 @@ fn merge_edge_replies(
     sight: &SessionVisibility,
 ) -> v1::EdgeSessions {
     let EdgeReplies { answers, problem } = replies;
-    let mut all = v1::EdgeSessions { edge: edge.to_string(), problem, ..Default::default() };
+    let mut merged = v1::EdgeSessions { edge: edge.to_string(), problem, ..Default::default() };
 
     for answer in answers {
-        if let FromEdge::LiveSessions(v1::LiveSessions {
-            number: _,
-            sessions,
-            omitted_sessions: left_off,
-        }) = answer
-        {
-            let seen = |s: &v1::LiveSession| {
-                sight.sees_all || sight.owned_databases_at_edge(state, edge).contains(&s.database)
-            };
-            let seen = |s: &v1::LiveSession| seen(s) && can_edge_have_session(state, edge, s);
-            all.sessions.extend(sessions.into_iter().filter(seen));
-            all.omitted_sessions = all.omitted_sessions.saturating_add(left_off);
+        let FromEdge::LiveSessions(reply) = answer else { continue };
+        let v1::LiveSessions { number: _, sessions, omitted_sessions } = reply;
+
+        for session in sessions {
+            let is_visible = sight.sees_all
+                || sight.owned_databases_at_edge(state, edge).contains(&session.database);
+            if is_visible && can_edge_have_session(state, edge, &session) {
+                merged.sessions.push(session);
+            }
         }
+        merged.omitted_sessions = merged.omitted_sessions.saturating_add(omitted_sessions);
     }
 
-    all
+    merged
 }
 
 impl AdminHandler {
@@ -142,23 +140,24 @@ impl AdminHandler {
     ) -> Result<v1::KillSessionReply, Status> {
         let v1::KillSessionRequest { session, reason } = request;
         let state = self.leader.state();
-        let sight = session_visibility(&state, caller.id());
-        let of_edges =
-            self.query_live_sessions(&edges_to_query(&state, "")?, &session, &sight).await;
-        let claims = of_edges.iter().filter_map(|of| Some((&of.edge, of.sessions.first()?)));
+        let visibility = session_visibility(&state, caller.id());
+        let edges = edges_to_query(&state, "")?;
+        let replies = self.query_live_sessions(&edges, &session, &visibility).await;
 
         // A session is on one edge only. If two edges claim it, one is lying, so it is killed on
         // both.
-        let mut ended = Err(session_not_found(&session, &of_edges));
-        for (number, (edge, live)) in claims.enumerate() {
-            let at_edge = self
-                .kill_session_at_edge(caller, &session, &reason, edge.clone(), live.clone())
+        let mut outcome = None;
+        for reply in &replies {
+            let Some(live) = reply.sessions.first() else { continue };
+            let result = self
+                .kill_session_at_edge(caller, &session, &reason, reply.edge.clone(), live.clone())
                 .await;
-            if number == 0 || at_edge.is_err() {
-                ended = at_edge;
+            if outcome.is_none() || result.is_err() {
+                outcome = Some(result);
             }
         }
-        ended
+
+        outcome.unwrap_or_else(|| Err(session_not_found(&session, &replies)))
     }
 
     async fn kill_session_at_edge(
@@ -176,7 +175,7 @@ impl AdminHandler {
             database: parse_id("database", &live.database)?,
         };
 
-        let at = target.edge.clone();
+        let edge_id = target.edge.clone();
         let command =
             Command::Fleet(fleet::FleetCommand::KillSession { target, reason: reason.to_owned() });
         let outcome =
@@ -184,28 +183,30 @@ impl AdminHandler {
         let event = outcome.last.0;
 
         let ended_by = caller.id().to_string();
-        let order = |number| {
+        let make_order = |number| {
             let session = session.to_owned();
             let ended_by = ended_by.clone();
             let reason = reason.to_owned();
             ToEdge::EndSession(v1::EndSession { number, session, ended_by, reason, event })
         };
-        let replies = self.connections.query_edge(&at, order).await;
+        let replies = self.connections.query_edge(&edge_id, make_order).await;
 
-        let ended = |answer: &FromEdge| {
+        let is_killed = replies.answers.iter().any(|answer| {
             matches!(answer, FromEdge::SessionEnded(v1::SessionEnded { found: true, .. }))
-        };
-        if replies.answers.iter().any(ended) {
+        });
+        if is_killed {
             return Ok(v1::KillSessionReply { edge, session: Some(live), event });
         }
-        Err(Status::aborted(if replies.problem.is_empty() {
+
+        let problem = &replies.problem;
+        let message = if problem.is_empty() {
             format!("session {session} ended on its own before it could be killed (event {event})")
         } else {
             format!(
-                "the kill of session {session} was recorded as event {event}, but {edge} {}; check with `writ edges top` and try again",
-                replies.problem
+                "the kill of session {session} was recorded as event {event}, but {edge} {problem}; check with `writ edges top` and try again"
             )
-        }))
+        };
+        Err(Status::aborted(message))
     }
 }
 

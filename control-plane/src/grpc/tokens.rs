@@ -52,7 +52,7 @@ impl AdminHandler {
         request: &v1::IssueTokenRequest,
     ) -> Result<v1::IssueTokenReply, Status> {
         let v1::IssueTokenRequest { principal, valid_ms, audience } = request;
-        let state = self.leader.state();
+        let mut state = self.leader.state();
         let target: PrincipalId = if principal.is_empty() {
             caller.id().clone()
         } else {
@@ -60,44 +60,49 @@ impl AdminHandler {
         };
 
         let audience = parse_audience(&state, audience)?;
-        let own = target == *caller.id();
-        if own {
+        let is_for_caller = target == *caller.id();
+        if is_for_caller {
             check_token_exchange(caller, &audience)?;
         }
 
         let now = self.leader.now();
         // C6: only a token issued to a service may outlive its issuer's session.
-        let lasting = !own && target.kind() == PrincipalKind::Service;
-        let end = if lasting { now.plus(TOKEN_LIFETIME_MAX) } else { caller.token_expires_at() };
+        let may_outlive_caller = !is_for_caller && target.kind() == PrincipalKind::Service;
+        let latest_expiry = if may_outlive_caller {
+            now.plus(TOKEN_LIFETIME_MAX)
+        } else {
+            caller.token_expires_at()
+        };
         let expires_at = match *valid_ms {
-            0 => now.plus(self.token_valid).min(end),
+            0 => now.plus(self.token_valid).min(latest_expiry),
             valid_ms => now.plus(DurationMs(valid_ms)),
         };
-        if expires_at > end {
-            let minutes = end.since(now).0 / 60_000;
+        if expires_at > latest_expiry {
+            let minutes = latest_expiry.since(now).0 / 60_000;
             return Err(invalid_argument(format!(
                 "this token can last {minutes} minutes at most; request a shorter lifetime, or run `writ login` for a new session first"
             )));
         }
 
-        let issued = IssuedToken {
+        let mut issued = IssuedToken {
             id: self.ids.new_id("tok", now),
             principal: target,
             audience: audience.to_string(),
             expires_at,
             delegation: None,
         };
-        let (issued, state) =
-            if own { (issued, state) } else { self.record_token(caller, issued).await? };
+        if !is_for_caller {
+            (issued, state) = self.record_token(caller, issued).await?;
+        }
 
         let IssuedToken { id: token_id, principal: target, audience, expires_at, .. } = issued;
         let audience: Audience = audience.parse().map_err(invalid_argument)?;
         let actor = state
             .resolve_actor_chain(&target)
             .map_err(|e| Status::failed_precondition(e.to_string()))?;
-        let by = (!own).then(|| caller.actor());
-        let mut claims = TokenClaims::new(&actor, by, audience, now, expires_at, token_id);
-        if own && let Some(authentication) = caller.authentication_facts() {
+        let issuer = if is_for_caller { None } else { Some(caller.actor()) };
+        let mut claims = TokenClaims::new(&actor, issuer, audience, now, expires_at, token_id);
+        if is_for_caller && let Some(authentication) = caller.authentication_facts() {
             // The shared id lets one revocation end everything that a federated login opened.
             caller.token_id().clone_into(&mut claims.jti);
             claims.authentication = Some(authentication.clone());

@@ -90,23 +90,22 @@ pub(crate) fn stream_waiter_status(
 ) -> WatchStream<v1::Approval> {
     let (sender, stream) = mpsc::channel(QUEUED_MESSAGES_MAX);
     tokio::spawn(async move {
-        let mut sent: Option<(ApprovalId, ApprovalStatus, usize)> = None;
+        let mut sent_progress: Option<(ApprovalId, ApprovalStatus, usize)> = None;
         loop {
-            let now = Arc::clone(&state.borrow_and_update());
-            let Some((approval, seat)) = now.find_waiter(&place.edge, &place.key, Some(&place.id))
-            else {
-                return;
-            };
+            let current = Arc::clone(&state.borrow_and_update());
+            let found = current.find_waiter(&place.edge, &place.key, Some(&place.id));
+            let Some((approval, waiter)) = found else { return };
 
-            let mark = (approval.id.clone(), seat.status, count_votes_and_confirmations(approval));
-            if sent.as_ref() != Some(&mark) {
-                if sender.send(Ok(session_approval_to_proto(approval, seat))).await.is_err()
-                    || seat.status.is_final()
-                {
+            let vote_count = count_votes_and_confirmations(approval);
+            let progress = (approval.id.clone(), waiter.status, vote_count);
+            if sent_progress.as_ref() != Some(&progress) {
+                let update = session_approval_to_proto(approval, waiter);
+                let is_sent = sender.send(Ok(update)).await.is_ok();
+                if !is_sent || waiter.status.is_final() {
                     return;
                 }
                 place.id = approval.id.clone();
-                sent = Some(mark);
+                sent_progress = Some(progress);
             }
 
             if !wait_for_change(&mut state, &sender, None, &stop).await {
@@ -127,36 +126,41 @@ pub(crate) fn stream_approvals(
 ) -> WatchStream<v1::Approval> {
     let (sender, stream) = mpsc::channel(QUEUED_MESSAGES_MAX);
     tokio::spawn(async move {
-        let mut seen: BTreeMap<ApprovalId, (ApprovalStatus, usize, u32)> = BTreeMap::new();
-        let mut first = true;
+        let mut last_progress: BTreeMap<ApprovalId, (ApprovalStatus, usize, u32)> = BTreeMap::new();
+        let mut is_first_pass = true;
         loop {
-            let now = Arc::clone(&state.borrow_and_update());
-            if let Err(gone) = (right.check)(&now) {
-                let _ = sender.send(Err(gone)).await;
+            let current = Arc::clone(&state.borrow_and_update());
+            if let Err(refusal) = (right.check)(&current) {
+                let _ = sender.send(Err(refusal)).await;
                 return;
             }
 
-            let mut news = Vec::new();
-            for approval in now.approvals.values().filter(|a| visible(&now, a)) {
-                let waiting = approval.waiters.count_with_status(ApprovalStatus::Pending);
+            let mut updates = Vec::new();
+            for approval in
+                current.approvals.values().filter(|approval| visible(&current, approval))
+            {
+                let waiting_count = approval.waiters.count_with_status(ApprovalStatus::Pending);
                 // When many sessions join, report each doubling of their number rather than each
                 // session.
-                let many = waiting.checked_ilog2().unwrap_or_default();
-                let mark = (approval.status, count_votes_and_confirmations(approval), many);
-                let known = seen.insert(approval.id.clone(), mark) == Some(mark);
-                if !known && (!first || approval.status == ApprovalStatus::Pending) {
-                    news.push(approval_to_proto(approval));
+                let doublings = waiting_count.checked_ilog2().unwrap_or_default();
+                let progress =
+                    (approval.status, count_votes_and_confirmations(approval), doublings);
+
+                let previous_progress = last_progress.insert(approval.id.clone(), progress);
+                let is_wanted = !is_first_pass || approval.status == ApprovalStatus::Pending;
+                if is_wanted && previous_progress != Some(progress) {
+                    updates.push(approval_to_proto(approval));
                 }
             }
 
-            for approval in news {
-                if sender.send(Ok(approval)).await.is_err() {
+            for update in updates {
+                if sender.send(Ok(update)).await.is_err() {
                     return;
                 }
             }
 
-            seen.retain(|id, _| now.approvals.contains_key(id));
-            first = false;
+            last_progress.retain(|id, _| current.approvals.contains_key(id));
+            is_first_pass = false;
             if !wait_for_change(&mut state, &sender, Some(right.expires_at), &stop).await {
                 return;
             }
@@ -181,19 +185,19 @@ pub(crate) struct EventStreamParams {
 
 /// Streams the event log for as long as the reader is authorized.
 pub(crate) fn stream_events(
-    EventStreamParams { store, from, follow, reader, permit: reading }: EventStreamParams,
+    EventStreamParams { store, from, follow, reader, permit }: EventStreamParams,
     mut state: watch::Receiver<Arc<ControlState>>,
     right: StreamAuthorization,
     stop: CancellationToken,
 ) -> WatchStream<v1::Event> {
     let (sender, stream) = mpsc::channel(QUEUED_EVENTS_MAX);
     tokio::spawn(async move {
-        let _reading = reading;
+        let _permit = permit;
         let mut next = EventSeq(from.0.max(1));
         loop {
-            let now = Arc::clone(&state.borrow_and_update());
-            if let Err(gone) = (right.check)(&now) {
-                let _ = sender.send(Err(gone)).await;
+            let current = Arc::clone(&state.borrow_and_update());
+            if let Err(refusal) = (right.check)(&current) {
+                let _ = sender.send(Err(refusal)).await;
                 return;
             }
 
@@ -205,12 +209,12 @@ pub(crate) fn stream_events(
                 }
             };
             // Later events must be authorized against a later state.
-            page.retain(|envelope| envelope.seq <= now.last);
+            page.retain(|envelope| envelope.seq <= current.last);
 
-            let administers = now.is_member(&reader, &[GROUP_ADMINS]);
+            let is_admin = current.is_member(&reader, &[GROUP_ADMINS]);
             for envelope in &page {
                 let mut event = event_to_proto(envelope);
-                if !administers {
+                if !is_admin {
                     event.payload_json = visibility::redacted_event_payload(envelope);
                 }
                 if sender.send(Ok(event)).await.is_err() {
@@ -219,10 +223,13 @@ pub(crate) fn stream_events(
                 next = EventSeq(envelope.seq.0.saturating_add(1));
             }
 
-            if page.is_empty()
-                && (!follow
-                    || !wait_for_change(&mut state, &sender, Some(right.expires_at), &stop).await)
-            {
+            if !page.is_empty() {
+                continue;
+            }
+            if !follow {
+                return;
+            }
+            if !wait_for_change(&mut state, &sender, Some(right.expires_at), &stop).await {
                 return;
             }
         }
@@ -239,21 +246,26 @@ pub(crate) fn stream_stored_events(
 ) -> WatchStream<v1::StoredEvents> {
     let (sender, stream) = mpsc::channel(1);
     tokio::spawn(async move {
-        let mut sent = EventSeq(0);
-        while sent < end {
-            let page = store.read_raw_events(sent, end, EVENT_BATCH_BYTES_MAX);
-            let page = page.map_err(|error| Status::internal(error.to_string()));
-            let page = page.map(|events| v1::StoredEvents { events, end: end.0 });
-            sent.0 += page.as_ref().map_or(0, |page| page.events.len() as u64);
-            let is_last = page.as_ref().map_or(true, |page| page.events.is_empty());
+        let mut last_sent = EventSeq(0);
+        while last_sent < end {
+            let mut event_count = 0;
+            let page = match store.read_raw_events(last_sent, end, EVENT_BATCH_BYTES_MAX) {
+                Ok(events) => {
+                    event_count = events.len() as u64;
+                    Ok(v1::StoredEvents { events, end: end.0 })
+                }
+                Err(error) => Err(Status::internal(error.to_string())),
+            };
 
             let is_sent = tokio::select! {
                 sent = sender.send(page) => sent.is_ok(),
                 () = stop.cancelled() => false,
             };
-            if is_last || !is_sent {
+            // An error or an empty page ends the stream.
+            if event_count == 0 || !is_sent {
                 return;
             }
+            last_sent.0 += event_count;
         }
     });
 

@@ -131,37 +131,40 @@ fn decide_one(
     waiting: &QueuedCommand,
     known_to_all: &PeerFeatureLevel,
 ) -> Result<(CommandOutcome, Vec<EventEnvelope>, Arc<ControlState>), SubmitError> {
-    let unknown = || Err("the policies were not compiled".to_owned());
-    let check = |_: &[PolicyFile]| waiting.policy_check.clone().unwrap_or_else(unknown);
-    let events = decide(head, &waiting.submission, &check)?;
-    let sealed = match events.is_empty() {
-        true => Vec::new(),
-        false => chain_events(head, &waiting.submission, events.clone())?,
+    let submission = &waiting.submission;
+    let check_policies = |_: &[PolicyFile]| match &waiting.policy_check {
+        Some(result) => result.clone(),
+        None => Err("the policies were not compiled".to_owned()),
+    };
+    let events = decide(head, submission, &check_policies)?;
+    let envelopes = if events.is_empty() {
+        Vec::new()
+    } else {
+        chain_events(head, submission, events.clone())?
     };
 
-    if let Some(Event::LevelRaised { level, .. }) = sealed.first().map(|first| &first.event) {
-        known_to_all.check_level_raise(*level, &waiting.submission.command)?;
+    if let Some(first) = envelopes.first()
+        && let Event::LevelRaised { level, .. } = &first.event
+    {
+        known_to_all.check_level_raise(*level, &submission.command)?;
     }
 
     // Apply to a copy that shares all unchanged data, so that an error leaves no partial command
     // behind.
     let mut next = Arc::clone(head);
-    if !sealed.is_empty() {
-        let next = Arc::make_mut(&mut next);
-        sealed.iter().try_for_each(|envelope| next.apply(envelope))?;
+    for envelope in &envelopes {
+        Arc::make_mut(&mut next).apply(envelope)?;
     }
 
-    let awaited_approval = match &waiting.submission.command {
-        Command::Approvals(ApprovalCommand::RequestChange { change, .. }) => next
-            .find_pending_config_change(change.digest, waiting.submission.at)
-            .map(|it| it.id.clone()),
+    let awaited_approval = match &submission.command {
+        Command::Approvals(ApprovalCommand::RequestChange { change, .. }) => {
+            let pending = next.find_pending_config_change(change.digest, submission.at);
+            pending.map(|approval| approval.id.clone())
+        }
         _ => None,
     };
-    Ok((
-        CommandOutcome { events, last: next.last, epoch: next.epoch, awaited_approval },
-        sealed,
-        next,
-    ))
+    let outcome = CommandOutcome { events, last: next.last, epoch: next.epoch, awaited_approval };
+    Ok((outcome, envelopes, next))
 }
 
 /// C6: checks that the sender of a retried request is still authorized. A change made by the
@@ -193,46 +196,51 @@ fn decide_batch(
     let mut decided =
         DecidedBatch { batch, head: state, commands: Vec::new(), independent_count: 0 };
 
-    let mut bytes = 0;
-    while bytes < BATCH_BYTES_MAX
-        && let Some(mut next) = waiting.pop_front()
-    {
-        next.submission.at = clock.time(decided.head.log.at);
-        let is_keyed = next.dedup_key.as_deref().and_then(split_dedup_key).is_some();
-        if decided.batch.events.is_empty()
-            && !is_keyed
-            && decided.independent_count == decided.commands.len()
-        {
+    let mut batch_bytes = 0;
+    while batch_bytes < BATCH_BYTES_MAX {
+        let Some(mut queued) = waiting.pop_front() else { break };
+        queued.submission.at = clock.time(decided.head.log.at);
+
+        let is_keyed = queued.dedup_key.as_deref().and_then(split_dedup_key).is_some();
+        let are_all_independent = decided.independent_count == decided.commands.len();
+        if decided.batch.events.is_empty() && !is_keyed && are_all_independent {
             decided.independent_count += 1;
         }
 
-        let request = next.dedup_key.clone();
-        if let Some(known) =
-            request.as_ref().and_then(|request| decided.previous_result(request, remembered))
+        let dedup_key = queued.dedup_key.clone();
+        if let Some(key) = &dedup_key
+            && let Some(previous) = decided.previous_result(key, remembered)
         {
-            let answer = reauthorize_retry(&decided.head, &next, &known).and(known);
-            decided.commands.push((next, answer));
+            let answer = reauthorize_retry(&decided.head, &queued, &previous).and(previous);
+            decided.commands.push((queued, answer));
             continue;
         }
 
-        let answer =
-            decide_one(&decided.head, &next, known_to_all).map(|(outcome, events, head)| {
-                bytes += events.iter().map(|event| event.stored_json().len()).sum::<usize>();
-                // A client may retry much later, when a command that changed nothing would change something.
-                let request =
-                    request.filter(|it| !events.is_empty() || split_dedup_key(it).is_some());
-                decided.batch.dedup_entries.extend(request.map(|request| DedupEntry {
-                    request,
-                    events: outcome.events.len(),
-                    last: outcome.last,
-                    epoch: outcome.epoch,
-                    approval: outcome.awaited_approval.clone(),
-                }));
-                decided.batch.events.extend(events);
-                decided.head = head;
-                outcome
+        let (outcome, events, head) = match decide_one(&decided.head, &queued, known_to_all) {
+            Ok(decision) => decision,
+            Err(error) => {
+                decided.commands.push((queued, Err(error)));
+                continue;
+            }
+        };
+
+        // A client may retry much later, when a command that changed nothing would change something.
+        if let Some(request) = dedup_key
+            && (!events.is_empty() || is_keyed)
+        {
+            decided.batch.dedup_entries.push(DedupEntry {
+                request,
+                events: outcome.events.len(),
+                last: outcome.last,
+                epoch: outcome.epoch,
+                approval: outcome.awaited_approval.clone(),
             });
-        decided.commands.push((next, answer));
+        }
+
+        batch_bytes += events.iter().map(|event| event.stored_json().len()).sum::<usize>();
+        decided.batch.events.extend(events);
+        decided.head = head;
+        decided.commands.push((queued, Ok(outcome)));
     }
 
     decided
@@ -245,43 +253,49 @@ impl BatchWriter {
         let mut attempts = 0;
         loop {
             if waiting.is_empty() {
-                let mut new = Vec::new();
-                if queue.recv_many(&mut new, BATCH_COMMANDS_MAX).await == 0 {
+                let mut received = Vec::new();
+                let received_count = queue.recv_many(&mut received, BATCH_COMMANDS_MAX).await;
+                if received_count == 0 {
                     return;
                 }
-                waiting.extend(new);
+                waiting.extend(received);
             }
 
             let state = Arc::clone(&self.state.borrow());
             let clock = Arc::clone(&self.clock);
             let remembered = self.outcomes.clone();
-            let known_to_all = self.peer_level.clone();
+            let peer_level = self.peer_level.clone();
             let is_quick =
                 waiting.len() == 1 && waiting.iter().all(QueuedCommand::can_decide_inline);
-            let work = move || {
-                (decide_batch(state, &clock, &remembered, &known_to_all, &mut waiting), waiting)
+            let decide_next_batch = move || {
+                let decided = decide_batch(state, &clock, &remembered, &peer_level, &mut waiting);
+                (decided, waiting)
             };
 
             // Deciding on a hundred thousand columns is slow, and Raft needs the runtime's threads.
-            let done = match is_quick {
-                true => catch_unwind(AssertUnwindSafe(work)).ok(),
-                false => tokio::task::spawn_blocking(work).await.ok(),
+            let result = if is_quick {
+                catch_unwind(AssertUnwindSafe(decide_next_batch)).ok()
+            } else {
+                tokio::task::spawn_blocking(decide_next_batch).await.ok()
             };
-            let Some((decided, left)) = done else {
+            let Some((decided, undecided)) = result else {
                 tracing::error!(
                     "deciding a batch of commands panicked; their senders are told that the outcome is unknown"
                 );
                 waiting = VecDeque::new();
                 continue;
             };
-            waiting = left;
+            waiting = undecided;
 
-            let Some(again) = self.commit_and_reply(decided, attempts == ATTEMPTS_MAX).await else {
+            let is_last_attempt = attempts == ATTEMPTS_MAX;
+            let Some(superseded) = self.commit_and_reply(decided, is_last_attempt).await else {
                 attempts = 0;
                 continue;
             };
             attempts += 1;
-            again.into_iter().rev().for_each(|command| waiting.push_front(command));
+            for command in superseded.into_iter().rev() {
+                waiting.push_front(command);
+            }
         }
     }
 
@@ -293,18 +307,17 @@ impl BatchWriter {
         is_last: bool,
     ) -> Option<Vec<QueuedCommand>> {
         let DecidedBatch { batch, head, commands, independent_count } = decided;
-        let written = match batch.events.is_empty() && batch.dedup_entries.is_empty() {
-            true => Ok(ApplyOutcome::Done),
-            false => {
-                self.prepared.put(head);
-                self.propose(batch).await
-            }
+        let written = if batch.events.is_empty() && batch.dedup_entries.is_empty() {
+            Ok(ApplyOutcome::Done)
+        } else {
+            self.prepared.put(head);
+            self.propose(batch).await
         };
 
         let failure = match written {
             Ok(ApplyOutcome::Done) => None,
             Ok(ApplyOutcome::Superseded) if !is_last => {
-                return Some(commands.into_iter().map(|(waiting, _)| waiting).collect());
+                return Some(commands.into_iter().map(|(queued, _)| queued).collect());
             }
             Ok(ApplyOutcome::Superseded) => Some(SubmitError::Unavailable(
                 "the command was repeatedly superseded by concurrent commands".to_owned(),
@@ -312,15 +325,14 @@ impl BatchWriter {
             Err(error) => Some(error),
         };
 
-        for (number, (waiting, answer)) in commands.into_iter().enumerate() {
-            let stands =
-                number < independent_count && answer.as_ref().map_or(true, |o| o.events.is_empty());
-            let answer = match &failure {
-                Some(error) if !stands => Err(error.clone()),
-                _ => answer,
-            };
+        for (index, (queued, mut answer)) in commands.into_iter().enumerate() {
+            let has_events = answer.as_ref().is_ok_and(|outcome| !outcome.events.is_empty());
+            let depends_on_commit = index >= independent_count || has_events;
+            if depends_on_commit && let Some(error) = &failure {
+                answer = Err(error.clone());
+            }
             // The caller may have disconnected.
-            let _ = waiting.reply.send(answer);
+            let _ = queued.reply.send(answer);
         }
         None
     }

@@ -261,26 +261,29 @@ impl LeaderHandle {
         actor: ActorName,
         command: Command,
     ) -> Result<CommandOutcome, SubmitError> {
-        let key = |dedup_key: &RequestId| {
-            command.can_reuse_result_on_retry().then(|| dedup_key.next_dedup_key(&actor))
+        let dedup_key = if command.can_reuse_result_on_retry() {
+            REQUEST.try_with(|request_id| request_id.next_dedup_key(&actor)).ok()
+        } else {
+            None
         };
-        let dedup_key = REQUEST.try_with(key).ok().flatten();
         let submission = Submission { actor, at: self.log_time(), command };
         let policy_check = self.compile_policies(&submission).await?;
 
-        let (reply, answered) = oneshot::channel();
-        let waiting = QueuedCommand { submission, policy_check, dedup_key, reply };
-        self.queue.try_send(waiting).map_err(|refused| {
-            SubmitError::Unavailable(match refused {
+        let (reply, reply_receiver) = oneshot::channel();
+        let queued = QueuedCommand { submission, policy_check, dedup_key, reply };
+        if let Err(error) = self.queue.try_send(queued) {
+            let reason = match error {
                 TrySendError::Full(_) => format!("{QUEUED_COMMANDS_MAX} commands are waiting"),
                 TrySendError::Closed(_) => "it is stopping".to_owned(),
-            })
-        })?;
+            };
+            return Err(SubmitError::Unavailable(reason));
+        }
 
-        let ended = || {
-            SubmitError::Unknown("an internal error occurred while deciding the command".to_owned())
+        let Ok(answer) = reply_receiver.await else {
+            let reason = "an internal error occurred while deciding the command";
+            return Err(SubmitError::Unknown(reason.to_owned()));
         };
-        let outcome = answered.await.unwrap_or_else(|_| Err(ended()))?;
+        let outcome = answer?;
         if !outcome.events.is_empty() {
             let _ = REQUEST.try_with(RequestId::mark_events_committed);
         }

@@ -23,23 +23,24 @@ pub(crate) async fn wait_for_duplicate_node(
     nodes: &PeerConnector,
     process: &[u8],
 ) -> String {
-    let mut standing = leader.cluster_view();
+    let mut view_updates = leader.cluster_view();
     let id = nodes.identity.id;
 
     loop {
-        let now = standing.borrow_and_update().clone();
-        let address = if now.is_single_node() { None } else { now.nodes.get(&id) };
+        let view = view_updates.borrow_and_update().clone();
+        let address = if view.is_single_node() { None } else { view.nodes.get(&id) };
         let Some(channel) = address.and_then(|address| nodes.channel(id, address).ok()) else {
-            let _ = standing.changed().await;
+            let _ = view_updates.changed().await;
             continue;
         };
 
         // Until this node's registered address changes.
-        while standing.borrow().nodes.get(&id) == address {
+        while view_updates.borrow().nodes.get(&id) == address {
             let request = v1::ProbeRequest { call: Some(nodes.call_header(id)) };
             let mut client = ReplicationServiceClient::new(channel.clone());
-            let reply = tokio::time::timeout(PROBE_TIMEOUT, client.probe(request)).await;
-            if let Ok(Ok(reply)) = reply
+            let timely_result = tokio::time::timeout(PROBE_TIMEOUT, client.probe(request)).await;
+            if let Ok(probe_result) = timely_result
+                && let Ok(reply) = probe_result
                 && reply.get_ref().process != process
             {
                 return address.cloned().unwrap_or_default();

@@ -27,8 +27,8 @@ pub(super) async fn watch_edges(leader: &LeaderHandle, fleet: &FleetTracker) {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let state = leader.state();
         let now = leader.now();
-        let known = &state.log.notifications;
-        if known.channels.is_empty() {
+        let notifications = &state.log.notifications;
+        if notifications.channels.is_empty() {
             continue;
         }
 
@@ -38,25 +38,26 @@ pub(super) async fn watch_edges(leader: &LeaderHandle, fleet: &FleetTracker) {
         let mut commands = Vec::new();
         for (name, node) in state.nodes.iter().filter(|(_, node)| node.kind == NodeKind::Edge) {
             let edge = name.clone();
-            let (last_seen, gap) = fleet.last_report_and_audit_gap_times(name);
-            let is_overdue = now.since(*expected_since.entry(edge.clone()).or_insert(now))
-                > EDGE_SILENCE_TIMEOUT;
+            let (last_seen, last_gap) = fleet.last_report_and_audit_gap_times(name);
+            let first_expected_at = *expected_since.entry(edge.clone()).or_insert(now);
+            let is_overdue = now.since(first_expected_at) > EDGE_SILENCE_TIMEOUT;
             let is_reporting = last_seen.is_some_and(|at| now.since(at) <= EDGE_SILENCE_TIMEOUT);
 
-            if let Some(at) = gap.filter(|at| known.gaps.get(name) != Some(at))
+            if let Some(at) = last_gap
+                && notifications.gaps.get(name) != Some(&at)
                 && !gap_alerts.contains_key(name)
             {
                 gap_alerts.insert(edge.clone(), now);
                 commands.push(NotificationCommand::ReportGap { edge: edge.clone(), at });
             }
 
-            match known.silent_edges.contains(name) {
-                true if is_reporting => commands.push(NotificationCommand::ReportRecovery { edge }),
-                // A drained edge is expected to stop.
-                false if is_overdue && !is_reporting && node.drain.is_none() => {
-                    commands.push(NotificationCommand::ReportSilence { edge });
-                }
-                _ => {}
+            let was_silent = notifications.silent_edges.contains(name);
+            // A drained edge is expected to stop.
+            let is_silent = is_overdue && !is_reporting && node.drain.is_none();
+            if was_silent && is_reporting {
+                commands.push(NotificationCommand::ReportRecovery { edge });
+            } else if !was_silent && is_silent {
+                commands.push(NotificationCommand::ReportSilence { edge });
             }
         }
 

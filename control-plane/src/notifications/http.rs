@@ -42,22 +42,17 @@ pub(super) async fn post(
     body: String,
     now: Timestamp,
 ) -> Result<Response, DeliveryError> {
-    let request =
-        client_for(&url, allow_private).await?.post(url).header(CONTENT_TYPE, "application/json");
-    let request =
-        headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
-    let response = request
-        .body(body)
-        .timeout(RESPONSE_TIMEOUT)
-        .send()
-        .await
-        .map_err(http_client::describe_error)?;
+    let client = client_for(&url, allow_private).await?;
+    let mut request = client.post(url).header(CONTENT_TYPE, "application/json");
+    for (name, value) in headers {
+        request = request.header(name, value);
+    }
+    let request = request.body(body).timeout(RESPONSE_TIMEOUT);
+    let response = request.send().await.map_err(http_client::describe_error)?;
 
     let problem = format!("the target answered {}", response.status());
-    let pause = response
-        .headers()
-        .get(RETRY_AFTER)
-        .and_then(|it| parse_retry_after(it.to_str().ok()?, now));
+    let retry_after = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
+    let pause = retry_after.and_then(|text| parse_retry_after(text, now));
     match (response.status().as_u16(), pause) {
         (200..300, _) => Ok(response),
         (300..400, _) => {

@@ -60,36 +60,36 @@ impl MailTarget {
 
     /// Checks the settings, and returns the recipients and the server.
     pub(super) fn validate_and_describe(&self, url: &Url) -> Result<String, String> {
+        let has_user = !url.username().is_empty();
         let has_password = !self.password.is_empty();
-        let problems = [
-            (
-                !matches!(url.scheme(), "smtp" | "smtps"),
-                "the SMTP URL must start with smtp:// or smtps://",
-            ),
-            (
-                url.password().is_some(),
-                "put the SMTP password into WRIT_SMTP_PASSWORD, not into the URL",
-            ),
-            (
-                url.username().is_empty() == has_password,
-                "an SMTP login needs both a user in the URL and WRIT_SMTP_PASSWORD",
-            ),
-            (
-                self.plaintext && (has_password || url.scheme() == "smtps"),
-                "--no-tls cannot be used with a password or with smtps://",
-            ),
-            (self.to.is_empty(), "the channel needs a recipient"),
-        ];
-        if let Some((_, problem)) = problems.into_iter().find(|(applies, _)| *applies) {
-            return Err(problem.to_owned());
+        if !matches!(url.scheme(), "smtp" | "smtps") {
+            return Err("the SMTP URL must start with smtp:// or smtps://".to_owned());
+        }
+        if url.password().is_some() {
+            return Err(
+                "put the SMTP password into WRIT_SMTP_PASSWORD, not into the URL".to_owned()
+            );
+        }
+        if has_user != has_password {
+            return Err(
+                "an SMTP login needs both a user in the URL and WRIT_SMTP_PASSWORD".to_owned()
+            );
+        }
+        if self.plaintext && (has_password || url.scheme() == "smtps") {
+            return Err("--no-tls cannot be used with a password or with smtps://".to_owned());
+        }
+        if self.to.is_empty() {
+            return Err("the channel needs a recipient".to_owned());
         }
 
-        self.to.iter().filter(|it| *it != REQUESTER_PLACEHOLDER).chain([&self.from]).try_for_each(
-            |address| parse_mailbox(&address.replace(REQUESTER_PLACEHOLDER, "requester")).map(drop),
-        )?;
+        let recipients = self.to.iter().filter(|address| *address != REQUESTER_PLACEHOLDER);
+        for address in recipients.chain([&self.from]) {
+            parse_mailbox(&address.replace(REQUESTER_PLACEHOLDER, "requester"))?;
+        }
 
+        let host = url.host_str().unwrap_or_default();
         let security = if self.plaintext { " without TLS" } else { "" };
-        Ok(format!("{} via {}{security}", self.to.join(", "), url.host_str().unwrap_or_default()))
+        Ok(format!("{} via {host}{security}", self.to.join(", ")))
     }
 
     fn compose(&self, message: &Notification, link: Option<&str>) -> Result<Message, String> {
@@ -196,45 +196,51 @@ async fn run_smtp_transaction(
 ) -> Result<(), DeliveryError> {
     let envelope = mail.envelope();
     let content = mail.formatted();
-    let needs_utf8 =
-        !content.is_ascii() && server.server_info().supports_feature(Extension::SmtpUtfEight);
-    let start = Mail::new(
-        envelope.from().cloned(),
-        needs_utf8.then_some(MailParameter::SmtpUtfEight).into_iter().collect(),
-    );
+    let mut parameters = Vec::new();
+    if !content.is_ascii() && server.server_info().supports_feature(Extension::SmtpUtfEight) {
+        parameters.push(MailParameter::SmtpUtfEight);
+    }
+    let start = Mail::new(envelope.from().cloned(), parameters);
     server.command(start).await.map_err(|error| describe_error(&error))?;
 
     let mut accepted = FinishedRecipients::new();
-    let mut deferred = None;
+    let mut temporary_problem = None;
     for recipient in envelope.to() {
         let name = recipient.to_string();
         if finished.contains_key(&name) || accepted.contains_key(&name) {
             continue;
         }
-        match server.command(Rcpt::new(recipient.clone(), Vec::new())).await {
-            Ok(_) => _ = accepted.insert(name, None),
-            Err(error) if is_permanent_rejection(&error) => {
-                _ = finished.insert(
-                    name,
-                    Some(format!("{recipient} was refused: {}", describe_error(&error))),
-                )
+
+        let answer = server.command(Rcpt::new(recipient.clone(), Vec::new())).await;
+        match answer {
+            Ok(_) => {
+                accepted.insert(name, None);
             }
-            Err(error) => deferred = Some(format!("{recipient}: {}", describe_error(&error))),
+            Err(error) if is_permanent_rejection(&error) => {
+                let refusal = format!("{recipient} was refused: {}", describe_error(&error));
+                finished.insert(name, Some(refusal));
+            }
+            Err(error) => {
+                temporary_problem = Some(format!("{recipient}: {}", describe_error(&error)))
+            }
         }
     }
 
     if !accepted.is_empty() {
-        let failed = |error: SmtpError| {
+        let to_delivery_error = |error: SmtpError| {
             if error.is_permanent() {
                 DeliveryError::Refused(describe_error(&error))
             } else {
                 describe_error(&error).into()
             }
         };
-        server.command(Data).await.map_err(failed)?;
-        server.message(&content).await.map_err(failed)?;
+        server.command(Data).await.map_err(to_delivery_error)?;
+        server.message(&content).await.map_err(to_delivery_error)?;
         finished.append(&mut accepted);
     }
 
-    deferred.map_or(Ok(()), |problem| Err(problem.into()))
+    match temporary_problem {
+        Some(problem) => Err(problem.into()),
+        None => Ok(()),
+    }
 }

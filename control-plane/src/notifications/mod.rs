@@ -243,19 +243,21 @@ impl Notifier {
         delivered: &mut EventSeq,
     ) -> Result<Infallible, String> {
         let mut changes = self.leader.watch_state();
-        let mut saved = *delivered;
+        let mut saved_cursor = *delivered;
         let mut progress = DeliveryProgress::default();
 
         loop {
-            let state =
-                changes.wait_for(|state| state.last > *delivered).await.map(|it| Arc::clone(&it));
-            let state = state.map_err(|error| error.to_string())?;
+            let state = match changes.wait_for(|state| state.last > *delivered).await {
+                Ok(state) => Arc::clone(&state),
+                Err(error) => return Err(error.to_string()),
+            };
 
             let store = Arc::clone(&self.store);
             let from = EventSeq(delivered.0 + 1);
-            let page =
-                tokio::task::spawn_blocking(move || store.read_events(from, PAGE_EVENTS)).await;
-            let page = page.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+            let read_task =
+                tokio::task::spawn_blocking(move || store.read_events(from, PAGE_EVENTS));
+            let read_result = read_task.await.map_err(|e| e.to_string())?;
+            let page = read_result.map_err(|e| e.to_string())?;
             if page.is_empty() {
                 return Err(format!("event {from} could not be read"));
             }
@@ -263,22 +265,23 @@ impl Notifier {
             let mut has_sent = false;
             for envelope in page.iter().take_while(|envelope| envelope.seq <= state.last) {
                 // The latest state has the messages that earlier events of this page have posted.
-                for delivery in plan_deliveries(&self.leader.state(), channel, envelope) {
+                let deliveries = plan_deliveries(&self.leader.state(), channel, envelope);
+                for delivery in deliveries {
                     self.deliver_with_retry(channel, &delivery, envelope, &mut progress).await;
                     has_sent = true;
                 }
                 *delivered = envelope.seq;
             }
 
-            if has_sent || delivered.0 - saved.0 >= CURSOR_LAG_EVENTS_MAX {
+            let unsaved_count = delivered.0 - saved_cursor.0;
+            if has_sent || unsaved_count >= CURSOR_LAG_EVENTS_MAX {
                 let name = channel.name.clone();
-                let delivered = *delivered;
-                let advance = NotificationCommand::AdvanceChannel { name, delivered };
+                let advance = NotificationCommand::AdvanceChannel { name, delivered: *delivered };
                 self.leader
                     .submit(ActorName::System, advance.into())
                     .await
                     .map_err(|e| e.to_string())?;
-                saved = delivered;
+                saved_cursor = *delivered;
             }
         }
     }
@@ -297,18 +300,23 @@ impl Notifier {
 
         while let Err(error) = self.send(channel, delivery, progress, SEND_TIMEOUT).await {
             let problem = error.to_string();
-            let is_late = self.leader.now().since(event.at) > MESSAGE_AGE_MAX;
-            let (DeliveryError::Temporary(_, pause), false) = (error, is_late) else {
-                tracing::error!(channel = %name, event = event.seq.0, problem, "gave up a notification");
-                self.failures.lock().insert(name.clone(), (event.at, problem));
-                return;
+            let is_too_old = self.leader.now().since(event.at) > MESSAGE_AGE_MAX;
+            let pause = match error {
+                DeliveryError::Temporary(_, pause) if !is_too_old => pause.min(RETRY_AFTER_MAX),
+                _ => {
+                    tracing::error!(channel = %name, event = event.seq.0, problem, "gave up a notification");
+                    self.failures.lock().insert(name.clone(), (event.at, problem));
+                    return;
+                }
             };
 
-            let before = self.failures.lock().insert(name.clone(), (event.at, problem.clone()));
-            if before.is_none() {
+            let earlier_failure =
+                self.failures.lock().insert(name.clone(), (event.at, problem.clone()));
+            if earlier_failure.is_none() {
                 tracing::warn!(channel = %name, problem, "could not deliver a notification; retrying");
             }
-            tokio::join!(backoff.wait(), tokio::time::sleep(pause.min(RETRY_AFTER_MAX)));
+            // Waits for the longer of the backoff and the pause that the target asked for.
+            tokio::join!(backoff.wait(), tokio::time::sleep(pause));
         }
 
         self.failures.lock().remove(name);

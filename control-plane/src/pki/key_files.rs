@@ -214,27 +214,31 @@ impl KeyGeneration {
     ) -> Result<Self, KeysError> {
         let key_path = dir.join("ca.key");
         let certificate_path = dir.join("ca.pem");
-        let (certificate, key) =
-            match (read_if_exists(&certificate_path)?, read_if_exists(&key_path)?) {
-                (Some(certificate), Some(key)) => {
-                    (decode_utf8(&certificate_path, certificate)?, decode_utf8(&key_path, key)?)
-                }
-                (Some(_), None) => return Err(KeysError::Damaged(key_path)),
-                // The certificate is written last: a key without one was never used.
-                (None, _) => {
-                    let (certificate, key) = CertificateAuthority::generate(CA_NAME, now)?;
-                    write_owner_only_file(&key_path, key.as_bytes())?;
-                    write_owner_only_file(&certificate_path, certificate.as_bytes())?;
-                    (certificate, key)
-                }
-            };
+        let stored_certificate = read_if_exists(&certificate_path)?;
+        let stored_key = read_if_exists(&key_path)?;
 
-        Ok(Self {
-            ca: CertificateAuthority::load(&certificate, &key, random.clone())?,
-            encryption_seed: Secret::new(load_or_create_seed(dir, "encryption", random)?),
-            token: load_or_create_key(dir, "token", random)?,
-            config: load_or_create_key(dir, "config", random)?,
-        })
+        let (certificate, key) = match (stored_certificate, stored_key) {
+            (Some(certificate), Some(key)) => {
+                let certificate = decode_utf8(&certificate_path, certificate)?;
+                let key = decode_utf8(&key_path, key)?;
+                (certificate, key)
+            }
+            (Some(_), None) => return Err(KeysError::Damaged(key_path)),
+            // The certificate is written last: a key without one was never used.
+            (None, _) => {
+                let (certificate, key) = CertificateAuthority::generate(CA_NAME, now)?;
+                write_owner_only_file(&key_path, key.as_bytes())?;
+                write_owner_only_file(&certificate_path, certificate.as_bytes())?;
+                (certificate, key)
+            }
+        };
+
+        let ca = CertificateAuthority::load(&certificate, &key, random.clone())?;
+        let encryption_seed = load_or_create_seed(dir, "encryption", random)?;
+        let encryption_seed = Secret::new(encryption_seed);
+        let token = load_or_create_key(dir, "token", random)?;
+        let config = load_or_create_key(dir, "config", random)?;
+        Ok(Self { ca, encryption_seed, token, config })
     }
 }
 

@@ -139,26 +139,30 @@ impl ConfigSet {
         state: &ControlState,
         resources: &BTreeMap<Arc<str>, EncodedResource>,
     ) -> Vec<Arc<ConfigSetDelta>> {
-        let known = |key: &Arc<str>| self.resources.get(key).map(|resource| resource.digest);
-        let new = resources.iter().filter(|(key, resource)| known(key) != Some(resource.digest));
-        let new = new.map(|(key, resource)| (Arc::clone(key), Some(resource.bytes.clone())));
-        let gone = self.resources.keys().filter(|key| !resources.contains_key(*key));
-        let changed = new.chain(gone.map(|key| (Arc::clone(key), None))).collect();
-        let revoked_principals = state.principals_revoked_since(&self.state).cloned().collect();
-        let step = ConfigSetDelta { from: self.version, changed, revoked_principals };
-
-        let mut steps: Vec<Arc<ConfigSetDelta>> =
-            self.deltas.iter().cloned().chain([Arc::new(step)]).collect();
-        let mut bytes: usize = steps.iter().map(|step| step.size_bytes()).sum();
-        let too_many = steps.len().saturating_sub(DELTAS_MAX);
-        let mut first = 0;
-        while first + 1 < steps.len() && (first < too_many || bytes > DELTA_HISTORY_BYTES_MAX) {
-            bytes -= steps.get(first).map_or(0, |step| step.size_bytes());
-            first += 1;
+        let mut changed = Vec::new();
+        for (key, resource) in resources {
+            let old_digest = self.resources.get(key).map(|old| old.digest);
+            if old_digest != Some(resource.digest) {
+                changed.push((Arc::clone(key), Some(resource.bytes.clone())));
+            }
+        }
+        for key in self.resources.keys() {
+            if !resources.contains_key(key) {
+                changed.push((Arc::clone(key), None));
+            }
         }
 
-        steps.drain(..first);
-        steps
+        let revoked_principals = state.principals_revoked_since(&self.state).cloned().collect();
+        let mut deltas = self.deltas.to_vec();
+        deltas.push(Arc::new(ConfigSetDelta { from: self.version, changed, revoked_principals }));
+
+        // The oldest deltas are dropped until the limits hold. The newest one always stays.
+        let mut bytes: usize = deltas.iter().map(|delta| delta.size_bytes()).sum();
+        while deltas.len() > 1 && (deltas.len() > DELTAS_MAX || bytes > DELTA_HISTORY_BYTES_MAX) {
+            let oldest = deltas.remove(0);
+            bytes -= oldest.size_bytes();
+        }
+        deltas
     }
 
     /// Returns the deltas from version `held` to this set, or `None` if `held` is not in the
@@ -190,27 +194,31 @@ impl ConfigSet {
     ) -> Option<EncodedFrames> {
         let from = held.filter(|held| self.deltas_since(held).is_some());
 
-        let mut issued = self.message_cache.lock().await;
+        let mut cache_slot = self.message_cache.lock().await;
         let signer = &keys.current_key_set().current.config;
-        let young = issued.take().filter(|known| {
-            known.signed.key_id == signer.id && now.since(known.at) <= SIGNATURE_AGE_MAX
+        let is_fresh = cache_slot.as_ref().is_some_and(|cache| {
+            cache.signed.key_id == signer.id && now.since(cache.at) <= SIGNATURE_AGE_MAX
         });
-        let signed = || self.sign_epoch(signer, now);
-        let new = || SignedMessageCache { at: now, signed: signed(), messages: HashMap::new() };
-        let issued = issued.insert(young.unwrap_or_else(new));
+        if !is_fresh {
+            *cache_slot = None;
+        }
+        let cache = cache_slot.get_or_insert_with(|| {
+            let signed = self.sign_epoch(signer, now);
+            SignedMessageCache { at: now, signed, messages: HashMap::new() }
+        });
 
-        if let Some(known) = issued.messages.get(&from) {
-            return Some(Arc::clone(known));
+        if let Some(cached) = cache.messages.get(&from) {
+            return Some(Arc::clone(cached));
         }
 
         let set = Arc::clone(self);
-        let signed = issued.signed.clone();
+        let signed = cache.signed.clone();
         // Encoding a large set is slow, and Raft needs the runtime's threads.
-        let made = tokio::task::spawn_blocking(move || set.encode_snapshot_or_delta(from, signed))
-            .await
-            .ok()?;
-        issued.messages.insert(from, Arc::clone(&made));
-        Some(made)
+        let encoding =
+            tokio::task::spawn_blocking(move || set.encode_snapshot_or_delta(from, signed));
+        let encoded = encoding.await.ok()?;
+        cache.messages.insert(from, Arc::clone(&encoded));
+        Some(encoded)
     }
 
     fn sign_epoch(&self, signer: &SigningKey, now: Timestamp) -> v1::SignedEpoch {
@@ -307,11 +315,10 @@ fn encode_resources(
     state: &ControlState,
     previous: Option<&ConfigSet>,
 ) -> BTreeMap<Arc<str>, EncodedResource> {
-    let mut all = ResourceEncoder { previous, resources: BTreeMap::new() };
+    let mut encoder = ResourceEncoder { previous, resources: BTreeMap::new() };
     for (id, principal) in state.principals.iter() {
-        let key = format!("principal/{id}");
-        all.put_or_reuse(
-            key,
+        encoder.put_or_reuse(
+            format!("principal/{id}"),
             principal,
             |state| state.principals.get(id),
             |principal| Kind::Principal(principal.into()),
@@ -321,9 +328,8 @@ fn encode_resources(
     let mut config = state.base_config(environment);
     if let Some(environment) = environment {
         for (database_key, name, columns) in state.classifications_of(environment) {
-            let key = format!("classification/{name}");
-            all.put_or_reuse(
-                key,
+            encoder.put_or_reuse(
+                format!("classification/{name}"),
                 columns,
                 |state| state.classifications.get(database_key),
                 |columns| {
@@ -335,22 +341,31 @@ fn encode_resources(
             );
         }
 
-        let vault = &keys.current_key_set().password_sealer;
-        let here =
-            |known: &ServicePasswords| known.list.iter().any(|p| p.is_for_environment(environment));
-        let with = state.passwords.iter().filter(|(_, known)| here(known));
-        config.passwords = with
-            .map(|(id, known)| (id.clone(), vault.decrypt_verifiers(id, known, environment)))
+        let sealer = &keys.current_key_set().password_sealer;
+        let applies_here = |passwords: &ServicePasswords| {
+            passwords.list.iter().any(|password| password.is_for_environment(environment))
+        };
+        config.passwords = state
+            .passwords
+            .iter()
+            .filter(|(_, passwords)| applies_here(passwords))
+            .map(|(id, passwords)| {
+                (id.clone(), sealer.decrypt_verifiers(id, passwords, environment))
+            })
             .collect();
-        config.mock_salts = (!config.passwords.is_empty()).then(|| vault.mock_salt_secret());
+        config.mock_salts =
+            if config.passwords.is_empty() { None } else { Some(sealer.mock_salt_secret()) };
 
         let settings = state.log.monitoring.disclosure_index.to_value();
-        config.disclosure_index = (!settings.tags.is_empty())
-            .then(|| DisclosureIndex { settings, key: vault.disclosure_key(environment) });
+        config.disclosure_index = if settings.tags.is_empty() {
+            None
+        } else {
+            Some(DisclosureIndex { settings, key: sealer.disclosure_key(environment) })
+        };
     }
 
-    put_base_resources(&mut all, &config);
-    all.resources
+    put_base_resources(&mut encoder, &config);
+    encoder.resources
 }
 
 /// Adds all resources except the numerous ones: stored principals and classifications.

@@ -216,30 +216,32 @@ impl ConfigPublisher {
         mut recent: VecDeque<Arc<ControlState>>,
     ) {
         let feed = self.feeds.lock().get(&environment).map(|feed| feed.borrow().clone());
-        let ConfigFeed { set: before, is_idle, .. } = feed.unwrap_or_default();
+        let ConfigFeed { set: published, is_idle, .. } = feed.unwrap_or_default();
         let Some(state) = recent.pop_back() else { return };
 
-        let made = before.as_ref().map(|set| set.version().epoch);
-        recent.retain(|missed| is_idle && Some(missed.epoch) > made);
-        let is_sync = before.as_ref().is_some_and(|set| has_scim_changes(set.state(), &state));
+        let published_epoch = published.as_ref().map(|set| set.version().epoch);
+        recent.retain(|missed| is_idle && Some(missed.epoch) > published_epoch);
+        let is_scim_sync =
+            published.as_ref().is_some_and(|set| has_scim_changes(set.state(), &state));
 
         let keys = Arc::clone(&self.keys);
-        let of = environment.clone();
+        let set_environment = environment.clone();
         // Encoding thousands of principals is slow, and Raft needs the runtime's threads.
-        let make = move || {
-            let next = |before: Option<Arc<ConfigSet>>, state| {
-                Arc::new(ConfigSet::build(&keys, of.as_ref(), state, before.as_deref()))
-            };
-            next(
-                recent.into_iter().fold(before, |before, missed| Some(next(before, missed))),
-                state,
-            )
-        };
-        let set = match tokio::task::spawn_blocking(make).await {
+        let build_task = tokio::task::spawn_blocking(move || {
+            let environment = set_environment.as_ref();
+            let mut previous = published;
+            for missed in recent {
+                let set = ConfigSet::build(&keys, environment, missed, previous.as_deref());
+                previous = Some(Arc::new(set));
+            }
+            Arc::new(ConfigSet::build(&keys, environment, state, previous.as_deref()))
+        });
+        let set = match build_task.await {
             Ok(set) => set,
             Err(error) => {
                 tracing::error!(%error, "could not build a configuration; retrying");
-                return tokio::time::sleep(BUILD_RETRY_DELAY).await;
+                tokio::time::sleep(BUILD_RETRY_DELAY).await;
+                return;
             }
         };
 
@@ -247,10 +249,10 @@ impl ConfigPublisher {
             feed.send_modify(|feed| feed.replace_config_set(set, environment.as_ref()));
         }
 
-        if is_sync {
+        if is_scim_sync {
             // The feeds take turns, so they share the pause.
-            let feeds = u32::try_from(self.feeds.lock().len()).unwrap_or(u32::MAX);
-            tokio::time::sleep(SCIM_BATCHING_DELAY / feeds.max(1)).await;
+            let feed_count = u32::try_from(self.feeds.lock().len()).unwrap_or(u32::MAX);
+            tokio::time::sleep(SCIM_BATCHING_DELAY / feed_count.max(1)).await;
         }
     }
 }

@@ -25,16 +25,20 @@ pub(super) async fn monitor_leader(
 ) {
     let mut metrics = raft.server_metrics();
     loop {
-        let leader = {
-            let now = metrics.borrow_and_update();
-            let members = &now.membership_config;
-            let votes = members.voter_ids().any(|id| id == now.id);
-            let leader = now.current_leader.filter(|leader| votes && *leader != now.id);
-            let found = members.nodes().find(|(id, _)| Some(**id) == leader);
-            found.map(|(id, node)| (*id, node.addr.clone()))
+        let monitored_leader = {
+            let current = metrics.borrow_and_update();
+            let members = &current.membership_config;
+            let is_voter = members.voter_ids().any(|id| id == current.id);
+            match current.current_leader {
+                Some(leader) if is_voter && leader != current.id => {
+                    let member = members.nodes().find(|(id, _)| **id == leader);
+                    member.map(|(_, node)| (leader, node.addr.clone()))
+                }
+                _ => None,
+            }
         };
 
-        let wait = match leader {
+        let wait = match monitored_leader {
             None => Duration::MAX,
             Some((id, _)) if contact.time_since_leader_contact(id) < lease => {
                 lease.saturating_sub(contact.time_since_leader_contact(id))
@@ -42,15 +46,20 @@ pub(super) async fn monitor_leader(
             Some((id, address)) => {
                 let is_gone = contact.may_lead() && network.is_known_down(id, &address).await;
                 // Skip this if an election has started in the meantime.
-                let is_last = metrics.borrow_watched().current_leader == Some(id);
-                if is_gone && is_last && raft.trigger().elect(true).await.is_err() {
-                    return;
+                let is_still_leader = metrics.borrow_watched().current_leader == Some(id);
+                if is_gone && is_still_leader {
+                    let election = raft.trigger().elect(true).await;
+                    if election.is_err() {
+                        return;
+                    }
                 }
                 ELECTION_RETRY_INTERVAL
             }
         };
 
-        if let Ok(Err(_)) = tokio::time::timeout(wait, metrics.changed()).await {
+        let change = tokio::time::timeout(wait, metrics.changed()).await;
+        let has_raft_stopped = change.is_ok_and(|changed| changed.is_err());
+        if has_raft_stopped {
             return;
         }
     }

@@ -229,13 +229,14 @@ impl PeerRaftClient {
         option: &RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = rpc;
-        let (load, within) = match entries.is_empty() {
-            true => (TrafficClass::Small, option.hard_ttl()),
-            false => (TrafficClass::Large, APPEND_TIMEOUT),
+        let (traffic_class, timeout) = if entries.is_empty() {
+            (TrafficClass::Small, option.hard_ttl())
+        } else {
+            (TrafficClass::Large, APPEND_TIMEOUT)
         };
 
         let encoded = entries.iter().map(codec::encode_entry).collect::<Result<_, _>>();
-        let mut client = self.client(load)?;
+        let mut client = self.client(traffic_class)?;
         let request = v1::AppendRequest {
             call: Some(self.call_header()),
             vote: Some(wire::encode_vote(&vote)),
@@ -244,12 +245,13 @@ impl PeerRaftClient {
             committed: leader_commit.map(wire::encode_log_id),
         };
 
-        let reply = call_with_timeout(within, client.append(request)).await?;
+        let reply = call_with_timeout(timeout, client.append(request)).await?;
         match reply.outcome() {
             Outcome::Success => Ok(AppendEntriesResponse::Success),
-            Outcome::PartialSuccess => Ok(AppendEntriesResponse::PartialSuccess(
-                reply.last_accepted.map(wire::decode_log_id),
-            )),
+            Outcome::PartialSuccess => {
+                let last_accepted = reply.last_accepted.map(wire::decode_log_id);
+                Ok(AppendEntriesResponse::PartialSuccess(last_accepted))
+            }
             Outcome::Conflict => Ok(AppendEntriesResponse::Conflict),
             Outcome::NewerVote => {
                 let vote =

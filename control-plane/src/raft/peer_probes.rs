@@ -21,32 +21,38 @@ pub(super) async fn probe_peers(
     contact: PeerTracker,
     known_to_all: PeerFeatureLevel,
 ) {
-    let mut members = raft.server_metrics();
+    let mut metrics = raft.server_metrics();
     loop {
-        let standing = ClusterView::from_raft(&raft, &contact);
-        let others = || standing.nodes.iter().filter(|(id, _)| **id != standing.own_id);
-        let ask = others().map(async |(id, address)| {
+        let view = ClusterView::from_raft(&raft, &contact);
+        let peers = || view.nodes.iter().filter(|(id, _)| **id != view.own_id);
+        let probes = peers().map(async |(id, address)| {
             let (report, last_backup) = network.fetch_peer_report(*id, address).await?;
             contact.record_backup(last_backup);
             Some((*id, report))
         });
-        let mut answers: Vec<(u64, PeerReport)> =
-            join_all(ask).await.into_iter().flatten().collect();
-        answers.iter().for_each(|(id, greeting)| contact.record_report(*id, *greeting));
+        let replies = join_all(probes).await;
+        let mut reports: Vec<(u64, PeerReport)> = replies.into_iter().flatten().collect();
+        for (id, report) in &reports {
+            contact.record_report(*id, *report);
+        }
 
         // A node that does not reply counts as level 0: it may be rolling back to the previous
         // version.
-        let level = |id: &u64| {
-            answers.iter().find(|(its, _)| its == id).map_or(0, |(_, greeting)| greeting.level)
+        let level_of = |id: &u64| {
+            let reply = reports.iter().find(|(sender, _)| sender == id);
+            reply.map_or(0, |(_, report)| report.level)
         };
-        let known = others().map(|(id, _)| level(id)).min();
-        known_to_all.set(known.unwrap_or(SINGLE_NODE_LEVEL));
+        let lowest_level = peers().map(|(id, _)| level_of(id)).min();
+        known_to_all.set(lowest_level.unwrap_or(SINGLE_NODE_LEVEL));
 
-        answers.retain(|(id, _)| standing.voters.contains(id));
-        block_leadership_if_clock_skewed(&raft, &contact, &standing, &answers).await;
+        reports.retain(|(id, _)| view.voters.contains(id));
+        block_leadership_if_clock_skewed(&raft, &contact, &view, &reports).await;
 
-        let wait = if known.is_none() { Duration::MAX } else { PROBE_INTERVAL };
-        if let Ok(Err(_)) = tokio::time::timeout(wait, members.changed()).await {
+        let has_peers = lowest_level.is_some();
+        let wait = if has_peers { PROBE_INTERVAL } else { Duration::MAX };
+        let change = tokio::time::timeout(wait, metrics.changed()).await;
+        let has_raft_stopped = change.is_ok_and(|changed| changed.is_err());
+        if has_raft_stopped {
             return;
         }
     }

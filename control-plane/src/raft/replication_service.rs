@@ -86,20 +86,21 @@ impl ReplicationHandler {
         last: EventSeq,
         last_hash: Vec<u8>,
     ) -> Result<(), Status> {
-        let held = self.state.borrow().last;
-        let mut links = self.store.chain_links(held).map_err(error_status)?.unwrap_or_default();
-        while let Some(v1::InstallChunk { events, .. }) = parts.next().await.transpose()? {
+        let last_held = self.state.borrow().last;
+        let mut links =
+            self.store.chain_links(last_held).map_err(error_status)?.unwrap_or_default();
+        while let Some(chunk) = parts.next().await {
+            let v1::InstallChunk { events, .. } = chunk?;
             let store = Arc::clone(&self.store);
-            let put = move || store.append_stored_events(links, &events);
-            links = tokio::task::spawn_blocking(put)
-                .await
-                .map_err(error_status)?
-                .map_err(error_status)?;
+            let append_task =
+                tokio::task::spawn_blocking(move || store.append_stored_events(links, &events));
+            let appended = append_task.await.map_err(error_status)?;
+            links = appended.map_err(error_status)?;
         }
 
-        let is_whole = links.seq() == last && links.hash().0[..] == last_hash[..];
+        let is_complete = links.seq() == last && links.hash().0[..] == last_hash[..];
         // This node may already be past the snapshot.
-        if is_whole || last <= held {
+        if is_complete || last <= last_held {
             return Ok(());
         }
         Err(Status::data_loss(format!(
@@ -150,16 +151,12 @@ impl ReplicationService for ReplicationHandler {
         let v1::ElectRequest { call: _, vote, last, leadership_transfer, pre_vote } =
             request.into_inner();
 
-        let rpc = VoteRequest {
-            vote: wire::decode_vote(vote)?,
-            last_log_id: last.map(wire::decode_log_id),
-            leadership_transfer,
-        };
-        let reply = match pre_vote {
-            true => self.raft.pre_vote(rpc).await,
-            false => self.raft.vote(rpc).await,
-        };
-        let reply = reply.map_err(error_status)?;
+        let vote = wire::decode_vote(vote)?;
+        let last_log_id = last.map(wire::decode_log_id);
+        let rpc = VoteRequest { vote, last_log_id, leadership_transfer };
+        let result =
+            if pre_vote { self.raft.pre_vote(rpc).await } else { self.raft.vote(rpc).await };
+        let reply = result.map_err(error_status)?;
 
         Ok(Response::new(v1::ElectReply {
             vote: Some(wire::encode_vote(&reply.vote)),

@@ -108,55 +108,56 @@ pub(crate) async fn start(
     let last_unverified = machine.last_unverified_event();
     let dedup = machine.dedup_cache();
 
-    let own = nodes.identity.clone();
+    let identity = nodes.identity.clone();
     let log = LogStore::new(Arc::clone(&store));
-    let settings = Arc::new(raft_config(election_timeout)?);
+    let config = Arc::new(raft_config(election_timeout)?);
     let network = PeerNetwork::new(nodes);
-    let raft = Raft::new(own.id, settings, network.clone(), log, machine);
-    let raft = raft.await.map_err(open_error)?;
+    let raft =
+        Raft::new(identity.id, config, network.clone(), log, machine).await.map_err(open_error)?;
 
-    if own.is_founding_node() && !raft.is_initialized().await.map_err(open_error)? {
-        let members = BTreeMap::from([(own.id, BasicNode { addr: address.clone() })]);
-        raft.initialize(members).await.map_err(open_error)?;
+    if identity.is_founding_node() {
+        let is_initialized = raft.is_initialized().await.map_err(open_error)?;
+        if !is_initialized {
+            let members = BTreeMap::from([(identity.id, BasicNode { addr: address.clone() })]);
+            raft.initialize(members).await.map_err(open_error)?;
+        }
     }
 
     let peer_level = PeerFeatureLevel::default();
     // Query Raft's state directly, because its metrics lag.
-    let voters =
+    let read_voters =
         |state: &OpenraftState| state.membership_state.effective().voter_ids().collect::<Vec<_>>();
-    if raft.with_raft_state(voters).await.map_err(open_error)? != [own.id] {
-        peer_level.set(0);
-    } else {
+    let voters = raft.with_raft_state(read_voters).await.map_err(open_error)?;
+    if voters == [identity.id] {
         // This is the only voter, so it need not wait for an election timeout.
         raft.trigger().elect(false).await.map_err(open_error)?;
         let wait = raft.wait(Some(RECOVERY_TIMEOUT));
-        wait.current_leader(own.id, "this node leads").await.map_err(open_error)?;
+        wait.current_leader(identity.id, "this node leads").await.map_err(open_error)?;
         // After this, the state contains every write that was acknowledged before the restart.
         raft.ensure_linearizable(ReadPolicy::ReadIndex).await.map_err(open_error)?;
 
         // Register the current address, which joining nodes will connect to.
-        let known = raft.metrics().borrow_watched().membership_config.clone();
-        if !known.nodes().any(|(_, node)| node.addr == address) {
-            let own = BTreeMap::from([(own.id, BasicNode { addr: address })]);
-            let moved = raft.change_membership(ChangeMembers::SetNodes(own), true);
-            moved.await.map_err(open_error)?;
+        let membership = raft.metrics().borrow_watched().membership_config.clone();
+        if !membership.nodes().any(|(_, node)| node.addr == address) {
+            let members = BTreeMap::from([(identity.id, BasicNode { addr: address })]);
+            let change = ChangeMembers::SetNodes(members);
+            raft.change_membership(change, true).await.map_err(open_error)?;
         }
+    } else {
+        peer_level.set(0);
     }
 
     let peers = PeerTracker::default();
-    tokio::spawn(fast_failover::monitor_leader(
+    let leader_monitor = fast_failover::monitor_leader(
         raft.clone(),
         network.clone(),
         peers.clone(),
         election_timeout,
-    ));
+    );
+    tokio::spawn(leader_monitor);
     tokio::spawn(election_backoff::delay_repeated_elections(raft.clone(), peers.clone()));
-    tokio::spawn(peer_probes::probe_peers(
-        raft.clone(),
-        network,
-        peers.clone(),
-        peer_level.clone(),
-    ));
+    let probes = peer_probes::probe_peers(raft.clone(), network, peers.clone(), peer_level.clone());
+    tokio::spawn(probes);
 
     Ok(RaftNode { raft, state, prepared, last_unverified, dedup, peer_level, peers, store })
 }

@@ -74,38 +74,39 @@ impl EventStateMachine {
     /// Rebuilds the state from the events in `store`, starting at the last checkpoint if there is
     /// one.
     pub fn open(store: Arc<RaftStore>) -> io::Result<Self> {
-        let (applied, membership) = match store.get_meta(APPLIED_KEY)? {
-            Some(bytes) => {
-                let codec::AppliedPosition {
-                    last_log_id: applied,
-                    last_membership: membership,
-                    last_event: end,
-                } = codec::decode_applied_position(&bytes)?;
-                // Discard the events of a snapshot transfer that was interrupted.
-                store.delete_events_after(end)?;
-                (applied, membership)
-            }
-            None => (None, StoredMembership::default()),
-        };
+        let mut applied = None;
+        let mut membership = StoredMembership::default();
+        if let Some(bytes) = store.get_meta(APPLIED_KEY)? {
+            let position = codec::decode_applied_position(&bytes)?;
+            // Discard the events of a snapshot transfer that was interrupted.
+            store.delete_events_after(position.last_event)?;
+            applied = position.last_log_id;
+            membership = position.last_membership;
+        }
 
         let dedup = DedupCache::default();
         if membership.nodes().count() > 1 {
-            dedup.add(&read_dedup_entries(&store, applied)?);
+            let entries = read_dedup_entries(&store, applied)?;
+            dedup.add(&entries);
         }
 
         let checkpoint = StateCheckpoint::new(store.path());
-        let mut state =
-            checkpoint.load().and_then(|state| validate_checkpoint(&store, state)).unwrap_or_else(|error| {
+        let loaded = checkpoint.load().and_then(|state| validate_checkpoint(&store, state));
+        let mut state = match loaded {
+            Ok(state) => state,
+            Err(error) => {
                 if error.kind() != io::ErrorKind::NotFound {
                     tracing::info!(%error, "the state checkpoint is unusable; replaying the whole log");
                 }
                 ControlState::default()
-            });
+            }
+        };
         let last_unverified = state.last;
         checkpoint.set_checkpointed_event(last_unverified);
 
         loop {
-            let page = store.read_events(EventSeq(state.last.0.saturating_add(1)), PAGE_EVENTS)?;
+            let next = EventSeq(state.last.0.saturating_add(1));
+            let page = store.read_events(next, PAGE_EVENTS)?;
             if page.is_empty() {
                 break;
             }
@@ -166,15 +167,20 @@ impl EventStateMachine {
             return Ok(ApplyOutcome::Superseded);
         }
 
-        match batch.events.last().and_then(|last| self.prepared.take_if_matches_event(last)) {
-            Some(ready) => *state = ready,
-            None => {
-                let next = Arc::make_mut(state);
-                batch.events.iter().try_for_each(|e| next.apply(e)).map_err(event_apply_error)?;
+        if let Some(last_event) = batch.events.last()
+            && let Some(prepared_state) = self.prepared.take_if_matches_event(last_event)
+        {
+            *state = prepared_state;
+        } else {
+            let next = Arc::make_mut(state);
+            for envelope in &batch.events {
+                next.apply(envelope).map_err(event_apply_error)?;
             }
         }
 
-        batch.events.iter().try_for_each(|envelope| self.store.put_event(write, envelope))?;
+        for envelope in &batch.events {
+            self.store.put_event(write, envelope)?;
+        }
         self.dedup.add(&batch.dedup_entries);
         Ok(ApplyOutcome::Done)
     }

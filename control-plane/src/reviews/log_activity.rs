@@ -69,16 +69,19 @@ impl LogActivity {
             self.history.apply_event(change, envelope.epoch.0, at.0, envelope.actor.to_string());
         }
 
-        if let (ActorName::Principal(actor), Some((groups, action))) =
-            (&envelope.actor, self.groups_that_permit(event))
+        if let ActorName::Principal(actor) = &envelope.actor
+            && let Some((groups, action)) = self.groups_that_permit(event)
         {
             // An agent needs its person's groups too.
-            let behind = |id: &PrincipalId| {
-                self.history.principal_at_epoch(id, u64::MAX)?.on_behalf_of.clone()
-            };
-            for id in std::iter::successors(Some(actor.clone()), behind) {
-                let actions = &mut self.principals.entry(id).or_default().actions;
-                actions.extend(groups.iter().map(|group| (group.clone(), (at, action))));
+            let mut next_in_chain = Some(actor.clone());
+            while let Some(id) = next_in_chain {
+                let principal = self.history.principal_at_epoch(&id, u64::MAX);
+                next_in_chain = principal.and_then(|principal| principal.on_behalf_of.clone());
+
+                let activity = self.principals.entry(id).or_default();
+                for group in &groups {
+                    activity.actions.insert(group.clone(), (at, action));
+                }
             }
         }
 
@@ -90,11 +93,15 @@ impl LogActivity {
             Event::ReviewSettingsSet { settings } => self.review_settings.clone_from(settings),
             Event::ApprovalRequested { id, request, .. } => self.add_request(id, request, at),
             Event::ApprovalMoved { id, to, .. } => {
-                self.approvers.extend(self.approvers.get(id).cloned().map(|it| (to.clone(), it)));
+                if let Some(approvers) = self.approvers.get(id).cloned() {
+                    self.approvers.insert(to.clone(), approvers);
+                }
             }
             Event::ApprovalDenied { id, .. }
             | Event::ApprovalCancelled { id, .. }
-            | Event::ApprovalExpired { id } => _ = self.approvers.remove(id),
+            | Event::ApprovalExpired { id } => {
+                self.approvers.remove(id);
+            }
             _ => {}
         }
 
@@ -116,25 +123,26 @@ impl LogActivity {
             groups.extend(template.groups.iter().cloned());
         }
 
-        let access = if request.is_for_observe_mode() { None } else { request.access().cloned() };
-        let access = access.map(|it| PolicyRequest::Access {
-            group: it.group,
-            duration: it.duration,
-            emergency: it.emergency,
-        });
-        let deployment = request.deployment().map(|it| PolicyRequest::Deployment {
-            environment: request.environment.clone(),
-            database: request.database.clone(),
-            duration: it.duration,
-        });
+        let requested = if !request.is_for_observe_mode()
+            && let Some(access) = request.access()
+        {
+            PolicyRequest::Access {
+                group: access.group.clone(),
+                duration: access.duration,
+                emergency: access.emergency,
+            }
+        } else if let Some(deployment) = request.deployment() {
+            PolicyRequest::Deployment {
+                environment: request.environment.clone(),
+                database: request.database.clone(),
+                duration: deployment.duration,
+            }
+        } else {
+            return;
+        };
 
-        if let Some(requested) = access.or(deployment) {
-            self.principals
-                .entry(request.principal.clone())
-                .or_default()
-                .requests
-                .insert(requested, at);
-        }
+        let activity = self.principals.entry(request.principal.clone()).or_default();
+        activity.requests.insert(requested, at);
     }
 
     /// Returns the groups that let a principal cause `event`, and a phrase for it. An event that is not listed counts for

@@ -143,11 +143,14 @@ impl ReviewService {
         loop {
             let state = Arc::clone(&changes.borrow_and_update());
             let now = self.leader.log_time();
-            let next = self.next_start(&state);
-            let mut pause =
-                next.map_or(Duration::MAX, |it| Duration::from_millis(it.since(now).0 + 1));
+            let next_start = self.next_start(&state);
+            let mut pause = match next_start {
+                Some(start) => Duration::from_millis(start.since(now).0 + 1),
+                None => Duration::MAX,
+            };
 
-            if next.is_some_and(|it| it <= now) {
+            let is_due = next_start.is_some_and(|start| start <= now);
+            if is_due {
                 let command = Command::Review(ReviewCommand::Start);
                 if let Err(error) = self.leader.submit(ActorName::System, command).await {
                     tracing::warn!(%error, "could not start the access review that is due");
@@ -155,10 +158,10 @@ impl ReviewService {
                 }
             }
 
-            let changed = changes.wait_for(|it| self.next_start(it) != next);
-            if let Ok(Err(_stopped)) =
-                tokio::time::timeout(pause.min(SCHEDULE_CHECK_INTERVAL), changed).await
-            {
+            let schedule_change = changes.wait_for(|state| self.next_start(state) != next_start);
+            let waiting = tokio::time::timeout(pause.min(SCHEDULE_CHECK_INTERVAL), schedule_change);
+            let has_stopped = waiting.await.is_ok_and(|changed| changed.is_err());
+            if has_stopped {
                 return;
             }
         }
@@ -199,44 +202,56 @@ impl ReviewService {
         let unreadable = |error: LakeError| format!("the lake cannot be queried: {error}");
         let login = self.lake.as_ref().ok_or(lake_login::UNKNOWN_ADDRESS)?;
         let connection = login.connect("writ reviews").await.map_err(unreadable)?;
-        let period =
-            state.log.reviews.settings.interval.map_or(PERIOD_MIN, |it| it.max(PERIOD_MIN));
-        let since = Timestamp(now.0.saturating_sub_unsigned(period.0.saturating_mul(1_000)));
+
+        let period = state.log.reviews.settings.interval.unwrap_or(PERIOD_MIN).max(PERIOD_MIN);
+        let period_micros = period.0.saturating_mul(1_000);
+        let period_start = Timestamp(now.0.saturating_sub_unsigned(period_micros));
 
         let store = Arc::clone(&self.store);
         let mut log = std::mem::take(activity);
-        let last = state.last;
-        let databases = state.databases.values().map(|it| profile_of(&state, it)).collect();
-        let prepared = run_blocking(move || {
-            Arc::make_mut(&mut log).read_up_to(&store, last).map_err(|it| it.to_string())?;
+        let last_event = state.last;
+        let databases =
+            state.databases.values().map(|database| profile_of(&state, database)).collect();
+        let preparation = run_blocking(move || {
+            Arc::make_mut(&mut log)
+                .read_up_to(&store, last_event)
+                .map_err(|error| error.to_string())?;
             let replayer = TrafficReplayer::new(
                 log.history.clone(),
-                since,
+                period_start,
                 databases,
                 None,
                 writ_engines::server_activity,
             );
-            Ok((log, replayer.ok_or("the policy does not compile")?))
+            let replayer = replayer.ok_or("the policy does not compile")?;
+            Ok((log, replayer))
         });
-        let (log, replayer) = prepared.await?;
+        let (log, replayer) = preparation.await?;
         *activity = Arc::clone(&log);
 
-        let services = state.log.reviews.items().map(|(id, ..)| id.clone());
-        let mut services: Vec<_> =
-            services.filter(|it| it.kind() == PrincipalKind::Service).collect();
+        let mut services = Vec::new();
+        for (id, ..) in state.log.reviews.items() {
+            if id.kind() == PrincipalKind::Service {
+                services.push(id.clone());
+            }
+        }
         services.dedup();
+
         let lake = &connection.reader;
         let scope = TrafficScope::PeopleAnd(&services);
         let traffic = lake
-            .read_traffic(since, scope, replayer.context_columns())
+            .read_traffic(period_start, scope, replayer.context_columns())
             .await
             .map_err(unreadable)?;
-        let lake_queries = lake.read_last_queries(since).await.map_err(unreadable)?;
+        let lake_queries = lake.read_last_queries(period_start).await.map_err(unreadable)?;
+
         // Retention may have removed the start of the period.
-        let oldest = lake.query_rows("SELECT min(received_at) AS oldest FROM records").await;
-        let oldest =
-            oldest.map_err(unreadable)?.pop().map(|it| columns::parse_timestamp(&it, "oldest"));
-        let since = oldest.and_then(Result::ok).unwrap_or(now).max(since);
+        let oldest_query = "SELECT min(received_at) AS oldest FROM records";
+        let mut rows = lake.query_rows(oldest_query).await.map_err(unreadable)?;
+        let oldest_record_at =
+            rows.pop().and_then(|row| columns::parse_timestamp(&row, "oldest").ok());
+        let since = oldest_record_at.unwrap_or(now).max(period_start);
+
         let inputs = UsageInputs { state, log, traffic, lake_queries, since };
         run_blocking(move || Ok(inputs.examine(replayer))).await
     }

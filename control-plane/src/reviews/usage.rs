@@ -162,26 +162,28 @@ impl UsageInputs {
         }
 
         // The log lacks the methods of the login.
-        let methods = strings_in_rules_with_attributes(&self.state.policies, &["amr"]);
-        let logins = [Vec::new(), methods.unwrap_or_default()];
+        let methods_in_rules = strings_in_rules_with_attributes(&self.state.policies, &["amr"]);
+        let possible_logins = [Vec::new(), methods_in_rules.unwrap_or_default()];
         for (request, at) in &activity.requests {
-            usage.examine(*at, |group, already_left| {
-                let terms = |leaves: bool| {
-                    let has_left =
-                        |it: &GroupName| already_left.contains(it) || (leaves && it == group);
-                    logins
-                        .each_ref()
-                        .map(|it| self.terms_of(policies, id, &has_left, request, *at, it))
-                };
+            let description = match request {
+                PolicyRequest::Access { group, .. } => format!("temporary access to {group}"),
+                PolicyRequest::Deployment { database, .. } => format!("a deployment to {database}"),
+            };
 
-                let what = match request {
-                    PolicyRequest::Access { group, .. } => format!("temporary access to {group}"),
-                    PolicyRequest::Deployment { database, .. } => {
-                        format!("a deployment to {database}")
+            usage.examine(*at, |group, already_left| {
+                let left_before = |name: &GroupName| already_left.contains(name);
+                let left_after = |name: &GroupName| already_left.contains(name) || name == group;
+                for amr in &possible_logins {
+                    let terms_before = self.terms_of(policies, id, &left_before, request, *at, amr);
+                    let terms_after = self.terms_of(policies, id, &left_after, request, *at, amr);
+                    if terms_before != terms_after {
+                        return Some((
+                            Need::Needed,
+                            format!("The member requested {description}."),
+                        ));
                     }
-                };
-                (terms(false) != terms(true))
-                    .then(|| (Need::Needed, format!("The member requested {what}.")))
+                }
+                None
             });
         }
     }
@@ -197,26 +199,26 @@ impl UsageInputs {
         amr: &[String],
     ) -> Option<(HoldTerms, bool)> {
         let mut actor = self.state.resolve_actor_chain(id).ok()?;
-        actor.principal.groups.retain(|it| !has_left(it));
+        actor.principal.groups.retain(|group| !has_left(group));
 
         match request.clone() {
             PolicyRequest::Access { group, duration, emergency } => {
                 let access = RequestedAccess { group, duration, emergency };
-                Some((
-                    policies.decide_access_request(&actor.principal, &access, at, amr).ok()?.1,
-                    true,
-                ))
+                let (_, terms) =
+                    policies.decide_access_request(&actor.principal, &access, at, amr).ok()?;
+                Some((terms, true))
             }
             PolicyRequest::Deployment { environment, database, duration } => {
                 let (_, database) = self.state.database_in_environment(&environment, &database)?;
-                let actor = &actor;
                 let epoch = self.state.epoch;
-                let subject = PolicySubject { actor, database, is_protected: true, epoch };
+                let subject = PolicySubject { actor: &actor, database, is_protected: true, epoch };
 
                 // The requester must be able to see the database.
-                let connect = policies.decide_connect(&subject, &RequestContext::at_time(at));
-                let terms = policies.decide_deployment(&subject, duration, at, amr).ok()?.1;
-                Some((terms, connect.verdict == Verdict::Allow))
+                let connect_decision =
+                    policies.decide_connect(&subject, &RequestContext::at_time(at));
+                let may_connect = connect_decision.verdict == Verdict::Allow;
+                let (_, terms) = policies.decide_deployment(&subject, duration, at, amr).ok()?;
+                Some((terms, may_connect))
             }
         }
     }

@@ -83,13 +83,14 @@ async fn check_request(
 
     // C6: a server that is not one of Writ's edges must not get a token that an edge accepts.
     let resource = request.resource.trim_end_matches('/');
-    let named = endpoints.into_iter().filter(|it| {
+    let requested_endpoints = endpoints.into_iter().filter(|endpoint| {
         request.resource.is_empty()
-            || it.url == resource
-            || it.url.strip_suffix("/mcp") == Some(resource)
+            || endpoint.url == resource
+            || endpoint.url.strip_suffix("/mcp") == Some(resource)
     });
-    let mut environments = named.map(|it| it.environment);
-    let environment = environments.next().filter(|first| environments.all(|it| it == *first));
+    let mut environments = requested_endpoints.map(|endpoint| endpoint.environment);
+    // The request must identify one environment, so all of its endpoints have to agree.
+    let environment = environments.next().filter(|first| environments.all(|other| other == *first));
     let environment = environment.ok_or_else(|| {
         PageError::forbidden(if request.resource.is_empty() {
             "The client sent no `resource`, so its environment is unknown. \
@@ -191,13 +192,9 @@ pub(crate) async fn submit_consent(
                 &digest,
             ),
         };
-        (
-            "code",
-            user.control_plane_client().start_delegation(start).await?.into_inner().code
-                + "."
-                + &digest,
-            "The agent can now act for you",
-        )
+        let started = user.control_plane_client().start_delegation(start).await?.into_inner();
+        let code = started.code + "." + &digest;
+        ("code", code, "The agent can now act for you")
     } else {
         ("error", "access_denied".to_owned(), "The agent was not authorized")
     };
@@ -205,11 +202,13 @@ pub(crate) async fn submit_consent(
     redirect
         .query_pairs_mut()
         .append_pair(name, &value)
-        .append_pair("iss", &user.console.settings.url)
-        .extend_pairs(request.state.map(|state| ("state", state)));
+        .append_pair("iss", &user.console.settings.url);
+    if let Some(state) = &request.state {
+        redirect.query_pairs_mut().append_pair("state", state);
+    }
 
     let content = html! { .empty.card { h1 { (title) } p { a.button.primary href=(redirect) { "Return to the client" } } } };
     // The content security policy does not let a form redirect to another site.
-    Ok(([(header::REFRESH, format!("0; url={redirect}"))], Page::new(title, content))
-        .into_response())
+    let headers = [(header::REFRESH, format!("0; url={redirect}"))];
+    Ok((headers, Page::new(title, content)).into_response())
 }

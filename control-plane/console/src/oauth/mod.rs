@@ -129,12 +129,8 @@ async fn exchange_code(
         oauth_binding: code_binding_digest(&challenge, &request.client_id, &digest),
     };
 
-    match console
-        .control_plane_client("")
-        .redeem_console_link(redemption)
-        .await
-        .map(tonic::Response::into_inner)
-    {
+    let reply = console.control_plane_client("").redeem_console_link(redemption).await;
+    match reply.map(tonic::Response::into_inner) {
         Ok(v1::LogInReply { token, expires_at_micros, .. }) => {
             let seconds = (expires_at_micros - console.now().0).max(0) / time::SECOND;
             json_reply(

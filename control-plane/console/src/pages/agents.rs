@@ -26,12 +26,14 @@ pub(crate) async fn show_agents(
     Query(filter): Query<AuditFilter>,
 ) -> PageResult {
     let filter = with_default_period(user.now(), filter);
-    let mut delegations =
-        user.control_plane_client().list_delegations(v1::Empty {}).await?.into_inner().delegations;
+    let reply = user.control_plane_client().list_delegations(v1::Empty {}).await?;
+    let mut delegations = reply.into_inner().delegations;
     let person = filter.person.trim();
-    delegations.retain(|it| {
-        person.is_empty() || it.person == person || it.person.strip_prefix("user:") == Some(person)
-    });
+    if !person.is_empty() {
+        delegations.retain(|delegation| {
+            delegation.person == person || delegation.person.strip_prefix("user:") == Some(person)
+        });
+    }
 
     let rows = html! { @for it in delegations.iter().rev().take(PAGE_ROWS) { (render_delegation_row(&user, it)) } };
     let decisions =
@@ -90,7 +92,7 @@ async fn render_agent_statements(user: &SignedInUser, filter: &AuditFilter) -> P
     let (total, rows, older) =
         load_statements_page(&mut lake, &of_agents, columns, "/agents").await?;
 
-    let held: Vec<String> = rows
+    let approval_ids: Vec<String> = rows
         .iter()
         .map(|row| row.text("approval_id"))
         .filter(|id| !id.is_empty())
@@ -98,11 +100,12 @@ async fn render_agent_statements(user: &SignedInUser, filter: &AuditFilter) -> P
         .collect();
     let query = format!(
         "SELECT approval_id, confirmed_by, approved_by, denied_by FROM approvals WHERE approval_id IN ({})",
-        held.join(", ")
+        approval_ids.join(", ")
     );
-    let approvals = if held.is_empty() { Vec::new() } else { lake.query_rows(query).await? };
+    let approvals =
+        if approval_ids.is_empty() { Vec::new() } else { lake.query_rows(query).await? };
     let approval_of = |row: &LakeRow| {
-        approvals.iter().find(|it| it.text("approval_id") == row.text("approval_id"))
+        approvals.iter().find(|approval| approval.text("approval_id") == row.text("approval_id"))
     };
 
     let body = html! {

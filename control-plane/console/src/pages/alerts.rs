@@ -81,13 +81,19 @@ impl ListQuery {
             client.list_alerts(v1::ListAlertsRequest { all: is_closed }).await?.into_inner().alerts;
         let problem = client.list_detections(v1::Empty {}).await?.into_inner().problem;
 
-        alerts.retain(|it| it.closed_by.is_empty() != is_closed);
-        let rank = |it: &v1::Alert| {
-            ["high", "medium"].iter().position(|name| *name == it.severity).unwrap_or(2)
-        };
-        alerts.sort_by_key(|it| {
-            if is_closed { (0, -it.closed_at_micros) } else { (rank(it), -it.last_seen_at_micros) }
-        });
+        alerts.retain(|alert| alert.closed_by.is_empty() != is_closed);
+        if is_closed {
+            alerts.sort_by_key(|alert| -alert.closed_at_micros);
+        } else {
+            alerts.sort_by_key(|alert| {
+                let severity_rank = match alert.severity.as_str() {
+                    "high" => 0,
+                    "medium" => 1,
+                    _ => 2,
+                };
+                (severity_rank, -alert.last_seen_at_micros)
+            });
+        }
 
         let (path, last_title, noun) = if is_closed {
             (VIEWS[1].0, "Closed", "closed alert")
@@ -245,14 +251,15 @@ async fn render_response(alert: &v1::Alert, user: &SignedInUser) -> Markup {
     }
 
     let is_admin = user.is_in_any_group(ADMINS);
-    let open = match is_admin && !alert.sessions.is_empty() {
-        true => super::access::load_edge_sessions(user).await.unwrap_or_default(),
-        false => Vec::new(),
+    let edges = if is_admin && !alert.sessions.is_empty() {
+        super::access::load_edge_sessions(user).await.unwrap_or_default()
+    } else {
+        Vec::new()
     };
-    let sessions = open
+    let sessions = edges
         .iter()
         .flat_map(|edge| &edge.sessions)
-        .filter(|it| alert.sessions.contains(&it.session));
+        .filter(|session| alert.sessions.contains(&session.session));
 
     html! {
         section.card {

@@ -57,24 +57,28 @@ pub(crate) struct ComplianceQuery {
 
 impl ComplianceQuery {
     fn pack_options(&self, now: i64) -> PageResult<(Framework, PackOptions)> {
-        let known = FRAMEWORKS
+        let chosen_framework = FRAMEWORKS
             .into_iter()
             .find(|(name, _)| self.framework.is_empty() || *name == self.framework);
-        let (name, framework) = known.ok_or_else(|| {
+        let (name, framework) = chosen_framework.ok_or_else(|| {
             PageError::invalid("the framework must be soc2, fedramp or nist-800-53")
         })?;
 
-        let day = |text: &str| {
-            (!text.is_empty())
-                .then(|| parse_time(text).map(|at| Moment::from_micros(at).start_of_day()))
-                .transpose()
+        let from = if self.from.is_empty() {
+            Moment::from_micros(now - DEFAULT_PERIOD).start_of_day()
+        } else {
+            Moment::from_micros(parse_time(&self.from)?).start_of_day()
         };
-        let from =
-            day(&self.from)?.unwrap_or(Moment::from_micros(now - DEFAULT_PERIOD).start_of_day());
+
         // The form names the last day of the period, which may not be over.
-        let to = day(&self.to)?
-            .map(|last| last.plus_micros(time::DAY))
-            .filter(|end| end.micros() <= now);
+        let mut to = None;
+        if !self.to.is_empty() {
+            let last_day = Moment::from_micros(parse_time(&self.to)?).start_of_day();
+            let end = last_day.plus_micros(time::DAY);
+            if end.micros() <= now {
+                to = Some(end);
+            }
+        }
 
         if from.micros() >= to.map_or(now, Moment::micros) {
             return Err(PageError::invalid(
@@ -128,14 +132,17 @@ pub(crate) async fn show_compliance(
     Query(query): Query<ComplianceQuery>,
 ) -> PageResult {
     let (framework, options) = query.pack_options(user.now())?;
-    let export = match current_export(&user).await?.filter(|export| export.options == options) {
+    // An export with other options is dropped here, so that starting the next one stops it.
+    let reusable_export = current_export(&user).await?.filter(|export| export.options == options);
+    let export = match reusable_export {
         Some(export) => export,
         None => EvidenceExport::start(&user, options.clone()).await?,
     };
 
-    let mut outcome = export.outcome.clone();
-    let _ = tokio::time::timeout(EXPORT_WAIT, outcome.wait_for(Option::is_some)).await;
-    let outcome = outcome.borrow().clone();
+    // If the export takes longer than this wait, the page shows its progress and reloads.
+    let mut outcome_receiver = export.outcome.clone();
+    let _ = tokio::time::timeout(EXPORT_WAIT, outcome_receiver.wait_for(Option::is_some)).await;
+    let outcome = outcome_receiver.borrow().clone();
 
     let again = html! { form method="post" action=(page_url(&options, options.framework)) { (user.csrf_field()) button { "Run again" } } };
     let results = match &outcome {
@@ -154,8 +161,10 @@ pub(crate) async fn show_compliance(
         }
     };
 
-    let tabs = FRAMEWORKS
-        .map(|(name, it)| (it.controls().title.clone(), page_url(&options, name), it == framework));
+    let tabs = FRAMEWORKS.map(|(name, tab_framework)| {
+        let title = tab_framework.controls().title.clone();
+        (title, page_url(&options, name), tab_framework == framework)
+    });
     let content = html! {
         (view::heading("Compliance", "Your controls, tested against the audit log. This is evidence for an audit, not an auditor's opinion."))
         (view::tabs("Frameworks", &tabs))
@@ -171,7 +180,8 @@ pub(crate) async fn show_compliance(
         }
         (live_region("results", &results))
     };
-    Ok(Page::new("Compliance", content).with_refresh(outcome.is_none().then_some(1)))
+    let refresh_seconds = if outcome.is_none() { Some(1) } else { None };
+    Ok(Page::new("Compliance", content).with_refresh(refresh_seconds))
 }
 
 pub(crate) async fn restart_export(
@@ -309,12 +319,12 @@ pub(crate) async fn download_pack(
     Form(form): Form<ComplianceQuery>,
 ) -> PageResult<Response> {
     let export = current_export(&user).await?.filter(|export| export.id == form.export);
-    let pack = export.and_then(|export| export.outcome.borrow().clone()?.ok());
-    let pack = pack.ok_or_else(|| {
-        PageError::not_found(
+    let outcome = export.and_then(|export| export.outcome.borrow().clone());
+    let Some(Ok(pack)) = outcome else {
+        return Err(PageError::not_found(
             "These results are no longer kept. Open the Compliance page to run the tests again.",
-        )
-    })?;
+        ));
+    };
 
     let headers = [
         (header::CONTENT_TYPE, "application/x-tar".to_owned()),
@@ -325,7 +335,11 @@ pub(crate) async fn download_pack(
             let mut chunk = vec![0; CHUNK_BYTES];
             let length = pack.archive.read_at(&mut chunk, offset)?;
             chunk.truncate(length);
-            Ok::<_, std::io::Error>((length > 0).then_some((chunk, (pack, offset + length as u64))))
+            if length == 0 {
+                return Ok(None);
+            }
+            let next_offset = offset + length as u64;
+            Ok::<_, std::io::Error>(Some((chunk, (pack, next_offset))))
         };
         tokio::task::spawn_blocking(read).await?
     });

@@ -114,39 +114,41 @@ pub(crate) async fn show_columns(
     let databases = user.environments().await?.databases;
     let Some(first) = databases.first() else { return no_databases_page(&user) };
 
-    let reference =
-        |it: &v1::Database| database_reference::qualified_name(&it.environment, &it.name);
+    let reference = |database: &v1::Database| {
+        database_reference::qualified_name(&database.environment, &database.name)
+    };
     let references: Vec<String> = databases.iter().map(reference).collect();
     if query.database.is_empty() {
         query.database = reference(first);
     }
 
     let request = v1::ShowClassificationRequest { database: query.database.clone() };
-    let all = user.control_plane_client().show_classification(request).await?.into_inner().columns;
+    let reply = user.control_plane_client().show_classification(request).await?;
+    let all_columns = reply.into_inner().columns;
 
     let search = query.search.trim().to_lowercase();
-    let found = || {
-        all.iter().filter(|it| {
-            format!("{}.{}.{} {}", it.schema, it.relation, it.column, it.tag)
-                .to_lowercase()
-                .contains(&search)
-        })
-    };
-    let untrusted: Vec<String> = found()
-        .filter(|it| it.untrusted)
-        .map(|it| format!("{}.{}", it.relation, it.column))
-        .collect();
+    let mut matching_columns = Vec::new();
+    let mut untrusted = Vec::new();
+    for column in &all_columns {
+        let text =
+            format!("{}.{}.{} {}", column.schema, column.relation, column.column, column.tag);
+        if !text.to_lowercase().contains(&search) {
+            continue;
+        }
+        matching_columns.push(column);
+        if column.untrusted {
+            untrusted.push(format!("{}.{}", column.relation, column.column));
+        }
+    }
 
     let url = |list: &str, page: &str| query.url(list, page);
     let tabs = LISTS.map(|(list, label)| {
-        (
-            format!("{label} ({})", found().filter(|it| list_of(it) == list).count()),
-            url(list, ""),
-            list == query.list,
-        )
+        let count = matching_columns.iter().filter(|column| list_of(column) == list).count();
+        (format!("{label} ({count})"), url(list, ""), list == query.list)
     });
 
-    let columns: Vec<_> = found().filter(|it| list_of(it) == query.list).collect();
+    let columns: Vec<_> =
+        matching_columns.into_iter().filter(|column| list_of(column) == query.list).collect();
     let (shown, pages) = view::paginate(&columns, query.page, |page| url(&query.list, page));
 
     let may_tag = user.is_in_any_group(&["admins", "dba"]);
@@ -168,9 +170,9 @@ pub(crate) async fn show_columns(
                 UNCLASSIFIED => p.muted { "Writ could not judge these columns, so it masks them. Tag them, or mark them as harmless." },
                 _ => p.muted { "Writ does not mask these columns. Tag any that hold sensitive data." },
             }
-            @if all.is_empty() { (view::empty_state("This database is not classified yet", "An edge classifies it after it has connected. The System page shows whether an edge can reach it.")) }
+            @if all_columns.is_empty() { (view::empty_state("This database is not classified yet", "An edge classifies it after it has connected. The System page shows whether an edge can reach it.")) }
             @else if shown.is_empty() { (view::empty_state("No column matches", "Look in the other lists, or change the search.")) }
-            @else { (render_column_table(&user, &query, shown, may_tag).await?) (pages) @if may_tag { (render_tag_controls(&all)) } }
+            @else { (render_column_table(&user, &query, shown, may_tag).await?) (pages) @if may_tag { (render_tag_controls(&all_columns)) } }
         }
         @if !untrusted.is_empty() && query.list.is_empty() { (render_untrusted_columns(&untrusted)) }
     };
@@ -236,10 +238,11 @@ pub(crate) async fn tag_columns(
     Form(fields): Form<FormFields>,
 ) -> PageResult<Response> {
     let [database, action, tag, reason] =
-        ["database", "action", "tag", "reason"].map(|it| field_value(&fields, it).trim());
+        ["database", "action", "tag", "reason"].map(|name| field_value(&fields, name).trim());
     let is_confirmed = !field_value(&fields, "confirmed").is_empty();
 
-    let change = |text: &str| {
+    let mut changes = Vec::new();
+    for text in field_values(&fields, "column") {
         let (schema, relation, column): (String, String, String) = serde_json::from_str(text)
             .map_err(|_| PageError::invalid("Select columns from the list."))?;
         let label = format!("{relation}.{column}");
@@ -253,7 +256,7 @@ pub(crate) async fn tag_columns(
             }),
             ("tag", "") => return Err(PageError::invalid("Enter a tag, such as `pii.name`.")),
             ("tag" | "harmless", _) => {
-                let tag = if action == "tag" { tag } else { "" }.to_owned();
+                let tag = if action == "tag" { tag.to_owned() } else { String::new() };
                 let reason = reason.to_owned();
                 Command::OverrideClassification(v1::OverrideClassification {
                     database,
@@ -268,10 +271,8 @@ pub(crate) async fn tag_columns(
             }
             _ => return Err(PageError::invalid("Choose an action.")),
         };
-        Ok((label, command))
-    };
-
-    let changes = field_values(&fields, "column").map(change).collect::<PageResult<Vec<_>>>()?;
+        changes.push((label, command));
+    }
     if changes.is_empty() {
         return Err(PageError::invalid("Select at least one column."));
     }
@@ -281,10 +282,12 @@ pub(crate) async fn tag_columns(
     }
 
     let result = submit_tag_changes(&user, changes).await;
-    match result.as_ref().err().and_then(|it| it.suggested_tag.as_deref()) {
-        Some(suggestion) => Ok(render_tag_suggestion(&fields, tag, suggestion).into_response()),
-        None => redirect_after_change(&user.console, result, field_value(&fields, "next")),
+    if let Err(error) = &result
+        && let Some(suggestion) = error.suggested_tag.as_deref()
+    {
+        return Ok(render_tag_suggestion(&fields, tag, suggestion).into_response());
     }
+    redirect_after_change(&user.console, result, field_value(&fields, "next"))
 }
 
 /// Asks whether a tag is misspelled. The form repeats the other `fields`, which include the CSRF token.

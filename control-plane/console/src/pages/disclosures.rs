@@ -114,15 +114,18 @@ async fn start_search(
 }
 
 async fn render_disclosed(form: &SearchForm, user: &SignedInUser) -> PageResult<Markup> {
-    let values =
-        form.values.lines().map(str::trim).filter(|it| !it.is_empty()).map(str::to_owned).collect();
+    let lines = form.values.lines().map(str::trim);
+    let values = lines.filter(|line| !line.is_empty()).map(str::to_owned).collect();
     let request = v1::DisclosureSearchRequest { values, ..Default::default() };
     let (reply, range) = start_search(form, user, request).await?;
-    let digests = reply.environments.into_iter().map(|it| (it.environment, it.digests)).collect();
+    let digests =
+        reply.environments.into_iter().map(|entry| (entry.environment, entry.digests)).collect();
 
     let mut lake = user.lake_session().await?;
     let report = lake
-        .with_reader(|it| Box::pin(async move { it.find_disclosed(&digests, &[], &range).await }))
+        .with_reader(|reader| {
+            Box::pin(async move { reader.find_disclosed(&digests, &[], &range).await })
+        })
         .await?;
 
     Ok(html! {

@@ -259,13 +259,15 @@ pub(super) async fn render_page(
     view: InboxView,
     open: Option<(&str, &Markup)>,
 ) -> Page {
-    let members = |view: InboxView| {
-        approvals.iter().filter(move |it| view.contains(it, user) && query.matches(it))
-    };
+    let mut rows: Vec<&v1::Approval> = approvals
+        .iter()
+        .filter(|approval| view.contains(approval, user) && query.matches(approval))
+        .collect();
     // A queue grows at its end, so a new request moves no other. A history starts with the newest.
     let is_queue = matches!(view, InboxView::Waiting | InboxView::Others);
-    let rows: Vec<&v1::Approval> =
-        if is_queue { members(view).collect() } else { members(view).rev().collect() };
+    if !is_queue {
+        rows.reverse();
+    }
     // A queue is never cut, or one requester could push everybody else's requests out of it.
     let shown = if is_queue { rows.len() } else { ROWS_MAX };
 
@@ -292,7 +294,10 @@ pub(super) async fn render_page(
         }
     };
 
-    let path = open_id.map_or_else(|| "/inbox".to_owned(), |id| format!("/approvals/{id}"));
+    let path = match open_id {
+        Some(id) => format!("/approvals/{id}"),
+        None => "/inbox".to_owned(),
+    };
     let url = Some(query.url(&path, view));
     Page { url, follows_approvals: true, ..Page::new("Inbox", content) }
 }
@@ -343,15 +348,12 @@ fn render_approval_row(approval: &v1::Approval, url: &str, open: Option<&str>, n
 pub(crate) async fn stream_changes(
     Extension(user): CurrentUser,
 ) -> PageResult<impl axum::response::IntoResponse> {
-    let changes = user
-        .control_plane_client()
-        .watch_approvals(v1::Empty {})
-        .await?
-        .into_inner()
-        .ready_chunks(256);
+    let reply = user.control_plane_client().watch_approvals(v1::Empty {}).await?;
+    let changes = reply.into_inner().ready_chunks(256);
 
     let events = futures::stream::unfold(changes, async |mut changes| {
-        let name = match tokio::time::timeout(HEARTBEAT_INTERVAL, changes.next()).await {
+        let next_batch = tokio::time::timeout(HEARTBEAT_INTERVAL, changes.next()).await;
+        let name = match next_batch {
             Err(_silence) => "heartbeat",
             Ok(Some(batch)) if batch.iter().all(Result::is_ok) => "change",
             Ok(_) => return None,
@@ -361,9 +363,8 @@ pub(crate) async fn stream_changes(
 
     // The first event covers the time between loading the page and opening the stream.
     let first = Event::default().retry(Duration::from_secs(1)).data("change");
+    let events = futures::stream::iter([Ok::<_, Infallible>(first)]).chain(events);
     // By default, nginx buffers a response until it ends.
-    Ok((
-        [("x-accel-buffering", "no")],
-        Sse::new(futures::stream::iter([Ok::<_, Infallible>(first)]).chain(events)),
-    ))
+    let headers = [("x-accel-buffering", "no")];
+    Ok((headers, Sse::new(events)))
 }

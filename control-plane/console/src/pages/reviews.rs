@@ -77,34 +77,37 @@ pub(crate) async fn show_reviews(
     let request = v1::ListReviewsRequest { all: true, with_usage: true };
     let reply = user.console.monitoring_client(&user).list_reviews(request).await?.into_inner();
     let approvals = inbox::load_approvals(&user).await?;
-    let open = OpenReviews::load(&user).await;
+    let open_reviews = OpenReviews::load(&user).await;
 
-    let (mut own, mut others): (Vec<_>, Vec<_>) =
-        reply.items.iter().partition(|it| it.is_in_callers_inbox);
+    let (mut own_items, mut other_items): (Vec<_>, Vec<_>) =
+        reply.items.iter().partition(|item| item.is_in_callers_inbox);
     // The memberships that may be unnecessary come first.
-    own.sort_by_key(|it| {
-        ["unused", "redundant", "unknown"].iter().position(|name| *name == it.need).unwrap_or(3)
+    own_items.sort_by_key(|item| match item.need.as_str() {
+        "unused" => 0,
+        "redundant" => 1,
+        "unknown" => 2,
+        _ => 3,
     });
-    others.sort_by_key(|it| !it.is_open());
+    other_items.sort_by_key(|item| !item.is_open());
     let (others_shown, pages) =
-        view::paginate(&others, query.page, |page| query_url(PATH, &[("page", page)]));
+        view::paginate(&other_items, query.page, |page| query_url(PATH, &[("page", page)]));
 
     let page = ReviewsPage { user: &user };
     let content = html! {
         .stack {
-            (inbox::render_heading(&InboxQuery::default(), &user, &approvals, &open, None))
+            (inbox::render_heading(&InboxQuery::default(), &user, &approvals, &open_reviews, None))
             @if !reply.usage_problem.is_empty() {
                 p.notice.warning { "The last use is not known, because " (Message(&reply.usage_problem)) "." }
             }
             section.card {
-                @if own.is_empty() { (view::empty_state("No membership is waiting for you", "A review lists the members of each guarded group, and when they last needed it.")) }
+                @if own_items.is_empty() { (view::empty_state("No membership is waiting for you", "A review lists the members of each guarded group, and when they last needed it.")) }
                 @else {
-                    h2 { (pluralize(own.len() as u64, "membership")) " to keep or remove" }
-                    (page.render_items("Waiting for you", &own[..own.len().min(QUEUE_ROWS_MAX)]))
-                    @if own.len() > QUEUE_ROWS_MAX { p.hint { "The next ones appear as you decide these." } }
+                    h2 { (pluralize(own_items.len() as u64, "membership")) " to keep or remove" }
+                    (page.render_items("Waiting for you", &own_items[..own_items.len().min(QUEUE_ROWS_MAX)]))
+                    @if own_items.len() > QUEUE_ROWS_MAX { p.hint { "The next ones appear as you decide these." } }
                 }
             }
-            @if !others.is_empty() {
+            @if !other_items.is_empty() {
                 section.card { h2 { "Other memberships" } (page.render_items("Other memberships", others_shown)) (pages) }
             }
             (page.render_schedule(&reply))
@@ -221,15 +224,26 @@ pub(crate) async fn submit_decisions(
     let mut client = user.console.monitoring_client(&user);
     let note = field_value(&fields, "note");
     let mut outcome = Err(PageError::invalid("Select at least one membership."));
-    for (group, principal) in
-        field_values(&fields, "membership").filter_map(|it| it.split_once(' '))
-    {
-        let [principal, group, note] = [principal, group, note].map(str::to_owned);
-        let request = v1::DecideMembershipRequest { principal, group, remove, note };
-        match client.decide_membership(request).await.map_err(PageError::from) {
+    let mut has_approval_request = false;
+    for membership in field_values(&fields, "membership") {
+        let Some((group, principal)) = membership.split_once(' ') else { continue };
+        let request = v1::DecideMembershipRequest {
+            principal: principal.to_owned(),
+            group: group.to_owned(),
+            remove,
+            note: note.to_owned(),
+        };
+
+        let result = client.decide_membership(request).await.map_err(PageError::from);
+        match result {
             Err(error) if error.request.is_none() => return Err(error),
-            Ok(_) if outcome.as_ref().is_err_and(|it: &PageError| it.request.is_some()) => {}
-            result => outcome = result,
+            Err(error) => {
+                has_approval_request = true;
+                outcome = Err(error);
+            }
+            // A later success must not hide that a removal became a request.
+            Ok(_) if has_approval_request => {}
+            Ok(reply) => outcome = Ok(reply),
         }
     }
 

@@ -70,41 +70,41 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
 
     let since = sql_timestamp(user.now() - PERIOD_DAYS * time::DAY);
     let mut lake = user.lake_session().await?;
-    let hits = format!(
+    let hits_query = format!(
         "SELECT rules, count(*) AS n FROM statements WHERE time >= {since} AND effect <> 'dry_run' GROUP BY rules"
     );
-    let requests = format!(
+    let requests_query = format!(
         "SELECT rules, time, status, granted_at, last_event_at, session_id FROM approvals \
          WHERE time >= {since} ORDER BY time DESC LIMIT {REQUESTS_MAX}"
     );
-    let hits = lake.query_rows(hits).await?;
-    let requests = lake.query_rows(requests).await?;
+    let hits = lake.query_rows(hits_query).await?;
+    let requests = lake.query_rows(requests_query).await?;
 
     let mut usage: BTreeMap<&str, RuleUsage> = BTreeMap::new();
     for row in &hits {
-        row.text("rules")
-            .split(',')
-            .for_each(|rule| usage.entry(rule).or_default().hits += row.number("n"));
+        for rule in row.text("rules").split(',') {
+            usage.entry(rule).or_default().hits += row.number("n");
+        }
     }
 
-    let holds: BTreeSet<String> =
-        rules.iter().filter(|it| it.effect == "hold").map(|it| it.id.clone()).collect();
+    let hold_rules: BTreeSet<String> =
+        rules.iter().filter(|rule| rule.effect == "hold").map(|rule| rule.id.clone()).collect();
     for request in &requests {
         // A request for access has no statement that would count as a hit.
         let is_for_access = request.text("session_id") == "all";
-        for rule in
-            request.text("rules").split(',').filter(|it| is_for_access || holds.contains(*it))
-        {
-            let usage = usage.entry(rule).or_default();
-            usage.hits += u64::from(is_for_access);
-            usage.add_request(request);
+        for rule in request.text("rules").split(',') {
+            if is_for_access || hold_rules.contains(rule) {
+                let rule_usage = usage.entry(rule).or_default();
+                rule_usage.hits += u64::from(is_for_access);
+                rule_usage.add_request(request);
+            }
         }
     }
 
     // The lake hides other people's SQL from approvers, but the control plane shows them their requests.
-    let listed = v1::ListApprovalsRequest { all: true, recent: 0 };
+    let request = v1::ListApprovalsRequest { all: true, recent: 0 };
     let approvals =
-        user.control_plane_client().list_approvals(listed).await?.into_inner().approvals;
+        user.control_plane_client().list_approvals(request).await?.into_inner().approvals;
     let databases = user.environments().await?.databases;
 
     let is_complete = lake.readable_record_scope().is_none();
@@ -167,10 +167,15 @@ fn render_rule_row(rule: &v1::Rule, usage: &RuleUsage, since: &str, is_complete:
 
 /// Renders the approved templates that have not ended.
 fn render_templates(approvals: &[v1::Approval]) -> Markup {
-    let granted = approvals.iter().filter(|it| it.status() == ApprovalStatus::Granted);
-    let templates: Vec<_> = granted
-        .filter_map(|it| Some((it, it.request.as_ref()?, it.request.as_ref()?.template.as_ref()?)))
-        .collect();
+    let mut templates = Vec::new();
+    for approval in approvals {
+        if approval.status() == ApprovalStatus::Granted
+            && let Some(request) = &approval.request
+            && let Some(template) = &request.template
+        {
+            templates.push((approval, request, template));
+        }
+    }
 
     let rows = html! {
         @for (approval, request, template) in &templates {
@@ -205,7 +210,8 @@ fn suggest_templates(
 ) -> Vec<(usize, String)> {
     let mut runs = BTreeMap::<_, Vec<&v1::ApprovalRequest>>::new();
     let mut excluded = BTreeSet::new();
-    for (approval, request) in approvals.iter().filter_map(|it| Some((it, it.request.as_ref()?))) {
+    for approval in approvals {
+        let Some(request) = &approval.request else { continue };
         // A listing cuts long statements off.
         if request.statement_text.ends_with('…') {
             continue;
@@ -213,10 +219,13 @@ fn suggest_templates(
         let Some(syntax) = template_syntax(request, databases) else { continue };
         let Some(key) = syntax.key(&request.statement_text) else { continue };
         let key = (&request.environment, &request.database, key);
-        match (approval.status(), request.template.is_some()) {
-            (ApprovalStatus::Used, false) => runs.entry(key).or_default().push(request),
-            (ApprovalStatus::Denied, _)
-            | (ApprovalStatus::Pending | ApprovalStatus::Granted, true) => {
+        let is_template = request.template.is_some();
+        match approval.status() {
+            ApprovalStatus::Used if !is_template => runs.entry(key).or_default().push(request),
+            ApprovalStatus::Denied => {
+                excluded.insert(key);
+            }
+            ApprovalStatus::Pending | ApprovalStatus::Granted if is_template => {
                 excluded.insert(key);
             }
             _ => {}
@@ -224,13 +233,15 @@ fn suggest_templates(
     }
 
     runs.retain(|key, requests| requests.len() >= ROUTINE_APPROVALS_MIN && !excluded.contains(key));
-    let mut found: Vec<_> = runs
-        .values()
-        .filter_map(|it| Some((it.len(), generate_template_file(it, databases)?)))
-        .collect();
-    found.sort_by_key(|(runs, _)| std::cmp::Reverse(*runs));
-    found.truncate(SUGGESTIONS_MAX);
-    found
+    let mut suggestions = Vec::new();
+    for requests in runs.values() {
+        if let Some(file) = generate_template_file(requests, databases) {
+            suggestions.push((requests.len(), file));
+        }
+    }
+    suggestions.sort_by_key(|(runs, _)| std::cmp::Reverse(*runs));
+    suggestions.truncate(SUGGESTIONS_MAX);
+    suggestions
 }
 
 /// Returns the syntax of templates in a request's database, or `None` if that is gone or can have none.
@@ -249,22 +260,25 @@ fn generate_template_file(
     requests: &[&v1::ApprovalRequest],
     databases: &[v1::Database],
 ) -> Option<String> {
-    let texts: Vec<&str> = requests.iter().map(|it| it.statement_text.as_str()).collect();
+    let texts: Vec<&str> = requests.iter().map(|request| request.statement_text.as_str()).collect();
     let first = requests.first()?;
-    let (sql, parameters) = template_syntax(first, databases)?.suggest(&texts)?;
+    let syntax = template_syntax(first, databases)?;
+    let (sql, parameters) = syntax.suggest(&texts)?;
     let database = serde_json::json!(format!("{}/{}", first.environment, first.database));
 
     // A template replaces the one with its name, so each suggestion needs a name of its own.
     let digest =
         DigestBuilder::new("writ template name v1").field(&first.database).field(&sql).finish();
-    let name = format!("{}_{}", first.kinds.first()?, hex::encode(&digest[..3]));
+    let kind = first.kinds.first()?;
+    let name = format!("{kind}_{}", hex::encode(&digest[..3]));
 
     let sql = sql.trim().replace(['\n', '\r'], "\n  ");
     let parameters = parameters.join(", ");
-    let most_rows = requests
-        .iter()
-        .filter_map(|it| it.measured_rows().or(it.rows_estimate.map(|rows| rows as u64)))
-        .max();
+    let row_counts = requests.iter().filter_map(|request| {
+        let estimate = request.rows_estimate.map(|rows| rows as u64);
+        request.measured_rows().or(estimate)
+    });
+    let most_rows = row_counts.max();
     let rows_max = most_rows.unwrap_or(0).saturating_mul(2).max(100);
     let limits =
         format!("max_rows: {rows_max}\nruns_per_hour: 10\nexpires_in: 30d\ngroups: [developers]");

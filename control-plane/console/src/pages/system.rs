@@ -43,8 +43,8 @@ const CONFIG_EVENT_KINDS: [(&str, &str, &str); 20] = [
 pub(crate) async fn show_system(Extension(user): CurrentUser) -> PageResult {
     let fleet = user.control_plane_client().list_edges(v1::Empty {}).await?.into_inner();
     let or_notice = |part: PageResult<Markup>| part.unwrap_or_else(|error| error.render_notice());
-    let doctor = user.is_in_any_group(ADMINS).then(|| DoctorRun::current(&user));
-    let is_checking = doctor.as_ref().is_some_and(|it| it.findings.get().is_none());
+    let doctor = if user.is_in_any_group(ADMINS) { Some(DoctorRun::current(&user)) } else { None };
+    let is_checking = doctor.as_ref().is_some_and(|run| run.findings.get().is_none());
 
     let sections = html! {
         @if let Some(run) = &doctor { (render_checks(&user.csrf_field(), run)) }
@@ -64,7 +64,8 @@ pub(crate) async fn show_system(Extension(user): CurrentUser) -> PageResult {
         (view::heading("System", "The health of Writ itself."))
         (live_region("system", &sections))
     };
-    Ok(Page::new("System", content).with_refresh(Some(if is_checking { 2 } else { 10 })))
+    let refresh_seconds = if is_checking { 2 } else { 10 };
+    Ok(Page::new("System", content).with_refresh(Some(refresh_seconds)))
 }
 
 pub(crate) async fn restart_checks(Extension(user): CurrentUser) -> Response {
@@ -104,55 +105,15 @@ fn render_checks(csrf_field: &Markup, run: &DoctorRun) -> Markup {
 }
 
 fn render_databases(config: &v1::ListEnvironmentsReply, fleet: &v1::ListEdgesReply) -> Markup {
-    let row = |database: &v1::Database| {
-        let environment = config
-            .environments
-            .iter()
-            .find(|it| it.name == database.environment)
-            .cloned()
-            .unwrap_or_default();
-        let edges: Vec<_> = fleet
-            .edges
-            .iter()
-            .filter(|it| it.connected && it.environment == database.environment)
-            .collect();
-        let failing: Vec<_> =
-            edges.iter().filter(|it| it.unreachable_databases.contains(&database.name)).collect();
-
-        let features = [
-            ("Connect", environment.console_connect.unwrap_or(true)),
-            ("Query", environment.console_query),
-        ];
-        let features: Vec<&str> =
-            features.iter().filter(|(_, is_on)| *is_on).map(|(name, _)| *name).collect();
-
-        html! {
-            tr {
-                th.name scope="row" { a href=(DatabaseRef::from(database).url("/data")) { (Untrusted(&database.name)) } small { (engine_label(&database.engine)) } }
-                td.name {
-                    @if edges.is_empty() { (badge(Tone::Bad, "No edge")) }
-                    @else if failing.is_empty() { (badge(Tone::Good, "Reachable")) }
-                    @else { (badge(Tone::Bad, &format!("Unreachable from {} of {}", failing.len(), pluralize(edges.len() as u64, "edge")))) }
-                    @if let Some(error) = failing.iter().find_map(|it| it.database_errors.get(&database.name)) { small { (Excerpt(error, 200)) } }
-                }
-                td { (view::environment_badge(&database.environment, environment.protected == Some(true))) }
-                td { (Untrusted(&database.owner)) }
-                td { @if features.is_empty() { "Off" } @else { (features.join(", ")) } }
-            }
-        }
-    };
-
-    match config.databases.is_empty() {
-        true => view::empty_state(
+    if config.databases.is_empty() {
+        return view::empty_state(
             "No databases yet",
             "Add one with `writ databases add`, or in `writ.yaml`.",
-        ),
-        false => view::table(
-            "Databases",
-            &["Name", "State", "Environment", "Owner", "In the console"],
-            &html! { @for it in &config.databases { (row(it)) } },
-        ),
+        );
     }
+
+    let rows = html! { @for database in &config.databases { (render_database_row(database, config, fleet)) } };
+    view::table("Databases", &["Name", "State", "Environment", "Owner", "In the console"], &rows)
 }
 
 /// Returns the state of an edge or a lake, and its details.
@@ -201,22 +162,23 @@ fn render_nodes(fleet: &v1::ListEdgesReply, kind: v1::NodeKind) -> Markup {
 
     let titles =
         ["Name", "State", "Last report", "Certificate expires", "Version", "#Sessions", "#Held"];
-    match (nodes.is_empty(), is_edge) {
-        (true, _) => {
-            view::empty_state("None is enrolled", "Get a join token with `writ join-token`.")
-        }
-        (false, true) => view::table("Edges", &titles, &rows),
-        (false, false) => view::table("Lakes", &titles[..5], &rows),
+    if nodes.is_empty() {
+        view::empty_state("None is enrolled", "Get a join token with `writ join-token`.")
+    } else if is_edge {
+        view::table("Edges", &titles, &rows)
+    } else {
+        view::table("Lakes", &titles[..5], &rows)
     }
 }
 
 async fn render_cluster(user: &SignedInUser) -> PageResult<Markup> {
     let status = user.control_plane_client().cluster_status(v1::Empty {}).await?.into_inner();
-    let open_groups = status
-        .rule_options
-        .and_then(|it| it.open_groups)
-        .map(|it| it.names.join(", "))
-        .filter(|it| !it.is_empty());
+    let open_groups = status.rule_options.and_then(|options| options.open_groups);
+    let mut open_group_names =
+        open_groups.map(|groups| groups.names.join(", ")).unwrap_or_default();
+    if open_group_names.is_empty() {
+        open_group_names.push_str("none");
+    }
 
     let rows = html! {
         @for member in &status.members {
@@ -240,7 +202,7 @@ async fn render_cluster(user: &SignedInUser) -> PageResult<Markup> {
         (view::table("Control plane nodes", &["Name", "State", "Role", "Address"], &rows))
         p {
             "Two-administrator rule: "
-            @if status.two_administrators { (badge(Tone::Good, "On")) " Open groups: " (open_groups.unwrap_or("none".to_owned())) "." }
+            @if status.two_administrators { (badge(Tone::Good, "On")) " Open groups: " (open_group_names) "." }
             @else { (badge(Tone::Warning, "Off")) " One administrator can change any control." }
         }
         p.hint { "The event log has " (pluralize(status.last_event, "event")) ". The lake has recorded " (format_thousands(status.last_event_in_lake)) "." }
@@ -252,25 +214,25 @@ async fn render_channels(user: &SignedInUser) -> PageResult<Markup> {
         user.control_plane_client().list_channels(v1::Empty {}).await?.into_inner().channels;
 
     let rows = html! {
-        @for it in &channels {
+        @for channel in &channels {
             tr {
-                th.name scope="row" { (Untrusted(&it.name)) small { (Untrusted(&it.kind)) } }
+                th.name scope="row" { (Untrusted(&channel.name)) small { (Untrusted(&channel.kind)) } }
                 td.name {
-                    @if it.problem.is_empty() { (badge(Tone::Good, "No failures")) } @else { (badge(Tone::Bad, "Failing")) small { (Excerpt(&it.problem, 200)) } }
+                    @if channel.problem.is_empty() { (badge(Tone::Good, "No failures")) } @else { (badge(Tone::Bad, "Failing")) small { (Excerpt(&channel.problem, 200)) } }
                 }
-                td.name { (Excerpt(&it.destination, 100)) }
-                td.wide { (Untrusted(&it.filter.clone().unwrap_or_default().describe())) }
+                td.name { (Excerpt(&channel.destination, 100)) }
+                td.wide { (Untrusted(&channel.filter.clone().unwrap_or_default().describe())) }
             }
         }
     };
 
-    Ok(match channels.is_empty() {
-        true => view::empty_state(
+    if channels.is_empty() {
+        return Ok(view::empty_state(
             "No channels yet",
             "To tell approvers by Slack, e-mail or webhook, run `writ channels add`.",
-        ),
-        false => view::table("Channels", &["Name", "State", "Destination", "Receives"], &rows),
-    })
+        ));
+    }
+    Ok(view::table("Channels", &["Name", "State", "Destination", "Receives"], &rows))
 }
 
 async fn render_config_changes(user: &SignedInUser) -> PageResult<Markup> {
@@ -309,5 +271,45 @@ fn describe_classification(payload: &Value) -> Markup {
     html! {
         @if let [Some(schema), Some(table), Some(column)] = name { (view::chips([format!("{schema}.{table}.{column}")])) }
         @if let Some(it) = classification { "as " (view::chips([it["tag"].as_str().unwrap_or("harmless")])) }
+    }
+}
+
+/// Renders a database, and whether the edges of its environment can reach it.
+fn render_database_row(
+    database: &v1::Database,
+    config: &v1::ListEnvironmentsReply,
+    fleet: &v1::ListEdgesReply,
+) -> Markup {
+    let environment = config.environments.iter().find(|entry| entry.name == database.environment);
+    let environment = environment.cloned().unwrap_or_default();
+    let edges: Vec<_> = fleet
+        .edges
+        .iter()
+        .filter(|edge| edge.connected && edge.environment == database.environment)
+        .collect();
+    let failing: Vec<_> =
+        edges.iter().filter(|edge| edge.unreachable_databases.contains(&database.name)).collect();
+
+    let mut features = Vec::new();
+    if environment.console_connect.unwrap_or(true) {
+        features.push("Connect");
+    }
+    if environment.console_query {
+        features.push("Query");
+    }
+
+    html! {
+        tr {
+            th.name scope="row" { a href=(DatabaseRef::from(database).url("/data")) { (Untrusted(&database.name)) } small { (engine_label(&database.engine)) } }
+            td.name {
+                @if edges.is_empty() { (badge(Tone::Bad, "No edge")) }
+                @else if failing.is_empty() { (badge(Tone::Good, "Reachable")) }
+                @else { (badge(Tone::Bad, &format!("Unreachable from {} of {}", failing.len(), pluralize(edges.len() as u64, "edge")))) }
+                @if let Some(error) = failing.iter().find_map(|edge| edge.database_errors.get(&database.name)) { small { (Excerpt(error, 200)) } }
+            }
+            td { (view::environment_badge(&database.environment, environment.protected == Some(true))) }
+            td { (Untrusted(&database.owner)) }
+            td { @if features.is_empty() { "Off" } @else { (features.join(", ")) } }
+        }
     }
 }

@@ -84,9 +84,14 @@ pub(crate) async fn render_signed_in(page: &Page, user: &SignedInUser, path: &st
     // The count is a convenience. The inbox itself reports a failure.
     let pending =
         user.control_plane_client().list_approvals(v1::ListApprovalsRequest::default()).await;
-    let waiting = pending
-        .map_or(0, |reply| reply.get_ref().approvals.iter().filter(|it| can_vote_now(it)).count());
-    let waiting = waiting + OpenReviews::load(user).await.waiting;
+    let waiting_requests = match pending {
+        Ok(reply) => {
+            reply.get_ref().approvals.iter().filter(|approval| can_vote_now(approval)).count()
+        }
+        Err(_) => 0,
+    };
+    let reviews = OpenReviews::load(user).await;
+    let waiting = waiting_requests + reviews.waiting;
 
     let count = html! { @if waiting > 0 { span.pill { (waiting) span.hidden { " waiting" } } } };
     let navigation = html! {

@@ -34,37 +34,53 @@ pub(super) fn colored_parts(sql: &str) -> Vec<(Option<&'static str>, &str)> {
 
 /// Returns the class and the length of the token at the start of `text`, or `None` if the scanner must stop.
 fn next_token(text: &str) -> Option<(Option<&'static str>, usize)> {
-    let is_word = |it: char| it.is_ascii_alphanumeric() || it == '_' || !it.is_ascii();
+    let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_' || !c.is_ascii();
     let first = text.chars().next()?;
 
     if let Some(rest) = text.strip_prefix("--") {
         let length = rest.find(['\n', '\r']).unwrap_or(rest.len());
         let is_certain =
             (length == 0 || rest.starts_with([' ', '\t'])) && !rest[length..].starts_with('\r');
-        return is_certain.then_some((Some("comment"), length + 2));
+        if !is_certain {
+            return None;
+        }
+        return Some((Some("comment"), length + 2));
     }
 
     if let Some(rest) = text.strip_prefix("/*") {
         let inner = rest.split_once("*/")?.0;
         let is_certain =
             !inner.starts_with(['!', '+', 'M']) && !inner.contains("/*") && !inner.ends_with('/');
-        return is_certain.then_some((Some("comment"), inner.len() + 4));
+        if !is_certain {
+            return None;
+        }
+        return Some((Some("comment"), inner.len() + 4));
     }
 
     match first {
         '\'' | '"' | '`' => {
             let inner = text[1..].split_once(first)?.0;
             let is_certain = !inner.contains('\\')
-                && (first != '`' || inner.chars().all(|it| is_word(it) || it == ' '));
-            is_certain.then_some(((first == '\'').then_some("string"), inner.len() + 2))
+                && (first != '`' || inner.chars().all(|c| is_word(c) || c == ' '));
+            if !is_certain {
+                return None;
+            }
+            let class = if first == '\'' { Some("string") } else { None };
+            Some((class, inner.len() + 2))
         }
-        '$' if text[1..].starts_with(|it: char| it.is_ascii_digit()) => Some((None, 1)),
+        '$' if text[1..].starts_with(|c: char| c.is_ascii_digit()) => Some((None, 1)),
         '$' | '#' | '\\' => None,
         _ if is_word(first) => {
-            let word = &text[..text.find(|it| !is_word(it)).unwrap_or(text.len())];
-            let is_keyword = KEYWORDS.split(' ').any(|it| it.eq_ignore_ascii_case(word));
-            let is_number = word.bytes().all(|it| it.is_ascii_digit());
-            Some((is_keyword.then_some("keyword").or(is_number.then_some("literal")), word.len()))
+            let length = text.find(|c| !is_word(c)).unwrap_or(text.len());
+            let word = &text[..length];
+            let class = if KEYWORDS.split(' ').any(|keyword| keyword.eq_ignore_ascii_case(word)) {
+                Some("keyword")
+            } else if word.bytes().all(|byte| byte.is_ascii_digit()) {
+                Some("literal")
+            } else {
+                None
+            };
+            Some((class, length))
         }
         _ => Some((None, 1)),
     }

@@ -26,16 +26,20 @@ pub fn chain_events(
         Some(Event::LevelRaised { level, .. }) => *level,
         _ => state.log.level,
     };
-    let raised = (level > allowed).then(|| level_raised_event(level));
-    let events: Vec<Event> = raised.into_iter().chain(events).collect();
+    let mut events = events;
+    if level > allowed {
+        events.insert(0, level_raised_event(level));
+    }
 
-    let changes = events.iter().any(Event::changes_configuration);
-    let passed = events.iter().filter_map(|event| match event {
-        Event::EpochPassed { node_epoch, .. } => Some(*node_epoch),
-        _ => None,
-    });
-    let before = passed.fold(state.epoch, Epoch::max);
-    let epoch = Epoch(before.0.saturating_add(u64::from(changes)));
+    let mut epoch = state.epoch;
+    for event in &events {
+        if let Event::EpochPassed { node_epoch, .. } = event {
+            epoch = Epoch::max(epoch, *node_epoch);
+        }
+    }
+    if events.iter().any(Event::changes_configuration) {
+        epoch = Epoch(epoch.0.saturating_add(1));
+    }
 
     let mut seq = state.last;
     let mut previous_hash = state.last_hash;
@@ -44,7 +48,8 @@ pub fn chain_events(
     for event in events {
         // The vote is the approver's, but the change that follows it is its author's.
         if let Event::ApprovalUsed { id, .. } = &event
-            && let Some(change) = state.approvals.get(id).filter(|it| it.request.config().is_some())
+            && let Some(change) = state.approvals.get(id)
+            && change.request.config().is_some()
         {
             actor = ActorName::Principal(change.request.principal.clone());
         }

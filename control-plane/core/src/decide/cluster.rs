@@ -39,16 +39,19 @@ pub(super) fn decide(
 
             // A cluster starts at this version's log level. Raising it later requires an
             // administrator.
-            let raised =
-                if nodes.is_untouched() { upgrade_format_level_event(state) } else { None };
-            let invited = Event::ControlNodeInvited { hash: *hash, expires_at: *expires_at };
-            Ok(raised.into_iter().chain([invited]).collect())
+            let mut events = Vec::new();
+            if nodes.is_untouched() {
+                events.extend(upgrade_format_level_event(state));
+            }
+            events.push(Event::ControlNodeInvited { hash: *hash, expires_at: *expires_at });
+            Ok(events)
         }
         ClusterCommand::JoinNode { hash, address, highest_node_id } => {
             require_system_caller(actor)?;
-            let ends = nodes.invitations.get(hash);
-            let ends = ends.ok_or(Refusal::JoinToken("is unknown or was already used"))?;
-            if *ends <= at {
+            let Some(expires_at) = nodes.invitations.get(hash) else {
+                return Err(Refusal::JoinToken("is unknown or was already used"));
+            };
+            if *expires_at <= at {
                 return Err(Refusal::JoinToken("has expired"));
             }
 
@@ -64,8 +67,10 @@ pub(super) fn decide(
         }
         ClusterCommand::RemoveNode { id } => {
             require_group_member(state, actor, &[GROUP_ADMINS])?;
-            let is_news = !nodes.removed.contains(id);
-            Ok(is_news.then_some(Event::ControlNodeRemoved { id: *id }).into_iter().collect())
+            if nodes.removed.contains(id) {
+                return Ok(Vec::new());
+            }
+            Ok(vec![Event::ControlNodeRemoved { id: *id }])
         }
         ClusterCommand::FinalizeUpgrade => {
             require_group_member(state, actor, &[GROUP_ADMINS])?;

@@ -28,7 +28,9 @@ pub(super) fn decide(
 ) -> Result<Vec<Event>, Refusal> {
     let keys = &state.log.keys;
     let is_due = keys.overlap_ends.is_none_or(|ends| ends <= at);
-    if !(*command == KeyCommand::Retire && *actor == ActorName::System && is_due) {
+    let is_scheduled_retirement =
+        *command == KeyCommand::Retire && *actor == ActorName::System && is_due;
+    if !is_scheduled_retirement {
         require_group_member(state, actor, &[GROUP_ADMINS])?;
     }
 
@@ -51,9 +53,12 @@ pub(super) fn decide(
         }
         KeyCommand::Retire => {
             let Some(retired) = retire_previous_keys_event(state) else { return Ok(Vec::new()) };
+            let mut events = vec![retired];
             // An overlap is cut short after a theft, and the thief may have issued these.
-            let voided = if is_due { Vec::new() } else { void_unused_secrets(state) };
-            Ok([retired].into_iter().chain(voided).collect())
+            if !is_due {
+                events.extend(void_unused_secrets(state));
+            }
+            Ok(events)
         }
     }
 }

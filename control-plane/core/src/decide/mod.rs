@@ -56,10 +56,11 @@ fn decide_approved_change(
     voted: &[Event],
     command: &Command,
 ) -> Result<Vec<Event>, Refusal> {
-    let approval = voted.iter().find_map(|it| state.approvals.get(it.approval_id()?));
-    let found = approval.and_then(|it| Some((it, it.request.config()?)));
-    let (Approval { id, request, requested_at, .. }, change) = found
-        .ok_or_else(|| Refusal::Invalid("the vote is not on a configuration change".to_owned()))?;
+    let not_a_change = || Refusal::Invalid("the vote is not on a configuration change".to_owned());
+    let mut approval_ids = voted.iter().filter_map(|event| event.approval_id());
+    let approval = approval_ids.find_map(|id| state.approvals.get(id)).ok_or_else(not_a_change)?;
+    let Approval { id, request, requested_at, .. } = approval;
+    let change = request.config().ok_or_else(not_a_change)?;
     let outdated = |why: String| {
         Refusal::Conflict(format!(
             "{id} can no longer be approved, and nothing was applied: {why}; deny it, and ask its author for a new request"
@@ -75,7 +76,7 @@ fn decide_approved_change(
     };
     // The policy was compiled when it was requested.
     let events = decide_without_admin_approval(state, &submission, &|_| Ok(()))
-        .map_err(|it| outdated(it.to_string()))?;
+        .map_err(|refusal| outdated(refusal.to_string()))?;
 
     let needed = gate::describe_change(state, &submission, &events)?;
     if needed.digest != request.binding_digest {
@@ -85,10 +86,9 @@ fn decide_approved_change(
         )));
     }
 
-    let is_granted = voted.iter().any(|it| matches!(it, Event::ApprovalGranted { .. }));
-    Ok(if is_granted && change.applies_on_approval() {
-        prepend_grant_use_events(state, at, id, &needed, events)
-    } else {
-        Vec::new()
-    })
+    let is_granted = voted.iter().any(|event| matches!(event, Event::ApprovalGranted { .. }));
+    if !is_granted || !change.applies_on_approval() {
+        return Ok(Vec::new());
+    }
+    Ok(prepend_grant_use_events(state, at, id, &needed, events))
 }

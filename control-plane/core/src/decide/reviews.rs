@@ -30,15 +30,15 @@ pub(super) fn decide(
         ReviewCommand::SetSettings { settings } => {
             require_group_member(state, actor, &[GROUP_ADMINS])?;
             check_settings(state, settings)?;
-            let is_new = *settings != *state.log.reviews.settings;
-            Ok(Vec::from_iter(
-                is_new.then(|| Event::ReviewSettingsSet { settings: settings.clone() }),
-            ))
+            if *settings == *state.log.reviews.settings {
+                return Ok(Vec::new());
+            }
+            Ok(vec![Event::ReviewSettingsSet { settings: settings.clone() }])
         }
         ReviewCommand::Start if *actor == ActorName::System => {
             // Only the log knows when the first review is due.
-            let is_due =
-                state.log.reviews.next_start(Timestamp(i64::MIN)).is_some_and(|it| it <= at);
+            let next_start = state.log.reviews.next_start(Timestamp(i64::MIN));
+            let is_due = next_start.is_some_and(|start| start <= at);
             Ok(if is_due { start_events(state, at) } else { Vec::new() })
         }
         ReviewCommand::Start => {

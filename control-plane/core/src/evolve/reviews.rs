@@ -17,20 +17,25 @@ pub(super) fn evolve(state: &mut ReviewState, envelope: &EventEnvelope) {
         Event::ReviewStarted { review, .. } => {
             state.latest = Some((*review, at));
             let mut incomplete = PersistentMap::<_, BTreeMap<_, _>>::default();
-            for (id, group, item) in state.items().filter(|(.., it)| !it.is_complete()) {
-                incomplete.update(id, |own| _ = own.insert(group.clone(), item.clone()));
+            for (id, group, item) in state.items().filter(|(.., item)| !item.is_complete()) {
+                incomplete.update(id, |by_group| {
+                    by_group.insert(group.clone(), item.clone());
+                });
             }
             state.items = incomplete;
         }
         Event::ReviewItemsAdded { review, due_at, memberships } => {
-            let new =
+            let new_item =
                 ReviewItem { review: *review, due_at: *due_at, decision: None, has_ended: false };
             for Membership { id, group } in memberships {
-                state.items.update(id, |own| _ = own.insert(group.clone(), new.clone()));
+                state.items.update(id, |by_group| {
+                    by_group.insert(group.clone(), new_item.clone());
+                });
             }
         }
         Event::MembershipReviewed { id, group, keep, note, usage, .. } => {
-            if let Some(item) = state.items.get_mut(id).and_then(|own| own.get_mut(group)) {
+            if let Some(item) = state.items.get_mut(id).and_then(|by_group| by_group.get_mut(group))
+            {
                 let by = by.clone();
                 let keep = *keep;
                 let note = note.clone();
@@ -39,7 +44,8 @@ pub(super) fn evolve(state: &mut ReviewState, envelope: &EventEnvelope) {
             }
         }
         Event::PrincipalGroupsSet { id, groups } if state.items.contains_key(id) => {
-            for (group, item) in state.items.get_mut(id).into_iter().flatten() {
+            let Some(by_group) = state.items.get_mut(id) else { return };
+            for (group, item) in by_group {
                 // A membership that administrators grant again is a new one. One that the provider restores never ended.
                 if !groups.contains(group) || *by == ActorName::System {
                     item.has_ended = !groups.contains(group);

@@ -42,21 +42,28 @@ impl ControlState {
             );
         }
 
-        let behind = |it: &&PrincipalId| self.principals.get(it)?.on_behalf_of.as_ref();
-        let tokens = self.credentials.tokens.outstanding.values().map(|it| &it.token);
-        let own_tokens = tokens.filter(|it| it.principal == *member && at < it.expires_at);
-        let delegators = own_tokens.filter_map(|it| Some(&it.delegation.as_ref()?.terms.person));
-        let sponsors = std::iter::successors(Some(member), behind).take(self.principals.size());
-        let mut chain = sponsors.chain(delegators);
-
-        match chain.find(|it| self.may_be_one_person(id, it, at)) {
-            None => Ok(()),
-            Some(_) if member == id => {
-                refused("nobody reviews their own access; ask another reviewer".to_owned())
+        let sponsor_of = |agent: &&PrincipalId| self.principals.get(agent)?.on_behalf_of.as_ref();
+        let sponsors = std::iter::successors(Some(member), sponsor_of).take(self.principals.size());
+        let mut involved: Vec<&PrincipalId> = sponsors.collect();
+        for entry in self.credentials.tokens.outstanding.values() {
+            let token = &entry.token;
+            if token.principal == *member
+                && at < token.expires_at
+                && let Some(delegation) = &token.delegation
+            {
+                involved.push(&delegation.terms.person);
             }
-            Some(_) => refused(format!(
-                "{member} acts for you, or one person has held the credentials of you both; ask another reviewer"
-            )),
         }
+
+        let is_involved = involved.iter().any(|other| self.may_be_one_person(id, other, at));
+        if !is_involved {
+            return Ok(());
+        }
+        if member == id {
+            return refused("nobody reviews their own access; ask another reviewer".to_owned());
+        }
+        refused(format!(
+            "{member} acts for you, or one person has held the credentials of you both; ask another reviewer"
+        ))
     }
 }

@@ -26,16 +26,11 @@ pub fn describe_past_request(request: &ApprovalRequest) -> String {
 }
 
 fn describe_with_verbs(request: &ApprovalRequest, wants_to: &str, wants: &str) -> String {
-    let behalf =
-        request.on_behalf_of.last().map(|id| format!(", acting for {},", principal_label(id)));
     let who = principal_label(&request.principal);
-    let behalf = behalf.unwrap_or_default();
 
     if let Some(change) = request.config() {
-        return format!(
-            "{who} {wants_to} {}",
-            format_truncated_name_list(change.actions.clone(), LISTED_NAMES_MAX)
-        );
+        let actions = format_truncated_name_list(change.actions.clone(), LISTED_NAMES_MAX);
+        return format!("{who} {wants_to} {actions}");
     }
 
     if let Some(deployment) = request.deployment() {
@@ -47,31 +42,28 @@ fn describe_with_verbs(request: &ApprovalRequest, wants_to: &str, wants: &str) -
         );
     }
 
-    match request.access() {
-        Some(access) if request.is_for_observe_mode() => {
-            let requester = request.on_behalf_of.last().map(principal_label).unwrap_or_default();
-            format!(
-                "{requester} {wants_to} put {who} in observe mode for {}",
-                access.duration.describe()
-            )
+    let person = request.on_behalf_of.last().map(principal_label);
+    if let Some(access) = request.access() {
+        let group = &access.group;
+        let duration = access.duration.describe();
+        if request.is_for_observe_mode() {
+            let requester = person.unwrap_or_default();
+            return format!("{requester} {wants_to} put {who} in observe mode for {duration}");
         }
-        Some(access) if access.emergency => format!(
-            "{who} took emergency access to {} for {}",
-            access.group,
-            access.duration.describe()
-        ),
-        Some(access) => {
-            format!("{who} {wants_to} join {} for {}", access.group, access.duration.describe())
+        if access.emergency {
+            return format!("{who} took emergency access to {group} for {duration}");
         }
-        None => {
-            let unlimited = if has_no_row_limit(request) { ", with no row limit" } else { "" };
-            format!(
-                "{who}{behalf} {wants_to} {}, in {}{unlimited}",
-                describe_action(request),
-                describe_place(request)
-            )
-        }
+        return format!("{who} {wants_to} join {group} for {duration}");
     }
+
+    let behalf = match person {
+        Some(person) => format!(", acting for {person},"),
+        None => String::new(),
+    };
+    let action = describe_action(request);
+    let place = describe_place(request);
+    let unlimited = if has_no_row_limit(request) { ", with no row limit" } else { "" };
+    format!("{who}{behalf} {wants_to} {action}, in {place}{unlimited}")
 }
 
 /// Returns the environment. It adds the database if a table is named with its schema, which can look like another database.
@@ -107,33 +99,48 @@ const MANY_ROWS: u64 = 1_000;
 /// Returns the reason why approving the request needs special care, or `None` if it does not.
 #[must_use]
 pub fn describe_danger(request: &ApprovalRequest) -> Option<String> {
-    let has = |kinds: &[&str]| request.kinds.iter().any(|it| kinds.contains(&it.as_str()));
-    let counts = measured_row_counts(request).into_iter().flat_map(|it| it.0.values());
-    let (deleted, updated) = counts.fold((0_u64, 0_u64), |(deleted, updated), it| {
-        (deleted.saturating_add(it.deleted), updated.saturating_add(it.updated))
-    });
+    let has_kind = |kinds: &[&str]| request.kinds.iter().any(|kind| kinds.contains(&kind.as_str()));
+    let mut deleted = 0_u64;
+    let mut updated = 0_u64;
+    if let Some(counts) = measured_row_counts(request) {
+        for rows in counts.0.values() {
+            deleted = deleted.saturating_add(rows.deleted);
+            updated = updated.saturating_add(rows.updated);
+        }
+    }
     // The table's size is an estimate.
     let overwrites_most =
-        updated > 1 && request.table_rows.is_some_and(|all| updated.saturating_mul(2) > all);
+        updated > 1 && request.table_rows.is_some_and(|total| updated.saturating_mul(2) > total);
 
-    let sentences = [
-        request
-            .deployment()
-            .is_some()
-            .then(|| "The command can read and change all data.".to_owned()),
-        has(&["drop"]).then(|| "It drops objects, with any data in them.".to_owned()),
-        has(&["truncate"]).then(|| "It deletes all rows.".to_owned()),
-        has(&["alter"]).then(|| "It changes existing objects, which can discard data.".to_owned()),
-        has(&["grant", "role"])
-            .then(|| "It changes who can use the database without Writ.".to_owned()),
-        (deleted > 0).then(|| format!("It deletes {}.", pluralize(deleted, "row"))),
-        describe_estimated_danger(request),
-        (updated >= MANY_ROWS || overwrites_most)
-            .then(|| format!("It overwrites {}.", pluralize(updated, "row"))),
-        has_no_row_limit(request).then(|| "An approval has no row limit.".to_owned()),
-    ];
+    let mut sentences = Vec::new();
+    if request.deployment().is_some() {
+        sentences.push("The command can read and change all data.".to_owned());
+    }
+    if has_kind(&["drop"]) {
+        sentences.push("It drops objects, with any data in them.".to_owned());
+    }
+    if has_kind(&["truncate"]) {
+        sentences.push("It deletes all rows.".to_owned());
+    }
+    if has_kind(&["alter"]) {
+        sentences.push("It changes existing objects, which can discard data.".to_owned());
+    }
+    if has_kind(&["grant", "role"]) {
+        sentences.push("It changes who can use the database without Writ.".to_owned());
+    }
 
-    sentences.into_iter().flatten().reduce(|all, one| format!("{all} {one}"))
+    if deleted > 0 {
+        sentences.push(format!("It deletes {}.", pluralize(deleted, "row")));
+    }
+    sentences.extend(describe_estimated_danger(request));
+    if updated >= MANY_ROWS || overwrites_most {
+        sentences.push(format!("It overwrites {}.", pluralize(updated, "row")));
+    }
+    if has_no_row_limit(request) {
+        sentences.push("An approval has no row limit.".to_owned());
+    }
+
+    if sentences.is_empty() { None } else { Some(sentences.join(" ")) }
 }
 
 /// Describes the danger of a change whose approval is limited by an estimate.
@@ -161,14 +168,15 @@ pub fn describe_effect(request: &ApprovalRequest) -> String {
         return "allow this change".to_owned();
     }
 
-    if let Some(access) = request.access()
-        && request.is_for_observe_mode()
-    {
-        return format!("hold none of its statements for {}", access.duration.describe());
-    }
     if let Some(access) = request.access() {
-        let grant = format!("grant {} for {}", access.group, access.duration.describe());
-        return if access.emergency { "the emergency was justified".to_owned() } else { grant };
+        let duration = access.duration.describe();
+        if request.is_for_observe_mode() {
+            return format!("hold none of its statements for {duration}");
+        }
+        if access.emergency {
+            return "the emergency was justified".to_owned();
+        }
+        return format!("grant {} for {duration}", access.group);
     }
 
     if let Some(template) = request.template() {
@@ -179,23 +187,22 @@ pub fn describe_effect(request: &ApprovalRequest) -> String {
         );
     }
 
-    let limit = request.impact.as_ref().and_then(|it| it.limit.as_ref());
+    let limit = request.impact.as_ref().and_then(|impact| impact.limit.as_ref());
     if let Some((kind, rows, others)) = dry_run_row_change(request, limit) {
         return format!("{kind} up to {}{others}", pluralize(rows, "row"));
     }
-    match estimated_row_change(request) {
-        _ if request.script().is_some() => "allow one run of this script".to_owned(),
-        None if request.runs_later() => "allow this change".to_owned(),
-        Some((kind, rows)) => {
-            format!(
-                "{kind} about {} {}{}",
-                format_thousands(rows),
-                row_or_rows(rows),
-                describe_cascaded_changes(request)
-            )
-        }
-        None => describe_action(request),
+
+    if request.script().is_some() {
+        return "allow one run of this script".to_owned();
     }
+    if let Some((kind, rows)) = estimated_row_change(request) {
+        let cascaded = describe_cascaded_changes(request);
+        return format!("{kind} about {} {}{cascaded}", format_thousands(rows), row_or_rows(rows));
+    }
+    if request.runs_later() {
+        return "allow this change".to_owned();
+    }
+    describe_action(request)
 }
 
 /// Returns a user's name, or the kind and name of another principal.
@@ -236,21 +243,21 @@ fn describe_action(request: &ApprovalRequest) -> String {
 
     let changed = &written | &changed_object_names(request);
     let tables = if changed.is_empty() { table_names(request, false) } else { changed };
-    let place = match tables.is_empty() {
-        true => format!("in database {}", request.database),
+    let target = if tables.is_empty() {
+        format!("in database {}", request.database)
+    } else if request.kinds.len() > 1 && tables.len() > 1 {
         // With several kinds of statement, "on" would suggest which one applies to which table.
-        false if request.kinds.len() > 1 && tables.len() > 1 => {
-            format!("involving {}", format_tables(&tables))
-        }
-        false => format!("on {}", format_tables(&tables)),
+        format!("involving {}", format_tables(&tables))
+    } else {
+        format!("on {}", format_tables(&tables))
     };
 
     match &request.subject {
         RequestSubject::Template(template) => {
-            format!("add the template {} for {keywords} {place}", template.name)
+            format!("add the template {} for {keywords} {target}", template.name)
         }
-        RequestSubject::Script(_) => format!("run a script with {keywords} {place}"),
-        _ => format!("run {keywords} {place}"),
+        RequestSubject::Script(_) => format!("run a script with {keywords} {target}"),
+        _ => format!("run {keywords} {target}"),
     }
 }
 
@@ -259,31 +266,38 @@ fn dry_run_row_change<'r>(
     request: &'r ApprovalRequest,
     counts: Option<&RowCounts>,
 ) -> Option<(&'r str, u64, String)> {
-    let ([kind], counts) = (request.kinds.as_slice(), counts?) else {
-        return None;
-    };
-
+    let counts = counts?;
+    let [kind] = request.kinds.as_slice() else { return None };
     let written = table_names(request, true);
-    let mut own = 0;
-    let mut rest = 0_u64;
-    let mut others = BTreeSet::new();
-    for (table, rows) in counts.0.iter().map(|(table, rows)| (display_name(table), rows)) {
+    if written.len() != 1 || kind == "merge" {
+        return None;
+    }
+
+    let mut direct_rows = 0_u64;
+    let mut other_rows = 0_u64;
+    let mut other_tables = BTreeSet::new();
+    for (table, rows) in &counts.0 {
+        let table = display_name(table);
         let direct = match kind.as_str() {
             _ if !written.contains(&table) => 0,
             "insert" => rows.inserted,
             "update" => rows.updated,
             _ => rows.deleted,
         };
-        own = direct.saturating_add(own);
-        rest = rest.saturating_add(rows.total().saturating_sub(direct));
-        others.extend((rows.total() > direct).then_some(table));
+        direct_rows = direct_rows.saturating_add(direct);
+        other_rows = other_rows.saturating_add(rows.total().saturating_sub(direct));
+        if rows.total() > direct {
+            other_tables.insert(table);
+        }
     }
 
-    let others = (rest > 0).then(|| {
-        format!(" and change {} more in {}", format_thousands(rest), format_tables(&others))
-    });
-    (written.len() == 1 && kind != "merge")
-        .then(|| (kind.as_str(), own, others.unwrap_or_default()))
+    let other_changes = if other_rows > 0 {
+        let tables = format_tables(&other_tables);
+        format!(" and change {} more in {tables}", format_thousands(other_rows))
+    } else {
+        String::new()
+    };
+    Some((kind.as_str(), direct_rows, other_changes))
 }
 
 /// Returns the kind and the row estimate of a statement that changes one table in one way. For any

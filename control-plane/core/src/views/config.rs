@@ -51,13 +51,17 @@ impl ControlState {
         };
 
         let Some(environment) = environment else {
-            config.principals.extend(detection_principal().map(|it| (it.id.clone(), it)));
+            if let Some(principal) = detection_principal() {
+                config.principals.insert(principal.id.clone(), principal);
+            }
             for database in self.databases.values() {
-                let name = qualified_name(database.environment.as_str(), database.name.as_str())
-                    .parse()
-                    .ok();
-                if let Some(owner) = config.groups.iter().find(|it| it.as_str() == database.owner) {
-                    config.owners.entry(owner.clone()).or_default().extend(name);
+                let name = qualified_name(database.environment.as_str(), database.name.as_str());
+                let owner = config.groups.iter().find(|group| group.as_str() == database.owner);
+                if let Some(owner) = owner {
+                    let owned_databases = config.owners.entry(owner.clone()).or_default();
+                    if let Ok(name) = name.parse() {
+                        owned_databases.insert(name);
+                    }
                 }
             }
             return config;
@@ -65,8 +69,10 @@ impl ControlState {
 
         config.environment = self.environments.get(environment).cloned();
         config.policies.clone_from(&self.policies);
-        let databases = self.databases.values().filter(|it| it.environment == *environment);
-        config.databases = databases.map(|it| (it.name.clone(), it.clone())).collect();
+        let databases =
+            self.databases.values().filter(|database| database.environment == *environment);
+        config.databases =
+            databases.map(|database| (database.name.clone(), database.clone())).collect();
         config
     }
 

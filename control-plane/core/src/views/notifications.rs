@@ -125,7 +125,12 @@ impl Notification {
             _ => return None,
         };
 
-        let closer = (kind == NotificationKind::AlertClosed).then(|| envelope.actor.to_string());
+        let is_closed = kind == NotificationKind::AlertClosed;
+        let closer = if is_closed { Some(envelope.actor.to_string()) } else { None };
+        let title = match &closer {
+            Some(closer) => format!("Alert closed by {closer}"),
+            None => source.title.clone(),
+        };
         let alert = AlertFacts {
             number: *number,
             rule: source.rule.clone(),
@@ -137,9 +142,7 @@ impl Notification {
             id: message_id(envelope),
             kind,
             at: envelope.at,
-            title: closer
-                .as_ref()
-                .map_or_else(|| source.title.clone(), |by| format!("Alert closed by {by}")),
+            title,
             summary: finding.summary.clone(),
             path: format!("/alerts/{number}"),
             expires_at: None,
@@ -156,7 +159,7 @@ impl Notification {
     fn from_admin_safeguard_event(state: &ControlState, envelope: &EventEnvelope) -> Option<Self> {
         let (title, summary) = match &envelope.event {
             Event::TwoAdministratorRuleSet { enabled, cause } => {
-                let state = if *enabled { "on" } else { "off" };
+                let setting = if *enabled { "on" } else { "off" };
                 let how = match cause {
                     RuleChangeCause::SecondAdministrator => {
                         "because there is a second administrator".to_owned()
@@ -166,19 +169,19 @@ impl Notification {
                         "by a recovery on a control plane machine".to_owned()
                     }
                 };
-                (
-                    format!("Two-administrator rule {state}"),
-                    format!("the two-administrator rule was turned {state} {how}"),
-                )
+                let title = format!("Two-administrator rule {setting}");
+                (title, format!("the two-administrator rule was turned {setting} {how}"))
             }
             // This needs no approval, so no request announces it.
             Event::PrincipalDisabled { id }
-                if state.groups_of(id).iter().any(|it| it.as_str() == crate::GROUP_ADMINS) =>
+                if state
+                    .groups_of(id)
+                    .iter()
+                    .any(|group| group.as_str() == crate::GROUP_ADMINS) =>
             {
-                (
-                    "Administrator's logins ended".to_owned(),
-                    format!("{} ended the logins of the administrator {id}", envelope.actor),
-                )
+                let summary =
+                    format!("{} ended the logins of the administrator {id}", envelope.actor);
+                ("Administrator's logins ended".to_owned(), summary)
             }
             _ => return None,
         };
@@ -202,20 +205,20 @@ impl Notification {
     ) -> Option<Self> {
         use NotificationKind as Kind;
         // The state retains only the most recent of the ended approvals.
-        let mut request = state.approvals.get(id).map(|it| &it.request);
+        let mut request = state.approvals.get(id).map(|approval| &approval.request);
         let mut expiry = None;
 
         let (kind, title, decision) = match &envelope.event {
             Event::ApprovalRequested { request: logged, expires_at, .. } => {
                 request = Some(&**logged);
-                expiry = Some(*expires_at);
-                match logged.confirm {
-                    _ if logged.access().is_some_and(|it| it.emergency) => {
-                        expiry = None;
-                        (Kind::EmergencyAccess, "Emergency access needs review", None)
-                    }
-                    true => (Kind::ConfirmationRequested, "Confirmation needed", None),
-                    false => (Kind::ApprovalRequested, "Approval needed", None),
+                if logged.access().is_some_and(|access| access.emergency) {
+                    (Kind::EmergencyAccess, "Emergency access needs review", None)
+                } else if logged.confirm {
+                    expiry = Some(*expires_at);
+                    (Kind::ConfirmationRequested, "Confirmation needed", None)
+                } else {
+                    expiry = Some(*expires_at);
+                    (Kind::ApprovalRequested, "Approval needed", None)
                 }
             }
             Event::ApprovalConfirmed { expires_at, .. } if request?.quorum > 0 => {
@@ -238,27 +241,18 @@ impl Notification {
             ActorName::Principal(voter) if decision.is_some() => Some(voter),
             _ => None,
         };
-        let by = voter.map_or(String::new(), |it| format!(" by {}", principal_label(it)));
+        let by = voter.map_or(String::new(), |voter| format!(" by {}", principal_label(voter)));
 
         // Approvers hear of a request only after its person has confirmed it.
         let is_unconfirmed = kind == Kind::ConfirmationRequested
             || state.approvals.get(id).is_some_and(Approval::is_unconfirmed);
-        let asked = if is_unconfirmed { None } else { request };
-        let place = request.filter(|it| it.has_statement() || it.deployment().is_some());
-        let facts = NotificationFacts {
-            confirmer: request.and_then(|it| it.confirmer()).map(ToString::to_string),
-            environment: place.map(|it| it.environment.clone()),
-            database: place.map(|it| it.database.to_string()),
-            on_behalf_of: request.map(|it| it.on_behalf_of.clone()).unwrap_or_default(),
-            approval_id: Some(id.clone()),
-            requester: request.map(|it| it.principal.to_string()),
-            approvers: asked
-                .map(|it| recipient_groups(kind, &envelope.event, it))
-                .unwrap_or_default(),
-            decision,
-            decided_by: voter.map(ToString::to_string),
-            ..Default::default()
-        };
+        let mut facts = request.map(request_facts).unwrap_or_default();
+        facts.approval_id = Some(id.clone());
+        facts.decision = decision;
+        facts.decided_by = voter.map(ToString::to_string);
+        if !is_unconfirmed && let Some(request) = request {
+            facts.approvers = recipient_groups(kind, &envelope.event, request);
+        }
 
         Some(Self {
             id: message_id(envelope),
@@ -291,13 +285,14 @@ impl Notification {
         };
 
         let environment = state.nodes.get(edge).and_then(|node| node.environment.clone());
-        let place = environment.as_ref().map(|it| format!(" in {it}")).unwrap_or_default();
+        let in_environment =
+            environment.as_ref().map(|name| format!(" in {name}")).unwrap_or_default();
         Some(Self {
             id: message_id(envelope),
             kind,
             at: envelope.at,
             title: title.to_owned(),
-            summary: format!("{edge}{place} {problem}"),
+            summary: format!("{edge}{in_environment} {problem}"),
             path: path.to_owned(),
             expires_at: None,
             facts: NotificationFacts {
@@ -372,4 +367,19 @@ impl ChannelFilter {
                 || environment.iter().any(|it| environments.contains(it)))
             && (groups.is_empty() || approvers.iter().any(|it| groups.contains(it)))
     }
+}
+
+/// Returns the facts that say who made `request`, and for which database.
+fn request_facts(request: &ApprovalRequest) -> NotificationFacts {
+    let mut facts = NotificationFacts {
+        confirmer: request.confirmer().map(ToString::to_string),
+        on_behalf_of: request.on_behalf_of.clone(),
+        requester: Some(request.principal.to_string()),
+        ..Default::default()
+    };
+    if request.has_statement() || request.deployment().is_some() {
+        facts.environment = Some(request.environment.clone());
+        facts.database = Some(request.database.to_string());
+    }
+    facts
 }

@@ -111,13 +111,16 @@ impl DirectoryReader<'_> {
 
     /// Returns a resource with all attributes, or null if it does not exist.
     fn render_resource(&self, kind: ResourceKind, id: &String, with_members: bool) -> Value {
-        let found = match kind {
-            ResourceKind::User => self.directory.users.get(id).map(|user| (&user.resource, None)),
+        let (resource, members) = match kind {
+            ResourceKind::User => {
+                let Some(user) = self.directory.users.get(id) else { return Value::Null };
+                (&user.resource, None)
+            }
             ResourceKind::Group => {
-                self.directory.groups.get(id).map(|it| (&it.resource, Some(&it.members)))
+                let Some(group) = self.directory.groups.get(id) else { return Value::Null };
+                (&group.resource, Some(&group.members))
             }
         };
-        let Some((resource, members)) = found else { return Value::Null };
 
         let location = |kind: ResourceKind, id| format!("{}/{}s/{id}", self.base_url, kind.name());
         let mut rendered = json!(resource.attributes);

@@ -58,16 +58,16 @@ impl AdminHandler {
             is_protected: true,
             epoch: state.epoch,
         };
-        let amr: Vec<String> =
-            caller.authentication_facts().iter().flat_map(|it| it.amr.iter().cloned()).collect();
-        let permitted = self.visibility.compiled_policies(&state)?.decide_deployment(
-            &subject,
-            deployment.duration,
-            now,
-            &amr,
-        );
-        let (rules, terms) = permitted
-            .map_err(|it| Status::permission_denied(format!("{}; {}", it.reason, it.next_step)))?;
+        let amr: Vec<String> = caller
+            .authentication_facts()
+            .iter()
+            .flat_map(|facts| facts.amr.iter().cloned())
+            .collect();
+        let policies = self.visibility.compiled_policies(&state)?;
+        let decision = policies.decide_deployment(&subject, deployment.duration, now, &amr);
+        let (rules, terms) = decision.map_err(|denial| {
+            Status::permission_denied(format!("{}; {}", denial.reason, denial.next_step))
+        })?;
 
         let run_key = run_key_digest(&run_key)?;
         let basis = state.policy_and_groups_digest(caller.id());
@@ -95,32 +95,29 @@ impl AdminHandler {
     ) -> Result<v1::RunDeploymentReply, Status> {
         let id: ApprovalId = parse_id("id", &request.id)?;
         let run_key = run_key_digest(&request.run_key)?;
-        let missing = || not_found_error("deployment", &id, "writ approvals list");
+        let not_found = || not_found_error("deployment", &id, "writ approvals list");
 
         let state = self.leader.state();
-        let approval = state
-            .approvals
-            .get(&id)
-            .filter(|it| it.check_requester_and_run_key(&caller.actor_name(), &run_key).is_ok())
-            .ok_or_else(missing)?;
+        let approval = state.approvals.get(&id).ok_or_else(not_found)?;
+        if approval.check_requester_and_run_key(&caller.actor_name(), &run_key).is_err() {
+            return Err(not_found());
+        }
         self.leases.renew(id.clone());
 
         let is_granted = approval.status == ApprovalStatus::Granted;
-        let before = if is_granted {
+        let blocking_deployment = if is_granted {
             state.blocking_deployment(approval).map(ToString::to_string)
         } else {
             None
         };
 
-        let command = match request.outcome {
-            reason if !reason.is_empty() => {
-                Some(DeploymentCommand::End { run_key: Some(run_key), reason })
-            }
-            _ if is_granted && before.is_none() => Some(DeploymentCommand::Start {
-                run_key,
-                login: caller.login_id().map(str::to_owned),
-            }),
-            _ => None,
+        let command = if !request.outcome.is_empty() {
+            Some(DeploymentCommand::End { run_key: Some(run_key), reason: request.outcome })
+        } else if is_granted && blocking_deployment.is_none() {
+            let login = caller.login_id().map(str::to_owned);
+            Some(DeploymentCommand::Start { run_key, login })
+        } else {
+            None
         };
         if let Some(command) = command {
             let command = ApprovalCommand::Deployment { id: id.clone(), command };
@@ -132,28 +129,22 @@ impl AdminHandler {
 
         let state = self.leader.state();
         let now = self.leader.now();
-        let approval = state.approvals.get(&id).ok_or_else(missing)?;
-        let token = active_deployment_delegation(&state, approval, now).map(|terms| {
+        let approval = state.approvals.get(&id).ok_or_else(not_found)?;
+        let mut signed_token = Ok(String::new());
+        if let Some(terms) = active_deployment_delegation(&state, approval, now) {
             let audience = Audience::Edge(approval.request.environment.clone());
+            let expires_at = terms.expires_at;
             let claims = TokenClaims {
                 authentication: caller.authentication_facts().cloned(),
                 delegation: Some(terms.clone()),
-                ..TokenClaims::new(
-                    caller.actor(),
-                    None,
-                    audience,
-                    now,
-                    terms.expires_at,
-                    id.to_string(),
-                )
+                ..TokenClaims::new(caller.actor(), None, audience, now, expires_at, id.to_string())
             };
-            self.sign_for_caller(caller, &claims).map_err(|e| Status::internal(e.to_string()))
-        });
+            signed_token = self.sign_for_caller(caller, &claims);
+        }
 
-        Ok(v1::RunDeploymentReply {
-            approval: Some(self.approval_details(caller, id.as_str())?),
-            token: token.transpose()?.unwrap_or_default(),
-            waits_for: before.unwrap_or_default(),
-        })
+        let details = self.approval_details(caller, id.as_str())?;
+        let token = signed_token.map_err(|e| Status::internal(e.to_string()))?;
+        let waits_for = blocking_deployment.unwrap_or_default();
+        Ok(v1::RunDeploymentReply { approval: Some(details), token, waits_for })
     }
 }

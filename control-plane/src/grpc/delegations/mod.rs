@@ -39,8 +39,9 @@ impl AdminHandler {
 
         let state = self.leader.state();
         let now = self.leader.now();
+        let id = parse_id("id", &self.ids.new_id("dlg", now))?;
         let terms = Delegation {
-            id: parse_id("id", &self.ids.new_id("dlg", now))?,
+            id,
             person: caller.id().clone(),
             purpose: purpose.trim().to_owned(),
             budget: budget.map_or(DelegationAmounts::DEFAULT_BUDGET, Into::into),
@@ -48,23 +49,25 @@ impl AdminHandler {
             deployment: None,
         };
 
-        let token = IssuedToken {
+        let principal = choose_agent(&state, caller.id(), &agent)?;
+        let environment = self.choose_environment(&state, caller, &environment)?;
+        let login = caller.login_id().map(str::to_owned);
+        let requested = IssuedToken {
             id: terms.id.to_string(),
-            principal: choose_agent(&state, caller.id(), &agent)?,
-            audience: format!("edge/{}", self.choose_environment(&state, caller, &environment)?),
+            principal,
+            audience: format!("edge/{environment}"),
             expires_at: terms.expires_at,
-            delegation: Some(Box::new(IssuedDelegation {
-                terms,
-                login: caller.login_id().map(str::to_owned),
-            })),
+            delegation: Some(Box::new(IssuedDelegation { terms, login })),
         };
 
-        let (issued, state) = self.record_token(caller, token).await?;
-        let recorded = issued.delegation.as_ref().map(|it| it.terms.clone());
-        let terms = recorded.ok_or_else(|| Status::internal("no delegation was started"))?;
+        let (issued, state) = self.record_token(caller, requested).await?;
+        let Some(recorded) = &issued.delegation else {
+            return Err(Status::internal("no delegation was started"));
+        };
+        let terms = recorded.terms.clone();
 
-        let actor = resolve_delegated_actor(&*state, &issued.principal, Some(&terms.person));
-        let actor = actor.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        let actor = resolve_delegated_actor(&*state, &issued.principal, Some(&terms.person))
+            .map_err(|error| Status::failed_precondition(error.to_string()))?;
         let audience: Audience = issued.audience.parse().map_err(invalid_argument)?;
         let delegation =
             Some(delegation_to_proto(&issued, &terms, now, &DelegationUsage::default()));
@@ -117,33 +120,39 @@ impl AdminHandler {
     pub(crate) fn visible_delegations(&self, caller: &Caller) -> v1::ListDelegationsReply {
         let state = self.leader.state();
         let now = self.leader.now();
-        let own = caller.delegation().map(|it| &it.id);
-        let sees_all = own.is_none() && state.is_member(caller.id(), &READERS);
+        let callers_delegation = caller.delegation().map(|delegation| &delegation.id);
+        let sees_all = callers_delegation.is_none() && state.is_member(caller.id(), &READERS);
 
-        let seen = state.active_delegations(now).filter(|(_, IssuedDelegation { terms, .. })| {
-            terms.deployment.is_none()
-                && (sees_all || terms.person == *caller.id() || own == Some(&terms.id))
-        });
         let counters = self.fleet.usage_counts();
-        let delegations = seen.map(|(given, IssuedDelegation { terms, .. })| {
+        let mut delegations = Vec::new();
+        for (issued, IssuedDelegation { terms, .. }) in state.active_delegations(now) {
+            let is_visible =
+                sees_all || terms.person == *caller.id() || callers_delegation == Some(&terms.id);
+            if terms.deployment.is_some() || !is_visible {
+                continue;
+            }
+
+            let token = &issued.token;
+            let environment_and_agent =
+                (token_environment(token).to_owned(), token.principal.clone());
             let mut usage = DelegationUsage::default();
-            let place = (token_environment(&given.token).to_owned(), given.token.principal.clone());
-            for (counter, total) in counters.get(&place).into_iter().flatten() {
+            for (counter, total) in counters.get(&environment_and_agent).into_iter().flatten() {
                 usage.add(&terms.id, counter, *total);
             }
-            delegation_to_proto(&given.token, terms, given.at, &usage)
-        });
+            delegations.push(delegation_to_proto(token, terms, issued.at, &usage));
+        }
 
         let environments = self.accessible_environments(&state, caller);
         let mut endpoints = self.fleet.mcp_endpoints(&state);
         endpoints.retain(|endpoint| environments.contains(&endpoint.environment));
-        let agents = if own.is_some() {
-            Vec::new()
-        } else {
-            to_strings(state.enabled_agents_default_first(caller.id()).0)
-        };
 
-        v1::ListDelegationsReply { delegations: delegations.collect(), agents, endpoints }
+        let mut agents = Vec::new();
+        if callers_delegation.is_none() {
+            let (enabled_agents, _) = state.enabled_agents_default_first(caller.id());
+            agents = to_strings(enabled_agents);
+        }
+
+        v1::ListDelegationsReply { delegations, agents, endpoints }
     }
 }
 

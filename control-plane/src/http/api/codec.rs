@@ -50,28 +50,28 @@ impl Decoder for DynamicCodec {
 pub(super) fn canonical_bytes(message: &DynamicMessage) -> Vec<u8> {
     let mut out = Vec::new();
     for (field, value) in message.fields() {
-        let alone = |value| {
+        let encode_field = |value| {
             let mut part = DynamicMessage::new(message.descriptor());
             part.set_field(&field, value);
             part.encode_to_vec()
         };
 
         if let Value::Map(map) = value {
-            let mut entries: Vec<_> =
-                map.clone().into_iter().map(|entry| alone(Value::Map([entry].into()))).collect();
-            entries.sort();
-            out.extend(entries.concat());
+            let mut encoded_entries = Vec::new();
+            for entry in map.clone() {
+                let single_entry_map = Value::Map([entry].into());
+                encoded_entries.push(encode_field(single_entry_map));
+            }
+            encoded_entries.sort();
+            out.extend(encoded_entries.concat());
         } else if field.kind().as_message().is_some() {
-            for inner in value
-                .as_list()
-                .unwrap_or(std::slice::from_ref(value))
-                .iter()
-                .filter_map(Value::as_message)
-            {
-                prost::encoding::bytes::encode(field.number(), &canonical_bytes(inner), &mut out);
+            let items = value.as_list().unwrap_or(std::slice::from_ref(value));
+            for nested in items.iter().filter_map(Value::as_message) {
+                let nested_bytes = canonical_bytes(nested);
+                prost::encoding::bytes::encode(field.number(), &nested_bytes, &mut out);
             }
         } else {
-            out.extend(alone(value.clone()));
+            out.extend(encode_field(value.clone()));
         }
     }
 

@@ -43,7 +43,7 @@ impl ApiEndpoint {
         route: &'static HttpRoute,
     ) -> Option<Self> {
         let service = pool.get_service_by_name(&format!("writ.v1.{}", operation.service))?;
-        let method = service.methods().find(|it| it.name() == operation.method)?;
+        let method = service.methods().find(|method| method.name() == operation.method)?;
 
         let mut input = method.input();
         let mut wrappers = Vec::new();
@@ -59,22 +59,33 @@ impl ApiEndpoint {
             }
         }
 
-        let names = route.path.split('/').filter_map(|it| it.strip_prefix('{')?.strip_suffix('}'));
-        let path_fields: Vec<_> = names
-            .map(|name| Some((name, scalar.clone().or(input.get_field_by_name(name))?)))
-            .collect::<Option<_>>()?;
-        let other_fields = input
-            .fields()
-            .filter(|field| scalar.is_none() && path_fields.iter().all(|it| it.1 != *field))
-            .collect();
+        let mut path_fields = Vec::new();
+        for segment in route.path.split('/') {
+            if let Some(rest) = segment.strip_prefix('{')
+                && let Some(name) = rest.strip_suffix('}')
+            {
+                let field = scalar.clone().or(input.get_field_by_name(name))?;
+                path_fields.push((name, field));
+            }
+        }
 
-        if let Some((list, key)) = route.list {
-            let item =
-                method.output().get_field_by_name(list).filter(FieldDescriptor::is_list)?.kind();
-            for name in key {
-                item.as_message()?
-                    .get_field_by_name(name)
-                    .filter(|it| matches!(it.kind(), Kind::String | Kind::Uint32 | Kind::Uint64))?;
+        let mut other_fields = Vec::new();
+        for field in input.fields() {
+            let is_in_path = path_fields.iter().any(|(_, path_field)| *path_field == field);
+            if scalar.is_none() && !is_in_path {
+                other_fields.push(field);
+            }
+        }
+
+        if let Some((list_name, key_names)) = route.list {
+            let list =
+                method.output().get_field_by_name(list_name).filter(FieldDescriptor::is_list)?;
+            let item_kind = list.kind();
+            for name in key_names {
+                let key_field = item_kind.as_message()?.get_field_by_name(name)?;
+                if !matches!(key_field.kind(), Kind::String | Kind::Uint32 | Kind::Uint64) {
+                    return None;
+                }
             }
         }
 
@@ -93,11 +104,12 @@ impl ApiEndpoint {
         query: BTreeMap<String, String>,
         body: &[u8],
     ) -> Result<DynamicMessage, ApiProblem> {
-        let mut fields: Map<String, Value> = match body {
-            [] if !self.has_body() => Map::new(),
-            _ => serde_json::from_slice(body).map_err(|error| {
+        let mut fields: Map<String, Value> = if body.is_empty() && !self.has_body() {
+            Map::new()
+        } else {
+            serde_json::from_slice(body).map_err(|error| {
                 ApiProblem::invalid(format!("the body must be a JSON object: {error}"))
-            })?,
+            })?
         };
         if !self.has_body()
             && let Some(name) = fields.keys().next()
@@ -108,15 +120,21 @@ impl ApiEndpoint {
         }
 
         for (name, text) in query {
-            let field = self.other_fields.iter().find(|it| it.name() == name && !self.has_body());
-            let field = field
-                .ok_or_else(|| ApiProblem::invalid(format!("unknown query parameter `{name}`")))?;
-            let flag = if field.kind() == Kind::Bool { text.parse::<bool>().ok() } else { None };
-            fields.insert(name, flag.map_or(json!(text), Value::Bool));
+            let field =
+                self.other_fields.iter().find(|field| field.name() == name && !self.has_body());
+            let Some(field) = field else {
+                return Err(ApiProblem::invalid(format!("unknown query parameter `{name}`")));
+            };
+            let value = match text.parse::<bool>() {
+                Ok(flag) if field.kind() == Kind::Bool => Value::Bool(flag),
+                _ => json!(text),
+            };
+            fields.insert(name, value);
         }
 
         for ((name, field), text) in self.path_fields.iter().zip(path) {
-            if fields.insert(field.name().to_owned(), json!(text)).is_some_and(|it| it != text) {
+            let body_value = fields.insert(field.name().to_owned(), json!(text));
+            if body_value.is_some_and(|value| value != text) {
                 return Err(ApiProblem::invalid(format!(
                     "`{name}` in the body differs from the path; leave it out"
                 )));
@@ -124,19 +142,19 @@ impl ApiEndpoint {
         }
 
         let mut track = serde_path_to_error::Track::new();
-        let parsed = DynamicMessage::deserialize(
-            self.input.clone(),
-            serde_path_to_error::Deserializer::new(Value::Object(fields), &mut track),
-        );
-        let inner = parsed.map_err(|error| match track.path().to_string().as_str() {
+        let deserializer =
+            serde_path_to_error::Deserializer::new(Value::Object(fields), &mut track);
+        let parsed = DynamicMessage::deserialize(self.input.clone(), deserializer);
+        let mut message = parsed.map_err(|error| match track.path().to_string().as_str() {
             "." => ApiProblem::invalid(error.to_string()),
             path => ApiProblem::invalid(format!("{path}: {error}")),
         })?;
 
-        Ok(self.wrappers.iter().rev().fold(inner, |inner, field| {
-            let mut outer = DynamicMessage::new(field.parent_message().clone());
-            outer.set_field(field, prost_reflect::Value::Message(inner));
-            outer
-        }))
+        for field in self.wrappers.iter().rev() {
+            let mut wrapper = DynamicMessage::new(field.parent_message().clone());
+            wrapper.set_field(field, prost_reflect::Value::Message(message));
+            message = wrapper;
+        }
+        Ok(message)
     }
 }

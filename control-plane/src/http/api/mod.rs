@@ -52,46 +52,36 @@ pub(crate) fn router(
 ) -> Result<Router, &'static str> {
     let endpoints = endpoint::resolve_all()?;
     let document = Bytes::from(openapi::build_document(&endpoints).to_string());
+    let document_response = ([(header::CONTENT_TYPE, "application/json")], document);
 
-    let mut router = Router::new()
-        .route("/openapi.json", get(([(header::CONTENT_TYPE, "application/json")], document)));
+    let mut router = Router::new().route("/openapi.json", get(document_response));
     for endpoint in endpoints {
         let route = endpoint.route;
-        let verb = route
-            .verb
-            .parse::<Method>()
-            .ok()
-            .and_then(|it| MethodFilter::try_from(it).ok())
-            .ok_or(route.id)?;
+        let method = route.verb.parse::<Method>().map_err(|_| route.id)?;
+        let method_filter = MethodFilter::try_from(method).map_err(|_| route.id)?;
 
         let handler = Arc::new(RouteHandler {
             endpoint,
             services: services.clone(),
             authenticator: authenticator.clone(),
         });
-        let answer = move |request| async move {
-            ([(header::CACHE_CONTROL, "no-store")], handler.handle_request(request).await)
+        let serve = move |request| async move {
+            let response = handler.handle_request(request).await;
+            ([(header::CACHE_CONTROL, "no-store")], response)
         };
-        router = router.route(route.path, on(verb, answer));
+        router = router.route(route.path, on(method_filter, serve));
     }
 
-    let unknown = |status, code| {
+    let refuse_with = |status, code| {
         move || async move {
-            ApiProblem::new(
-                status,
-                code,
-                format!("there is no such operation; {PREFIX}/openapi.json lists them"),
-            )
+            let detail = format!("there is no such operation; {PREFIX}/openapi.json lists them");
+            ApiProblem::new(status, code, detail)
         }
     };
-    let router = router.fallback(unknown(StatusCode::NOT_FOUND, "not_found"));
-    Ok(Router::new().nest(
-        PREFIX,
-        router.method_not_allowed_fallback(unknown(
-            StatusCode::METHOD_NOT_ALLOWED,
-            "method_not_allowed",
-        )),
-    ))
+    let not_found = refuse_with(StatusCode::NOT_FOUND, "not_found");
+    let method_not_allowed = refuse_with(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed");
+    let router = router.fallback(not_found).method_not_allowed_fallback(method_not_allowed);
+    Ok(Router::new().nest(PREFIX, router))
 }
 
 /// Returns the headers that are passed on. A cookie never is, and a client cannot set this cluster's own headers.
@@ -139,54 +129,55 @@ impl RouteHandler {
     async fn handle_request(&self, request: Request) -> Result<Response, ApiProblem> {
         let ApiEndpoint { operation, route, method, .. } = &self.endpoint;
         let (mut head, body) = request.into_parts();
-        let presented = PresentedCredentials {
-            metadata: forwarded_metadata(&head.headers)?,
-            certificate: None,
-        };
-        let size = self.authenticator.request_size_limit(
-            operation,
-            self.authenticator.authenticate(operation, &presented),
-        )?;
-        let body = read_body(&head.headers, body, size.bytes()).await?;
-        let path = RawPathParams::from_request_parts(&mut head, &())
+
+        let metadata = forwarded_metadata(&head.headers)?;
+        let presented = PresentedCredentials { metadata, certificate: None };
+        let sender = self.authenticator.authenticate(operation, &presented);
+        let size_limit = self.authenticator.request_size_limit(operation, sender)?;
+        let body = read_body(&head.headers, body, size_limit.bytes()).await?;
+
+        let path_parameters = RawPathParams::from_request_parts(&mut head, &())
             .await
             .map_err(|error| ApiProblem::invalid(error.body_text()))?;
+        let path_values = path_parameters.iter().map(|(_, value)| value.to_owned()).collect();
+        let query_text = head.uri.query().unwrap_or_default();
         let mut query: BTreeMap<_, _> =
-            url::form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes())
-                .into_owned()
-                .collect();
-        let page = route.list.map(|_| PageRequest::take_from_query(&mut query)).transpose()?;
-        let message = self.endpoint.build_request(
-            path.iter().map(|it| it.1.to_owned()).collect(),
-            query,
-            &body,
-        )?;
+            url::form_urlencoded::parse(query_text.as_bytes()).into_owned().collect();
+        let page = if route.list.is_some() {
+            Some(PageRequest::take_from_query(&mut query)?)
+        } else {
+            None
+        };
+        let message = self.endpoint.build_request(path_values, query, &body)?;
 
         let request = tonic::Request::from_parts(presented.metadata, Default::default(), message);
-        let path = operation
+        let grpc_path = operation
             .path()
             .parse()
             .map_err(|_| Status::internal("the method has no valid path"))?;
+        let codec = DynamicCodec(method.output());
         let mut client = tonic::client::Grpc::new(self.services.clone())
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
         if method.is_server_streaming() {
-            return Ok(stream_json_lines(
-                client
-                    .server_streaming(request, path, DynamicCodec(method.output()))
-                    .await?
-                    .into_inner(),
-            ));
+            let replies = client.server_streaming(request, grpc_path, codec).await?;
+            return Ok(stream_json_lines(replies.into_inner()));
         }
-        let mut reply =
-            client.unary(request, path, DynamicCodec(method.output())).await?.into_inner();
-        let next = page
-            .zip(route.list)
-            .map(|(page, (list, key_fields))| page.trim_to_page(&mut reply, list, key_fields));
-        let mut reply = to_json(&reply)?;
-        if let Some((reply, next)) = reply.as_object_mut().zip(next) {
-            reply.insert("next_page_token".to_owned(), next.into());
+
+        let mut reply = client.unary(request, grpc_path, codec).await?.into_inner();
+        let mut next_page_token = None;
+        if let Some(page) = page
+            && let Some((list, key_fields)) = route.list
+        {
+            next_page_token = Some(page.trim_to_page(&mut reply, list, key_fields));
         }
-        Ok(Json(reply).into_response())
+
+        let mut reply_json = to_json(&reply)?;
+        if let Some(token) = next_page_token
+            && let Some(object) = reply_json.as_object_mut()
+        {
+            object.insert("next_page_token".to_owned(), token.into());
+        }
+        Ok(Json(reply_json).into_response())
     }
 }
 

@@ -96,91 +96,87 @@ impl SchemaSet {
 
     fn describe_operation(&mut self, endpoint: &ApiEndpoint) -> Value {
         let ApiEndpoint { operation, route, method, input, other_fields, .. } = endpoint;
-        let (summary, more) = route.description.split_once('.').unwrap_or_default();
-        let groups = operation
-            .groups
-            .filter(|it| !it.is_empty())
-            .map(|it| format!(" For `{}`.", it.join("`, `")));
+        let (summary, details) = route.description.split_once('.').unwrap_or_default();
+        let mut description = details.to_owned();
+        if let Some(groups) = operation.groups
+            && !groups.is_empty()
+        {
+            description += &format!(" For `{}`.", groups.join("`, `"));
+        }
 
-        let next = json!({"type": "string", "description": "the `page_token` of the next page; empty: this is the last one"});
-        let reply = self.message_schema(&method.output(), route.list.map(|_| next));
-        let (media_type, text) = if method.is_server_streaming() {
+        let page_token_schema = json!({"type": "string", "description": "the `page_token` of the next page; empty: this is the last one"});
+        let reply_schema =
+            self.message_schema(&method.output(), route.list.map(|_| page_token_schema));
+        let (media_type, success_text) = if method.is_server_streaming() {
             (STREAM_MEDIA_TYPE, "One object on each line.")
         } else {
             ("application/json", "Success.")
         };
 
-        let mut responses = BTreeMap::from(
-            ERROR_STATUSES.map(|it| (it, json!({"$ref": "#/components/responses/Problem"}))),
-        );
-        responses.insert(
-            "200",
-            json!({"description": text, "content": {media_type: {"schema": reply}}}),
-        );
-        responses.extend(
-            (route.verb != "GET")
-                .then(|| ("202", json!({"$ref": "#/components/responses/PendingChange"}))),
-        );
+        let mut responses = BTreeMap::new();
+        for status in ERROR_STATUSES {
+            responses.insert(status, json!({"$ref": "#/components/responses/Problem"}));
+        }
+        let success =
+            json!({"description": success_text, "content": {media_type: {"schema": reply_schema}}});
+        responses.insert("200", success);
+        if route.verb != "GET" {
+            responses.insert("202", json!({"$ref": "#/components/responses/PendingChange"}));
+        }
 
-        let body = endpoint.has_body().then(|| {
+        let mut request_body = None;
+        if endpoint.has_body() {
             let schema = if endpoint.path_fields.is_empty() {
                 self.message_schema(input, None)
             } else {
                 self.object_schema(other_fields.iter().cloned(), None)
             };
-            json!({"required": true, "content": {"application/json": {"schema": schema}}})
-        });
-
-        let object = json!({
-            "operationId": route.id,
-            "tags": [route.path.split('/').nth(1)],
-            "summary": summary,
-            "parameters": self.describe_parameters(endpoint),
-            "responses": responses,
-        });
-        let object = with_field(
-            object,
-            "security",
-            (operation.credential == Credential::InMessage).then(|| json!([])),
-        );
-        with_description(
-            with_field(object, "requestBody", body),
-            &(more.to_owned() + &groups.unwrap_or_default()),
-        )
-    }
-
-    fn describe_parameters(&mut self, endpoint: &ApiEndpoint) -> Vec<Value> {
-        let mut all: Vec<_> = endpoint
-            .path_fields
-            .iter()
-            .map(|(name, field)| describe_parameter("path", name, &self.type_schema(&field.kind())))
-            .collect();
-        if !endpoint.has_body() {
-            all.extend(
-                endpoint
-                    .other_fields
-                    .iter()
-                    .map(|it| describe_parameter("query", it.name(), &self.field_schema(it))),
+            request_body = Some(
+                json!({"required": true, "content": {"application/json": {"schema": schema}}}),
             );
         }
 
+        let parameters = self.describe_parameters(endpoint);
+        let mut object = json!({
+            "operationId": route.id,
+            "tags": [route.path.split('/').nth(1)],
+            "summary": summary,
+            "parameters": parameters,
+            "responses": responses,
+        });
+        if operation.credential == Credential::InMessage {
+            object = with_field(object, "security", Some(json!([])));
+        }
+        object = with_field(object, "requestBody", request_body);
+        with_description(object, &description)
+    }
+
+    fn describe_parameters(&mut self, endpoint: &ApiEndpoint) -> Vec<Value> {
+        let mut parameters = Vec::new();
+        for (name, field) in &endpoint.path_fields {
+            let schema = self.type_schema(&field.kind());
+            parameters.push(describe_parameter("path", name, &schema));
+        }
+        if !endpoint.has_body() {
+            for field in &endpoint.other_fields {
+                let schema = self.field_schema(field);
+                parameters.push(describe_parameter("query", field.name(), &schema));
+            }
+        }
+
         if endpoint.route.list.is_some() {
-            let size = json!({"type": "integer", "minimum": 1, "maximum": PAGE_ITEMS_MAX, "default": DEFAULT_PAGE_ITEMS});
-            all.extend([
-                describe_parameter("query", "page_size", &size),
-                describe_parameter("query", "page_token", &json!({"type": "string"})),
-            ]);
+            let size_schema = json!({"type": "integer", "minimum": 1, "maximum": PAGE_ITEMS_MAX, "default": DEFAULT_PAGE_ITEMS});
+            parameters.push(describe_parameter("query", "page_size", &size_schema));
+            parameters.push(describe_parameter("query", "page_token", &json!({"type": "string"})));
         }
 
         if endpoint.route.verb != "GET" {
-            all.push(describe_parameter(
-                "header",
-                "Idempotency-Key",
-                &json!({"type": "string", "minLength": 1, "maxLength": IDEMPOTENCY_KEY_BYTES_MAX}),
-            ));
+            let key_schema =
+                json!({"type": "string", "minLength": 1, "maxLength": IDEMPOTENCY_KEY_BYTES_MAX});
+            parameters.push(describe_parameter("header", "Idempotency-Key", &key_schema));
         }
 
-        all
+        parameters
     }
 
     fn object_schema(

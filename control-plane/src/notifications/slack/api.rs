@@ -100,34 +100,36 @@ fn required_text(answer: &Value, field: &str) -> Result<String, DeliveryError> {
 
 impl SlackApi<'_> {
     async fn call(self, method: &str, token: &str, body: &Value) -> Result<Value, DeliveryError> {
-        let url =
-            Url::parse(&format!("{}{method}", self.target.api_url)).map_err(|it| it.to_string())?;
+        let url = format!("{}{method}", self.target.api_url);
+        let url = Url::parse(&url).map_err(|error| error.to_string())?;
         let headers = vec![("authorization", format!("Bearer {token}"))];
         let response =
             http::post(url, self.allow_private, headers, body.to_string(), self.now).await?;
 
-        let answer = http_client::read_body(response, ANSWER_BYTES_MAX)
+        let answer_bytes = http_client::read_body(response, ANSWER_BYTES_MAX)
             .await
             .map_err(|error| error.to_string())?;
-        let answer: Value = serde_json::from_slice(&answer)
+        let answer: Value = serde_json::from_slice(&answer_bytes)
             .map_err(|_| format!("the answer to {method} is not JSON"))?;
         if answer["ok"] == true {
             return Ok(answer);
         }
 
-        let error = answer["error"].as_str().unwrap_or_default().chars();
+        let raw_error = answer["error"].as_str().unwrap_or_default();
         let error: String =
-            error.filter(|it| it.is_ascii_lowercase() || *it == '_').take(60).collect();
+            raw_error.chars().filter(|c| c.is_ascii_lowercase() || *c == '_').take(60).collect();
         let problem = format!("Slack answered {method} with the error {error}");
+        if TEMPORARY_ERRORS.contains(&error.as_str()) {
+            return Err(problem.into());
+        }
+
         let is_own_conversation = body["channel"] == self.target.conversation;
-        Err(match error.as_str() {
-            it if TEMPORARY_ERRORS.contains(&it) => problem.into(),
-            it if CONVERSATION_ERRORS.contains(&it) && is_own_conversation => {
-                format!("{problem}; check the channel's id, and invite the app to the channel")
-                    .into()
-            }
-            _ => DeliveryError::Refused(problem),
-        })
+        if is_own_conversation && CONVERSATION_ERRORS.contains(&error.as_str()) {
+            let problem =
+                format!("{problem}; check the channel's id, and invite the app to the channel");
+            return Err(problem.into());
+        }
+        Err(DeliveryError::Refused(problem))
     }
 
     pub(super) async fn find_workspace(self) -> Result<Workspace, DeliveryError> {

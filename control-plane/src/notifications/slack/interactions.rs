@@ -96,28 +96,27 @@ pub(super) async fn handle_click(
         _ => return None,
     };
 
-    let refused = |problem: String, path| {
+    let refuse = |problem: String, path| {
         tracing::info!(user = ?text("/user/id"), problem, "refused a vote from Slack");
         Some(render_reply(notifier, &format!("Your vote was not counted: {problem}."), path))
     };
+
     // In a shared channel, `team` is the app's workspace also for a guest from another.
-    let account = match account_in_workspace(
-        workspace,
-        &[text("/team/id"), text("/user/team_id")],
-        text("/user/id"),
-    ) {
+    let teams = [text("/team/id"), text("/user/team_id")];
+    let account = match account_in_workspace(workspace, &teams, text("/user/id")) {
         Ok(account) => account,
-        Err(problem) => return refused(problem, None),
+        Err(problem) => return refuse(problem, None),
     };
 
     let conversation = text("/container/channel_id");
     let ts = text("/container/message_ts");
-    if notifier
+    let is_recorded = notifier
         .leader
         .state()
         .find_approval_of_slack_message(&workspace.name, conversation, ts)
-        .is_none()
-    {
+        .is_some();
+    if !is_recorded {
+        // Whoever posts a message holds this lock until the message is recorded.
         drop(notifier.slack.posting.write().await);
     }
 
@@ -126,36 +125,33 @@ pub(super) async fn handle_click(
     match notifier.slack.clicks.is_new(&account, text("/actions/0/action_ts"), now) {
         Ok(true) => {}
         Ok(false) => return None,
-        Err(problem) => return refused(problem, None),
+        Err(problem) => return refuse(problem, None),
     }
 
     let voter = match state.slack_voter(&account, now) {
         Ok(voter) => voter.clone(),
-        Err(refusal) => return refused(refusal.to_string(), Some(LINK_PAGE)),
+        Err(refusal) => return refuse(refusal.to_string(), Some(LINK_PAGE)),
     };
 
     let Some(approval) = state.find_approval_of_slack_message(&workspace.name, conversation, ts)
     else {
-        return refused(
-            "Writ does not know this message; use the inbox".to_owned(),
-            Some("/inbox"),
-        );
+        let problem = "Writ does not know this message; use the inbox".to_owned();
+        return refuse(problem, Some("/inbox"));
     };
+    let approval_page = format!("/approvals/{}", approval.id);
     if approval.status != ApprovalStatus::Pending {
-        return refused(
-            "the request has already ended".to_owned(),
-            Some(&format!("/approvals/{}", approval.id)),
-        );
+        return refuse("the request has already ended".to_owned(), Some(&approval_page));
     }
 
-    let reason =
-        text(&format!("/state/values/{REASON_FIELD}/{REASON_FIELD}/value")).trim().to_owned();
+    let reason_pointer = format!("/state/values/{REASON_FIELD}/{REASON_FIELD}/value");
+    let reason = text(&reason_pointer).trim().to_owned();
     let follow_up = notifier.ids.new_id("apr", now).parse().ok()?;
     let vote = SlackVote { account, id: approval.id.clone(), approve, reason, follow_up };
-    let problem = submit_as(notifier, voter, ApprovalCommand::VoteInSlack(Box::new(vote)).into())
-        .await
-        .err()?;
-    refused(problem, Some(&format!("/approvals/{}", approval.id)))
+    let command = ApprovalCommand::VoteInSlack(Box::new(vote));
+    match submit_as(notifier, voter, command.into()).await {
+        Ok(_) => None,
+        Err(problem) => refuse(problem, Some(&approval_page)),
+    }
 }
 
 /// Runs `/writ`, and returns the answer, which only its sender sees.

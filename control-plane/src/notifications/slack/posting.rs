@@ -30,42 +30,43 @@ pub(in crate::notifications) fn plan_deliveries(
 ) -> Vec<Delivery> {
     use NotificationKind as Kind;
     let notification = Notification::from_event(state, envelope);
-    let is_selected = notification.as_ref().is_some_and(|it| channel.filter.matches(it));
+    let is_selected =
+        notification.as_ref().is_some_and(|notification| channel.filter.matches(notification));
     let Some(approval) = envelope.event.approval_id().and_then(|id| state.approvals.get(id)) else {
         return match notification {
-            Some(it) if is_selected => vec![Delivery::Plain(it)],
+            Some(notification) if is_selected => vec![Delivery::Plain(notification)],
             _ => Vec::new(),
         };
     };
 
-    let id = || approval.id.clone();
-    let is_posted = approval.slack_messages.iter().any(|it| it.channel == channel.name);
-    let request = Delivery::Slack(SlackDelivery::Request(id()));
-    match notification {
-        // Approvers hear of a request only after its person has confirmed it.
-        Some(it)
-            if it.kind == Kind::ConfirmationRequested
-                || approval.is_unconfirmed()
-                || approval.request.quorum == 0 =>
-        {
-            let is_due =
-                is_selected && it.kind == Kind::ConfirmationRequested && approval.is_unconfirmed();
-            if is_due && let Some(to) = approval.request.confirmer() {
-                vec![Delivery::Slack(SlackDelivery::Confirmation(to.clone(), it))]
-            } else {
-                Vec::new()
-            }
+    let is_posted = approval.slack_messages.iter().any(|message| message.channel == channel.name);
+    let show_request = Delivery::Slack(SlackDelivery::Request(approval.id.clone()));
+    let Some(notification) = notification else {
+        let is_vote = matches!(envelope.event, Event::ApprovalVoted { .. });
+        return if is_posted && is_vote { vec![show_request] } else { Vec::new() };
+    };
+
+    // Approvers hear of a request only after its person has confirmed it.
+    let asks_to_confirm = notification.kind == Kind::ConfirmationRequested;
+    if asks_to_confirm || approval.is_unconfirmed() || approval.request.quorum == 0 {
+        let is_confirmation_due = is_selected && asks_to_confirm && approval.is_unconfirmed();
+        if is_confirmation_due && let Some(confirmer) = approval.request.confirmer() {
+            let confirmation = SlackDelivery::Confirmation(confirmer.clone(), notification);
+            return vec![Delivery::Slack(confirmation)];
         }
-        Some(it) if is_selected || is_posted => {
-            let has_ended = matches!(it.kind, Kind::ApprovalDecided | Kind::ApprovalExpired);
-            [request]
-                .into_iter()
-                .chain(has_ended.then(|| Delivery::Slack(SlackDelivery::Outcome(id(), it))))
-                .collect()
-        }
-        None if is_posted && matches!(envelope.event, Event::ApprovalVoted { .. }) => vec![request],
-        Some(_) | None => Vec::new(),
+        return Vec::new();
     }
+
+    if !is_selected && !is_posted {
+        return Vec::new();
+    }
+
+    let mut deliveries = vec![show_request];
+    if matches!(notification.kind, Kind::ApprovalDecided | Kind::ApprovalExpired) {
+        let outcome = SlackDelivery::Outcome(approval.id.clone(), notification);
+        deliveries.push(Delivery::Slack(outcome));
+    }
+    deliveries
 }
 
 /// What the task of one channel remembers between its deliveries.
@@ -85,18 +86,19 @@ pub(in crate::notifications) async fn deliver(
     memory: &mut PostingMemory,
 ) -> Result<(), DeliveryError> {
     let workspace = match memory.workspace.take() {
-        Some(known) => known,
+        Some(remembered) => remembered,
         None => api.find_workspace().await?,
     };
     let workspace = &memory.workspace.insert(workspace).name;
 
     let state = notifier.leader.state();
-    let link = |id: &ApprovalId| notifier.console_link(&format!("/approvals/{id}"));
+    let approval_link = |id: &ApprovalId| notifier.console_link(&format!("/approvals/{id}"));
     let (person, content) = match delivery {
         SlackDelivery::Request(id) => {
             let Some(approval) = state.approvals.get(id) else { return Ok(()) };
+            let link = approval_link(id);
             let content =
-                render_request(&state, approval, link(id).as_deref(), notifier.leader.log_time());
+                render_request(&state, approval, link.as_deref(), notifier.leader.log_time());
             if content != memory.last_sent {
                 post_or_update(notifier, channel, api, workspace, approval, &content).await?;
                 memory.last_sent = content;
@@ -104,31 +106,34 @@ pub(in crate::notifications) async fn deliver(
             return Ok(());
         }
         SlackDelivery::Outcome(id, notification) => {
+            let Some(approval) = state.approvals.get(id) else { return Ok(()) };
             // Several channels can show a request. The first one in each workspace sends the direct message.
-            let is_first = |it: &&Approval| {
-                it.slack_messages
-                    .iter()
-                    .find(|it| it.workspace == *workspace)
-                    .is_some_and(|it| it.channel == channel.name)
-            };
-            let Some(approval) = state.approvals.get(id).filter(is_first) else { return Ok(()) };
+            let first_message =
+                approval.slack_messages.iter().find(|message| message.workspace == *workspace);
+            let is_first_channel =
+                first_message.is_some_and(|message| message.channel == channel.name);
+            if !is_first_channel {
+                return Ok(());
+            }
+
             let person =
                 approval.request.on_behalf_of.last().unwrap_or(&approval.request.principal);
-            (person, render_outcome(approval, &notification.title, link(id).as_deref()))
+            let link = approval_link(id);
+            (person, render_outcome(approval, &notification.title, link.as_deref()))
         }
-        SlackDelivery::Confirmation(person, notification) => (
-            person,
-            payload::slack_body(notification, notifier.console_link(&notification.path).as_deref()),
-        ),
+        SlackDelivery::Confirmation(person, notification) => {
+            let link = notifier.console_link(&notification.path);
+            (person, payload::slack_body(notification, link.as_deref()))
+        }
     };
 
-    match state
-        .slack_link(person)
-        .filter(|it| it.account.workspace == *workspace && api.now < it.expires_at)
+    if let Some(slack_link) = state.slack_link(person)
+        && slack_link.account.workspace == *workspace
+        && api.now < slack_link.expires_at
     {
-        Some(link) => api.post_message(&link.account.user, content).await.map(drop),
-        None => Ok(()),
+        api.post_message(&slack_link.account.user, content).await?;
     }
+    Ok(())
 }
 
 async fn post_or_update(

@@ -52,32 +52,38 @@ pub(super) fn render_request(
         }
     }
 
-    let votes = approval.votes.iter().map(|vote| {
+    let fact = |label: &str, value: &str| paragraph(&single_line(&format!("{label}: {value}")));
+    if request.access().is_some() {
+        parts.push(fact("Reason", &request.reason));
+    }
+    if request.has_statement() {
+        parts.push(fact("Why it is held", &request.reason));
+    }
+    if let Some(ticket) = &request.ticket {
+        parts.push(fact("Ticket", ticket));
+    }
+
+    let mut votes = Vec::new();
+    for vote in approval.votes.iter() {
         let verb = if vote.approve { "Approved" } else { "Denied" };
-        format!(
-            "{verb} by {}{}",
-            principal_label(&vote.approver),
-            if vote.slack.is_some() { " in Slack" } else { "" }
-        )
-    });
-    let facts = [
-        (request.access().is_some()).then(|| format!("Reason: {}", request.reason)),
-        (request.has_statement()).then(|| format!("Why it is held: {}", request.reason)),
-        request.ticket.as_ref().map(|it| format!("Ticket: {it}")),
-    ];
-    parts.extend(facts.into_iter().flatten().map(|it| paragraph(&single_line(&it))));
-    parts.extend(blocks::footnote(&votes.collect::<Vec<_>>()));
+        let origin = if vote.slack.is_some() { " in Slack" } else { "" };
+        votes.push(format!("{verb} by {}{origin}", principal_label(&vote.approver)));
+    }
+    parts.extend(blocks::footnote(&votes));
 
     if is_pending {
         parts.extend(render_decision(state, approval, at));
     }
 
-    let has_database = request.has_statement() || request.deployment().is_some();
-    let database = has_database.then(|| format!("Database: {}", request.database));
-    parts.extend(blocks::footnote(
-        &database.into_iter().chain([format!("Request: {}", approval.id)]).collect::<Vec<_>>(),
-    ));
-    parts.extend(link.map(blocks::console_link));
+    let mut references = Vec::new();
+    if request.has_statement() || request.deployment().is_some() {
+        references.push(format!("Database: {}", request.database));
+    }
+    references.push(format!("Request: {}", approval.id));
+    parts.extend(blocks::footnote(&references));
+    if let Some(link) = link {
+        parts.push(blocks::console_link(link));
+    }
 
     blocks::message(&format!("{title}: {sentence}"), parts)
 }
@@ -93,16 +99,19 @@ fn single_line(text: &str) -> String {
 /// Returns the warnings, the field for a reason and the buttons of a pending request.
 fn render_decision(state: &ControlState, approval: &Approval, at: Timestamp) -> Vec<Value> {
     let request = &approval.request;
-    let requesters = [&request.principal].into_iter().chain(&approval.excluded_voters);
-    let holders = requesters.flat_map(|it| state.describe_credential_holders(it, at));
-    let warnings = summary::describe_danger(request).into_iter().chain(holders);
-    let mut parts: Vec<Value> = warnings.map(|it| paragraph(&format!("⚠ {it}"))).collect();
+    let mut parts = Vec::new();
+    if let Some(danger) = summary::describe_danger(request) {
+        parts.push(paragraph(&format!("⚠ {danger}")));
+    }
+    for requester in [&request.principal].into_iter().chain(&approval.excluded_voters) {
+        for holders in state.describe_credential_holders(requester, at) {
+            parts.push(paragraph(&format!("⚠ {holders}")));
+        }
+    }
 
-    let step = state.first_incomplete_step(request, &state.valid_approvers(approval, at));
-    let mut waiting = format!(
-        "Waits for {}",
-        escape(&step.map(|(_, it)| ApprovalStep::describe(&it)).unwrap_or_default())
-    );
+    let next_step = state.first_incomplete_step(request, &state.valid_approvers(approval, at));
+    let awaited = next_step.map(|(_, step)| ApprovalStep::describe(&step)).unwrap_or_default();
+    let mut waiting = format!("Waits for {}", escape(&awaited));
     if !approval.awaits_review() {
         // Slack shows this in each reader's time zone.
         let seconds = approval.expires_at.seconds();
@@ -111,14 +120,14 @@ fn render_decision(state: &ControlState, approval: &Approval, at: Timestamp) -> 
     }
     parts.push(markup(&format!("{waiting}.")));
 
-    let sessions = approval.waiters.count_with_status(ApprovalStatus::Pending);
-    let note = match request.slack_approval_obstacle() {
-        Some(obstacle) => Some(format!("Approve it in Writ, because {obstacle}.")),
-        None => (sessions > 1).then(|| {
-            "Several sessions are waiting. Approving here covers only the first.".to_owned()
-        }),
-    };
-    parts.extend(blocks::footnote(note.as_slice()));
+    let mut notes = Vec::new();
+    if let Some(obstacle) = request.slack_approval_obstacle() {
+        notes.push(format!("Approve it in Writ, because {obstacle}."));
+    } else if approval.waiters.count_with_status(ApprovalStatus::Pending) > 1 {
+        notes
+            .push("Several sessions are waiting. Approving here covers only the first.".to_owned());
+    }
+    parts.extend(blocks::footnote(&notes));
 
     let field =
         json!({ "type": "plain_text_input", "action_id": REASON_FIELD, "max_length": 1_000 });

@@ -117,35 +117,42 @@ impl AppListener {
     async fn connect_and_serve(&mut self) -> Result<(), String> {
         let allow_private = self.channel.allow_private;
         let api = SlackApi { target: &self.target, allow_private, now: self.notifier.leader.now() };
-        let workspace = api.find_workspace().await.map_err(|it| it.to_string())?;
-        let url = api.open_connection().await.map_err(|it| it.to_string())?;
+        let workspace = api.find_workspace().await.map_err(|error| error.to_string())?;
+        let url = api.open_connection().await.map_err(|error| error.to_string())?;
         let mut socket = open_socket(&url, allow_private).await?;
 
         let mut pings = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
         let mut last_message_at = Instant::now();
         loop {
             let outgoing = tokio::select! {
-                _ = pings.tick() => match last_message_at.elapsed() < SILENCE_TIMEOUT {
-                    true => Some(Message::Ping(Default::default())),
-                    false => return Err("Slack has stopped answering".to_owned()),
-                },
-                Some(done) = self.handlers.join_next() => done.ok().flatten().map(|it| Message::text(it.to_string())),
+                _ = pings.tick() => {
+                    if last_message_at.elapsed() >= SILENCE_TIMEOUT {
+                        return Err("Slack has stopped answering".to_owned());
+                    }
+                    Message::Ping(Default::default())
+                }
+                Some(joined) = self.handlers.join_next() => {
+                    let Some(answer) = joined.unwrap_or_default() else { continue };
+                    Message::text(answer.to_string())
+                }
                 frame = socket.next(), if self.handlers.len() < HANDLERS_MAX => {
                     last_message_at = Instant::now();
-                    let frame = frame.ok_or("Slack closed the connection")?.map_err(|it| it.to_string())?;
+                    let frame = frame.ok_or("Slack closed the connection")?;
+                    let frame = frame.map_err(|error| error.to_string())?;
                     let Message::Text(text) = frame else { continue };
+
                     let envelope: Value = serde_json::from_str(&text).unwrap_or_default();
-                    match (text_at(&envelope, "/type"), text_at(&envelope, "/reason")) {
-                        ("disconnect", "link_disabled") => return Err("Socket Mode is off in the app's settings".to_owned()),
-                        ("disconnect", _) => return Ok(()),
-                        _ => self.receive(&workspace, envelope).map(|it| Message::text(it.to_string())),
+                    if text_at(&envelope, "/type") == "disconnect" {
+                        return disconnect_outcome(&envelope);
                     }
+                    let Some(ack) = self.receive(&workspace, envelope) else { continue };
+                    Message::text(ack.to_string())
                 }
             };
 
-            let Some(outgoing) = outgoing else { continue };
-            let sent = tokio::time::timeout(SILENCE_TIMEOUT, socket.send(outgoing)).await;
-            sent.map_err(|_| "Slack has stopped reading")?.map_err(|it| it.to_string())?;
+            let sending = tokio::time::timeout(SILENCE_TIMEOUT, socket.send(outgoing));
+            let sent = sending.await.map_err(|_| "Slack has stopped reading")?;
+            sent.map_err(|error| error.to_string())?;
         }
     }
 
@@ -184,4 +191,12 @@ impl AppListener {
 
         id.map(|id| json!({ "envelope_id": id }))
     }
+}
+
+/// Returns `Ok` if this `disconnect` message asks for a new connection.
+fn disconnect_outcome(envelope: &Value) -> Result<(), String> {
+    if text_at(envelope, "/reason") == "link_disabled" {
+        return Err("Socket Mode is off in the app's settings".to_owned());
+    }
+    Ok(())
 }

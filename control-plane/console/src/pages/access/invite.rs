@@ -49,8 +49,13 @@ impl InviteForm {
 
         let name = field_value(fields, "name");
         // A name that is taken must not turn the form into an invitation for that account.
-        let exists = (refusal.is_none() || !field_value(fields, "exists").is_empty())
-            && identities.principals.iter().any(|it| it.id.strip_prefix("user:") == Some(name));
+        let may_be_existing_account =
+            refusal.is_none() || !field_value(fields, "exists").is_empty();
+        let is_listed = identities
+            .principals
+            .iter()
+            .any(|principal| principal.id.strip_prefix("user:") == Some(name));
+        let exists = may_be_existing_account && is_listed;
         let groups: Vec<String> = chosen_groups(fields).into_iter().collect();
 
         let content = html! {
@@ -74,7 +79,8 @@ impl InviteForm {
         };
 
         let page = view::dialog("Invite a person", &content);
-        Ok(Page { status: refusal.map_or(page.status, |it| it.status), ..page })
+        let status = refusal.map_or(page.status, |error| error.status);
+        Ok(Page { status, ..page })
     }
 }
 
@@ -90,15 +96,13 @@ pub(crate) async fn submit_form(
         Err(error) => return InviteForm { fields, refusal: Some(error) }.render(&user).await,
     };
 
-    let cluster = reply.cluster.map(|it| v1::ClusterAddress {
-        urls: it.urls,
-        ca_sha256: it.ca_sha256,
+    let cluster = reply.cluster.map(|address| v1::ClusterAddress {
+        urls: address.urls,
+        ca_sha256: address.ca_sha256,
         ..Default::default()
     });
-    let invitation = cluster_token::encode(
-        &reply.invitation,
-        &v1::TokenDetails { cluster, ..Default::default() },
-    );
+    let details = v1::TokenDetails { cluster, ..Default::default() };
+    let invitation = cluster_token::encode(&reply.invitation, &details);
 
     let content = html! {
         p { "Send this link only to " (PrincipalName(&id)) ". It works once, until " (time::render_time(reply.expires_at_micros)) ", and is not shown again." }
@@ -128,22 +132,22 @@ async fn add_and_invite(
 
     if field_value(fields, "exists").is_empty() {
         // Adding an identical account succeeds, and the invitation would give it to another person.
-        let known = user.control_plane_client().list_identities(v1::Empty {}).await?.into_inner();
-        if known.principals.iter().any(|it| it.id.eq_ignore_ascii_case(id)) {
+        let identities =
+            user.control_plane_client().list_identities(v1::Empty {}).await?.into_inner();
+        if identities.principals.iter().any(|principal| principal.id.eq_ignore_ascii_case(id)) {
             return Err(PageError::invalid(format!(
                 "`{id}` already exists. Choose another name, or invite that person from their own page."
             )));
         }
 
-        let display_name = Some(field_value(fields, "display_name").trim())
-            .filter(|it| !it.is_empty())
-            .unwrap_or(id)
-            .to_owned();
+        let entered_name = field_value(fields, "display_name").trim();
+        let display_name =
+            if entered_name.is_empty() { id.to_owned() } else { entered_name.to_owned() };
         let groups = chosen_groups(fields).into_iter().collect();
         let principal =
             v1::Principal { id: id.to_owned(), display_name, groups, ..Default::default() };
-        user.submit_command(Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) }))
-            .await?;
+        let command = Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) });
+        user.submit_command(command).await?;
     }
 
     let request = v1::InviteRequest { principal: id.to_owned(), valid_ms: 0 };

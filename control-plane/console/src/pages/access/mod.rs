@@ -98,13 +98,18 @@ pub(crate) async fn show_sessions(
     let edges = load_edge_sessions(&user).await?;
     let databases = user.environments().await?.databases;
 
-    let all = edges
-        .iter()
-        .flat_map(|edge| edge.sessions.iter().map(move |session| (&edge.edge, session)));
-    let is_found = |it: &v1::LiveSession| {
-        matches_search(&query.search, &[&it.principal, &it.on_behalf_of.join(" "), &it.database])
-    };
-    let mut sessions: Vec<_> = all.filter(|(_, session)| is_found(session)).collect();
+    let mut sessions = Vec::new();
+    for edge in &edges {
+        for session in &edge.sessions {
+            let on_behalf_of = session.on_behalf_of.join(" ");
+            if matches_search(
+                &query.search,
+                &[&session.principal, &on_behalf_of, &session.database],
+            ) {
+                sessions.push((&edge.edge, session));
+            }
+        }
+    }
     sessions.sort_by_key(|(_, session)| (session.opened_at_micros, &session.session));
     let (shown, pages) = view::paginate(&sessions, query.page, |page| {
         query_url("/access", &[("search", &query.search), ("page", page)])
@@ -113,8 +118,11 @@ pub(crate) async fn show_sessions(
     // A user who gets no list of databases sees only the sessions of databases that the user owns.
     // Several environments may have the name. The control plane checks the exact database.
     let may_end = |name: &str| {
-        let owners: Vec<&str> =
-            databases.iter().filter(|it| it.name == name).map(|it| it.owner.as_str()).collect();
+        let owners: Vec<&str> = databases
+            .iter()
+            .filter(|database| database.name == name)
+            .map(|database| database.owner.as_str())
+            .collect();
         user.is_in_any_group(ADMINS) || owners.is_empty() || user.is_in_any_group(&owners)
     };
 
@@ -177,12 +185,10 @@ pub(crate) async fn show_principals(
         .unwrap_or(PRINCIPAL_KIND_TABS[0]);
 
     let mut principals = load_principals(&user).await?;
-    principals.retain(|it| {
-        it.id.starts_with(kind)
-            && matches_search(
-                &query.search,
-                &[&it.id, &it.display_name, &it.shown_groups(user.now()).join(" ")],
-            )
+    principals.retain(|principal| principal.id.starts_with(kind));
+    principals.retain(|principal| {
+        let groups = principal.shown_groups(user.now()).join(" ");
+        matches_search(&query.search, &[&principal.id, &principal.display_name, &groups])
     });
 
     let url = |page: &str| {
@@ -224,11 +230,9 @@ pub(crate) async fn show_end_session_dialog(
     Extension(user): CurrentUser,
     Query(query): Query<AccessQuery>,
 ) -> PageResult {
-    let session = load_edge_sessions(&user)
-        .await?
-        .into_iter()
-        .flat_map(|edge| edge.sessions)
-        .find(|it| it.session == query.id);
+    let edges = load_edge_sessions(&user).await?;
+    let mut sessions = edges.into_iter().flat_map(|edge| edge.sessions);
+    let session = sessions.find(|session| session.session == query.id);
     let session = session.ok_or_else(|| {
         PageError::not_found("This session has already ended, or its edge is not answering.")
     })?;
@@ -279,7 +283,8 @@ pub(crate) async fn show_disable_dialog(
     Extension(user): CurrentUser,
     Query(query): Query<AccessQuery>,
 ) -> PageResult {
-    let principal = load_principals(&user).await?.into_iter().find(|it| it.id == query.id);
+    let principals = load_principals(&user).await?;
+    let principal = principals.into_iter().find(|principal| principal.id == query.id);
     let principal = principal
         .ok_or_else(|| PageError::not_found("There is no such person, agent or service."))?;
 

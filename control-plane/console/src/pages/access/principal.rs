@@ -88,7 +88,14 @@ async fn render_account(user: &SignedInUser, principal: &v1::Principal) -> Marku
     let id = principal.id.as_str();
     let query =
         format!("SELECT max(time) AS last FROM sessions WHERE actor_user = {}", sql_literal(id));
-    let last = async { user.lake_session().await?.query_row(query).await }.await;
+    let last_session = match user.lake_session().await {
+        Ok(mut lake) => lake.query_row(query).await,
+        Err(error) => Err(error),
+    };
+    let last_connection = match last_session {
+        Ok(row) => time::render_optional_time(row.and_then(|row| row.time("last"))),
+        Err(_) => html! { "Unknown" },
+    };
 
     html! {
         section.card {
@@ -96,7 +103,7 @@ async fn render_account(user: &SignedInUser, principal: &v1::Principal) -> Marku
             dl.facts {
                 @if !id.ends_with(&principal.display_name) { (text_detail_entry("Name", &principal.display_name)) }
                 (detail_entry("Status", &if principal.disabled { badge(Tone::Bad, "Disabled") } else { badge(Tone::Good, "Enabled") }))
-                (detail_entry("Last connection", &last.map_or_else(|_| html! { "Unknown" }, |row| time::render_optional_time(row.and_then(|it| it.time("last"))))))
+                (detail_entry("Last connection", &last_connection))
                 @for it in principal.temporary.iter().filter(|it| user.now() < it.until_micros) {
                     (detail_entry("Temporary access", &html! { a href={ "/approvals/" (it.request) } { (Untrusted(&it.group)) } " until " (time::render_time(it.until_micros)) }))
                 }

@@ -208,8 +208,8 @@ impl AuditFilter {
         let common = self.common_conditions()?;
         let access = self.access_conditions()?;
         let exact = [("actor_kind", &self.kind), ("delegation_id", &self.delegation)];
-        let mut conditions: Vec<String> =
-            [common.clone()].into_iter().chain(equality_conditions(&exact)).collect();
+        let mut conditions = vec![common.clone()];
+        conditions.extend(equality_conditions(&exact));
         conditions.extend(self.text_conditions("statement_text"));
 
         // A dry run is a second record of a held statement, so it is listed only on request.

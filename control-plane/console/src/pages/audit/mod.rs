@@ -152,11 +152,10 @@ pub(super) async fn load_statements_page(
     let source = filter.statements_from_where_sql()?;
     let total = lake.count_rows(&source).await?;
 
-    let before = filter
-        .after
-        .parse::<u64>()
-        .map(|index| format!(" AND lake_index < {index}"))
-        .unwrap_or_default();
+    let before = match filter.after.parse::<u64>() {
+        Ok(index) => format!(" AND lake_index < {index}"),
+        Err(_) => String::new(),
+    };
     let query = format!(
         "SELECT lake_index, time, actor_user, on_behalf_of, decision, effect, sqlstate, approval_id, {columns}, \
          left(statement_text, 400) AS sql FROM {source}{before} ORDER BY lake_index DESC LIMIT {}",
@@ -164,10 +163,13 @@ pub(super) async fn load_statements_page(
     );
     let mut rows = lake.query_rows(query).await?;
 
-    let older = rows.get(PAGE_ROWS).map(|_| {
-        AuditFilter { after: rows[PAGE_ROWS - 1].text("lake_index").to_owned(), ..filter.clone() }
-            .url(path)
-    });
+    // The query asks for one row more than a page, which shows whether there is a next page.
+    let older = if rows.len() > PAGE_ROWS {
+        let after = rows[PAGE_ROWS - 1].text("lake_index").to_owned();
+        Some(AuditFilter { after, ..filter.clone() }.url(path))
+    } else {
+        None
+    };
     rows.truncate(PAGE_ROWS);
 
     add_decided_sql(lake, &mut rows).await?;
@@ -195,9 +197,9 @@ pub(super) async fn add_decided_sql(
     let requests = lake.query_rows(query).await?;
 
     for row in hidden {
-        if let Some(request) =
-            requests.iter().find(|it| it.text("approval_id") == row.text("approval_id"))
-        {
+        let approval_id = row.text("approval_id");
+        let request = requests.iter().find(|request| request.text("approval_id") == approval_id);
+        if let Some(request) = request {
             row.set_text("sql", request.text("sql"));
         }
     }
@@ -213,16 +215,15 @@ pub(crate) async fn show_statements(
     let (total, rows, older) =
         load_statements_page(&mut lake, &filter, "environment, database, rows", "/audit").await?;
 
-    let list = match rows.is_empty() {
-        true => view::empty_state(
+    let list = if rows.is_empty() {
+        view::empty_state(
             "No statement matches",
             "A misspelt name also gives this result. Write names as `dana`, `customers` and `customers.ssn`, in the same case as the database, and check the period.",
-        ),
-        false => view::table(
-            "Statements",
-            &["Time", "Who", "Statement", "Database", "Decision", "#Rows"],
-            &html! { @for row in &rows { (render_statement_row(row)) } },
-        ),
+        )
+    } else {
+        let body = html! { @for row in &rows { (render_statement_row(row)) } };
+        let headings = ["Time", "Who", "Statement", "Database", "Decision", "#Rows"];
+        view::table("Statements", &headings, &body)
     };
 
     let decisions = [("", "All")]
@@ -261,14 +262,13 @@ pub(crate) async fn download_statements(
     let shortened = format!(
         "CASE WHEN length(statement_text) > {CSV_STATEMENT_CHARS_MAX} THEN left(statement_text, {CSV_STATEMENT_CHARS_MAX}) || ' [truncated]' ELSE statement_text END AS statement_text"
     );
-    let columns =
-        CSV_COLUMNS.map(|it| if it == "statement_text" { &shortened } else { it }).join(", ");
-    let rows = lake
-        .query_rows(format!(
-            "SELECT {columns} FROM {source} ORDER BY lake_index LIMIT {}",
-            CSV_ROWS_MAX + 1
-        ))
-        .await?;
+    let columns = CSV_COLUMNS
+        .map(|column| if column == "statement_text" { &shortened } else { column })
+        .join(", ");
+    // One row more than the limit shows that there are too many.
+    let query =
+        format!("SELECT {columns} FROM {source} ORDER BY lake_index LIMIT {}", CSV_ROWS_MAX + 1);
+    let rows = lake.query_rows(query).await?;
 
     if rows.len() as u64 > CSV_ROWS_MAX {
         return Err(PageError::invalid(format!(
@@ -278,9 +278,10 @@ pub(crate) async fn download_statements(
     }
 
     let mut file = CsvFile::new(CSV_COLUMNS);
-    rows.iter().for_each(|row| {
-        file.add_row(CSV_COLUMNS.map(|it| Some(row.text(it)).filter(|it| !it.is_empty())))
-    });
+    for row in &rows {
+        let cells = CSV_COLUMNS.map(|column| row.text(column));
+        file.add_row(cells.map(|cell| if cell.is_empty() { None } else { Some(cell) }));
+    }
     Ok(csv::download("writ-audit-log", file.into_bytes()))
 }
 
@@ -344,14 +345,15 @@ pub(crate) async fn show_approvals(
         AuditFilter { after: shown.to_string(), ..filter.clone() }.url("/audit/approvals")
     });
 
-    let listed = writ_proto::v1::ListApprovalsRequest { all: true, recent: 0 };
-    let known = user.control_plane_client().list_approvals(listed).await?.into_inner().approvals;
+    let request = writ_proto::v1::ListApprovalsRequest { all: true, recent: 0 };
+    let approvals =
+        user.control_plane_client().list_approvals(request).await?.into_inner().approvals;
     let body = html! {
         @for row in &rows {
             tr {
                 td { (time::render_optional_time(row.time("time"))) }
                 td.name { (text::render_actor(row.text("actor_user"), row.text("on_behalf_of"))) }
-                td.wide { a href={ "/approvals/" (row.text("approval_id")) } { (describe_request(row, &known)) } @if !row.text("ticket").is_empty() { small { "Ticket " (Untrusted(row.text("ticket"))) } } }
+                td.wide { a href={ "/approvals/" (row.text("approval_id")) } { (describe_request(row, &approvals)) } @if !row.text("ticket").is_empty() { small { "Ticket " (Untrusted(row.text("ticket"))) } } }
                 td { @if row.text("database") != "all" || row.text("session_id") != "all" { (Untrusted(row.text("database"))) small { (Untrusted(row.text("environment"))) } } }
                 td { (view::status_badge(row.text("status"))) }
                 td { (render_voters(row)) }
@@ -359,16 +361,11 @@ pub(crate) async fn show_approvals(
         }
     };
 
-    let list = match rows.is_empty() {
-        true => view::empty_state(
-            "No approval request matches",
-            "Try a longer period or fewer filters.",
-        ),
-        false => view::table(
-            "Approvals",
-            &["Time", "Requester", "Statement", "Database", "Status", "Voters"],
-            &body,
-        ),
+    let list = if rows.is_empty() {
+        view::empty_state("No approval request matches", "Try a longer period or fewer filters.")
+    } else {
+        let headings = ["Time", "Requester", "Statement", "Database", "Status", "Voters"];
+        view::table("Approvals", &headings, &body)
     };
 
     let statuses = [("", "All")].into_iter().chain(STATUSES.map(|(name, label, _)| (name, label)));
@@ -381,12 +378,8 @@ pub(crate) async fn show_approvals(
         (render_database_filter(&user, &filter.database).await?)
     };
 
-    Ok(render_page(
-        "/audit/approvals",
-        &filter,
-        &fields,
-        &render_results(&lake, &pluralize(total, "request"), &html! {}, &list, older),
-    ))
+    let results = render_results(&lake, &pluralize(total, "request"), &html! {}, &list, older);
+    Ok(render_page("/audit/approvals", &filter, &fields, &results))
 }
 
 /// Describes a row of the `approvals` table. `known` are the requests that the control plane still has.

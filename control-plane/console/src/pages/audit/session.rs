@@ -42,7 +42,7 @@ pub(crate) async fn show_timeline(
     super::add_decided_sql(&mut lake, &mut statements).await?;
 
     let next = statements.get(STATEMENTS_MAX);
-    let ended_at = session.as_ref().and_then(|it| it.time("ended_at"));
+    let ended_at = session.as_ref().and_then(|row| row.time("ended_at"));
     let timeline = html! {
         @if let Some(session) = &session {
             .columns {
@@ -69,7 +69,8 @@ pub(crate) async fn show_timeline(
         header.heading { p.muted { a href="/audit" { "Audit log" } " / Session" } h1 { "Session " code { (text::Untrusted(&id)) } } }
         (live_region("timeline", &timeline))
     };
-    Ok(Page::new("Session", content).with_refresh(ended_at.is_none().then_some(3)))
+    let refresh_seconds = if ended_at.is_none() { Some(3) } else { None };
+    Ok(Page::new("Session", content).with_refresh(refresh_seconds))
 }
 
 fn render_statement(row: &LakeRow) -> Markup {

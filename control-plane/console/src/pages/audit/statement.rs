@@ -76,15 +76,15 @@ pub(crate) async fn show_statement(
     );
     let columns = lake.query_rows(query).await?;
 
-    let approval = match row.text("approval_id") {
-        "" => None,
-        id => {
-            lake.query_row(format!(
-                "SELECT status, confirmed_by, approved_by, denied_by, statement_id, statement_text FROM approvals WHERE approval_id = {}",
-                sql_literal(id)
-            ))
-            .await?
-        }
+    let approval_id = row.text("approval_id");
+    let approval = if approval_id.is_empty() {
+        None
+    } else {
+        let query = format!(
+            "SELECT status, confirmed_by, approved_by, denied_by, statement_id, statement_text FROM approvals WHERE approval_id = {}",
+            sql_literal(approval_id)
+        );
+        lake.query_row(query).await?
     };
 
     let (proof, is_final) = render_proof_section(&user, &mut lake, &row, &columns).await;
@@ -105,7 +105,8 @@ pub(crate) async fn show_statement(
             }
         }
     };
-    Ok(Page::new("Statement", content).with_refresh((!is_final).then_some(2)))
+    let refresh_seconds = if is_final { None } else { Some(2) };
+    Ok(Page::new("Statement", content).with_refresh(refresh_seconds))
 }
 
 fn render_statement_details(row: &LakeRow, approval: Option<&LakeRow>) -> Markup {
@@ -186,18 +187,23 @@ fn check_proof_matches_row(
 
     let session = &intent.session;
     let profile = &intent.profile;
-    let behalf: Vec<String> = session.on_behalf_of.iter().map(ToString::to_string).collect();
+    let on_behalf_of: Vec<String> = session.on_behalf_of.iter().map(ToString::to_string).collect();
+    let (delegation_id, purpose) = match &session.delegation {
+        Some(delegation) => (delegation.id.to_string(), delegation.purpose.clone()),
+        None => (String::new(), String::new()),
+    };
+    let approval_id = intent.approval.as_ref().map(ToString::to_string).unwrap_or_default();
     let fields = [
         ("statement_id", intent.statement.to_string()),
         ("actor_user", session.principal.to_string()),
-        ("on_behalf_of", behalf.join(",")),
-        ("delegation_id", session.delegation.iter().map(|it| it.id.to_string()).collect()),
-        ("purpose", session.delegation.iter().map(|it| it.purpose.clone()).collect()),
+        ("on_behalf_of", on_behalf_of.join(",")),
+        ("delegation_id", delegation_id),
+        ("purpose", purpose),
         ("database", session.database.to_string()),
         ("environment", session.environment.to_string()),
         ("decision", profile.decision.as_str().to_owned()),
         ("effect", intent.effect.as_str().to_owned()),
-        ("approval_id", intent.approval.iter().map(ToString::to_string).collect()),
+        ("approval_id", approval_id),
     ];
 
     let has_text = match &profile.text {
@@ -206,24 +212,32 @@ fn check_proof_matches_row(
         _ => row.text("statement_text").starts_with('('),
     };
 
-    let is_recorded = |shown: &LakeRow| {
+    let has_fields = fields.iter().all(|(column, value)| row.text(column) == value);
+    if !has_fields || row.time("time") != Some(at.0) || !has_text {
+        return Err(differs());
+    }
+
+    for shown in columns {
+        let column_name = shown.text("column_name");
+        if column_name.is_empty() {
+            continue;
+        }
+
         let relations =
             if shown.text("operation") == "read" { &profile.reads } else { &profile.writes };
-        let named = relations.iter().filter(|it| {
-            it.schema == shown.text("schema_name") && it.relation == shown.text("relation_name")
+        let same_relations = relations.iter().filter(|access| {
+            access.schema == shown.text("schema_name")
+                && access.relation == shown.text("relation_name")
         });
         let is_masked = shown.text("masked") == "t";
-        shown.text("column_name").is_empty()
-            || named
-                .flat_map(|it| &it.columns)
-                .any(|it| it.name == shown.text("column_name") && it.masked == is_masked)
-    };
-
-    let is_same = fields.iter().all(|(column, value)| row.text(column) == value)
-        && row.time("time") == Some(at.0)
-        && has_text
-        && columns.iter().all(is_recorded);
-    is_same.then_some(()).ok_or_else(differs)
+        let is_recorded = same_relations
+            .flat_map(|access| &access.columns)
+            .any(|column| column.name == column_name && column.masked == is_masked);
+        if !is_recorded {
+            return Err(differs());
+        }
+    }
+    Ok(())
 }
 
 /// Returns the proof's markup, and false if a later attempt may show more.
@@ -241,26 +255,18 @@ async fn render_proof_section(
         );
     }
 
-    let proof = match tokio::time::timeout(
-        PROOF_WAIT,
-        load_record_proof(&user.console, lake, index),
-    )
-    .await
-    {
-        Ok(Ok(Some(proof))) => proof,
-        Ok(Ok(None)) => {
-            return (
-                html! { p.notice.neutral { "No checkpoint covers this record yet. The lake signs one every few seconds." } },
-                false,
-            );
+    let loading = load_record_proof(&user.console, lake, index);
+    let Ok(loaded) = tokio::time::timeout(PROOF_WAIT, loading).await else {
+        let notice = html! { p.notice.neutral { "Building the proof. The first proof after a restart reads the hashes of all earlier records." } };
+        return (notice, false);
+    };
+    let proof = match loaded {
+        Ok(Some(proof)) => proof,
+        Ok(None) => {
+            let notice = html! { p.notice.neutral { "No checkpoint covers this record yet. The lake signs one every few seconds." } };
+            return (notice, false);
         }
-        Ok(Err(error)) => return (error.render_notice(), true),
-        Err(_) => {
-            return (
-                html! { p.notice.neutral { "Building the proof. The first proof after a restart reads the hashes of all earlier records." } },
-                false,
-            );
-        }
+        Err(error) => return (error.render_notice(), true),
     };
 
     let checkpoint = &proof.checkpoint.content;

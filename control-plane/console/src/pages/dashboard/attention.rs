@@ -64,33 +64,28 @@ async fn request_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
     let approvals =
         user.control_plane_client().list_approvals(request).await?.into_inner().approvals;
 
-    let waiting =
-        approvals.iter().filter(|it| can_vote_now(it) && !it.awaits_review()).count() as u64;
-    let text = html! { (pluralize(waiting, "request")) " for you to decide" };
-    let inbox = (waiting > 0).then(|| Item {
-        tone: Tone::Warning,
-        label: "Waiting",
-        text,
-        url: "/inbox".to_owned(),
-    });
+    let mut items = Vec::new();
+    let waiting = approvals
+        .iter()
+        .filter(|approval| can_vote_now(approval) && !approval.awaits_review())
+        .count() as u64;
+    if waiting > 0 {
+        let text = html! { (pluralize(waiting, "request")) " for you to decide" };
+        items.push(Item { tone: Tone::Warning, label: "Waiting", text, url: "/inbox".to_owned() });
+    }
 
-    let item = |approval: &v1::Approval| {
+    for approval in &approvals {
         let url = format!("/approvals/{}", approval.id);
-        if approval.awaits_review() {
-            return Some(Item {
-                tone: Tone::Bad,
-                label: "Needs review",
-                text: html! { (Untrusted(&approval.summary)) },
-                url,
-            });
-        }
-        let service = &approval.request.as_ref()?.principal;
-        let text = html! { (PrincipalName(service)) " runs statements that policy would hold, until " (time::render_time(approval.access_ends_at_micros)) };
         let is_observed = approval.is_for_observe_mode() && approval.access_ends_at_micros != 0;
-        is_observed.then_some(Item { tone: Tone::Warning, label: "Observe mode", text, url })
-    };
-
-    Ok(inbox.into_iter().chain(approvals.iter().filter_map(item)).collect())
+        if approval.awaits_review() {
+            let text = html! { (Untrusted(&approval.summary)) };
+            items.push(Item { tone: Tone::Bad, label: "Needs review", text, url });
+        } else if is_observed && let Some(request) = &approval.request {
+            let text = html! { (PrincipalName(&request.principal)) " runs statements that policy would hold, until " (time::render_time(approval.access_ends_at_micros)) };
+            items.push(Item { tone: Tone::Warning, label: "Observe mode", text, url });
+        }
+    }
+    Ok(items)
 }
 
 async fn system_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
@@ -104,31 +99,30 @@ async fn system_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
             // A node is behind for a moment after every change.
             let (tone, label, details) = node_health(node, 0);
             let text = html! { (Untrusted(&node.id)) @if !details.is_empty() { ": " (Excerpt(&details, 120)) } };
-            items.extend((tone != Tone::Good).then(|| Item { tone, label, text, url: url() }));
+            if tone != Tone::Good {
+                items.push(Item { tone, label, text, url: url() });
+            }
         }
     }
 
     if user.is_in_any_group(READERS) {
-        let alerts = user
-            .console
-            .monitoring_client(user)
-            .list_alerts(v1::ListAlertsRequest::default())
-            .await?
-            .into_inner()
-            .alerts;
-        items.extend(alerts.iter().filter(|it| it.severity != "low").take(ALERTS_MAX).map(|it| {
-            Item {
-                tone: crate::pages::alerts::describe_severity(&it.severity).0,
+        let mut monitoring = user.console.monitoring_client(user);
+        let request = v1::ListAlertsRequest::default();
+        let alerts = monitoring.list_alerts(request).await?.into_inner().alerts;
+        for alert in alerts.iter().filter(|alert| alert.severity != "low").take(ALERTS_MAX) {
+            items.push(Item {
+                tone: crate::pages::alerts::describe_severity(&alert.severity).0,
                 label: "Alert",
-                text: html! { (Excerpt(&it.summary, 160)) },
-                url: format!("/alerts/{}", it.number),
-            }
-        }));
+                text: html! { (Excerpt(&alert.summary, 160)) },
+                url: format!("/alerts/{}", alert.number),
+            });
+        }
+
         let channels = client.list_channels(v1::Empty {}).await?.into_inner().channels;
-        items.extend(channels.iter().filter(|it| !it.problem.is_empty()).map(|it| {
-            let text = html! { (Untrusted(&it.name)) ": " (Excerpt(&it.problem, 120)) };
-            Item { tone: Tone::Warning, label: "Channel failing", text, url: url() }
-        }));
+        for channel in channels.iter().filter(|channel| !channel.problem.is_empty()) {
+            let text = html! { (Untrusted(&channel.name)) ": " (Excerpt(&channel.problem, 120)) };
+            items.push(Item { tone: Tone::Warning, label: "Channel failing", text, url: url() });
+        }
     }
 
     Ok(items)
@@ -142,28 +136,23 @@ async fn audit_items(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult
     );
     let refusals = lake.query_rows(query).await?;
 
-    let mut items: Vec<Item> = refusals
-        .iter()
-        .map(|row| Item {
-            tone: Tone::Warning,
-            label: "Many refusals",
-            text: html! { (PrincipalName(row.text("actor_user"))) " was refused " (pluralize(row.number("n"), "time")) },
-            url: denied.statements_url(|it| row.text("actor_user").clone_into(&mut it.actor)),
-        })
-        .collect();
+    let mut items = Vec::new();
+    for row in &refusals {
+        let actor = row.text("actor_user");
+        let text =
+            html! { (PrincipalName(actor)) " was refused " (pluralize(row.number("n"), "time")) };
+        let url = denied.statements_url(|filter| actor.clone_into(&mut filter.actor));
+        items.push(Item { tone: Tone::Warning, label: "Many refusals", text, url });
+    }
 
-    let gaps = lake
-        .count_rows(&format!("gaps WHERE kind = 'gap' AND {}", filter.period_condition()?))
-        .await?;
-    items.extend((gaps > 0).then(|| {
-        Item {
-            tone: Tone::Bad,
-            label: "Records lost",
-            text: html! { "The audit log has " (pluralize(gaps, "gap")) },
-            url: AuditFilter { from: filter.from.clone(), ..AuditFilter::default() }
-                .url("/audit/completeness"),
-        }
-    }));
+    let gaps_source = format!("gaps WHERE kind = 'gap' AND {}", filter.period_condition()?);
+    let gaps = lake.count_rows(&gaps_source).await?;
+    if gaps > 0 {
+        let text = html! { "The audit log has " (pluralize(gaps, "gap")) };
+        let period = AuditFilter { from: filter.from.clone(), ..AuditFilter::default() };
+        let url = period.url("/audit/completeness");
+        items.push(Item { tone: Tone::Bad, label: "Records lost", text, url });
+    }
 
     Ok(items)
 }

@@ -65,13 +65,16 @@ struct StatementCounts {
 impl StatementCounts {
     async fn load(lake: &mut LakeSession, filter: &AuditFilter, now: i64) -> PageResult<Self> {
         let source = filter.statements_from_where_sql()?;
-        let groups = lake.query_rows(format!("SELECT decision, actor_kind, count(*) AS n, min(time) AS first FROM {source} GROUP BY 1, 2")).await?;
+        let query = format!(
+            "SELECT decision, actor_kind, count(*) AS n, min(time) AS first FROM {source} GROUP BY 1, 2"
+        );
+        let groups = lake.query_rows(query).await?;
 
         // The chart starts at the first statement, so that a new installation has more than one column.
         let first = groups.iter().filter_map(|row| row.time("first")).min().unwrap_or(now).min(now);
         let interval = INTERVALS
             .into_iter()
-            .find(|it| now / it - first / it < CHART_COLUMNS_MAX)
+            .find(|interval| now / interval - first / interval < CHART_COLUMNS_MAX)
             .unwrap_or(2 * DAY);
 
         let query = format!(
@@ -80,21 +83,21 @@ impl StatementCounts {
         );
         let rows = lake.query_rows(query).await?;
 
-        let column = |bucket: i64| {
-            let name = bucket.to_string();
-            let count = |decision| {
-                rows.iter()
-                    .find(|row| row.text("bucket") == name && row.text("decision") == decision)
-            };
-            let segments = DECISIONS.map(|(decision, label, tone)| {
-                (label, tone, count(decision).map_or(0, |row| row.number("n")))
-            });
-            ChartColumn { start: bucket * interval, segments: segments.into() }
-        };
-
-        let last = now / interval;
-        let columns =
-            ((first / interval).min(last + 1 - CHART_COLUMNS_MIN)..=last).map(column).collect();
+        let last_bucket = now / interval;
+        let first_bucket = (first / interval).min(last_bucket + 1 - CHART_COLUMNS_MIN);
+        let mut columns = Vec::new();
+        for bucket in first_bucket..=last_bucket {
+            let bucket_name = bucket.to_string();
+            let mut segments = Vec::new();
+            for (decision, label, tone) in DECISIONS {
+                let row = rows.iter().find(|row| {
+                    row.text("bucket") == bucket_name && row.text("decision") == decision
+                });
+                let count = row.map_or(0, |row| row.number("n"));
+                segments.push((label, tone, count));
+            }
+            columns.push(ChartColumn { start: bucket * interval, segments });
+        }
         Ok(Self { groups, interval, columns })
     }
 
@@ -115,9 +118,9 @@ pub(crate) async fn show_dashboard(
     Query(query): Query<DashboardQuery>,
 ) -> PageResult {
     let period = query.period.as_deref().unwrap_or("24h");
-    let length = PERIODS.iter().find(|(name, ..)| *name == period).map(|(.., length)| *length);
-    let length =
-        length.ok_or_else(|| PageError::invalid("the period must be 1h, 24h, 7d, 30d or 90d"))?;
+    let Some(&(_, _, length)) = PERIODS.iter().find(|(name, ..)| *name == period) else {
+        return Err(PageError::invalid("the period must be 1h, 24h, 7d, 30d or 90d"));
+    };
 
     // The lake records each distinct query, so the start moves in steps.
     let now = user.now();
@@ -158,11 +161,8 @@ pub(crate) async fn show_dashboard(
         (live_region("panels", &panels))
     };
 
-    Ok(Page::new("Dashboard", content).with_refresh(Some(if counts.interval < MINUTE {
-        10
-    } else {
-        60
-    })))
+    let refresh_seconds = if counts.interval < MINUTE { 10 } else { 60 };
+    Ok(Page::new("Dashboard", content).with_refresh(Some(refresh_seconds)))
 }
 
 fn render_stat_tile(url: &str, label: &str, tone: Option<Tone>, value: &str) -> Markup {
@@ -294,14 +294,17 @@ async fn render_approvals(lake: &mut LakeSession, filter: &AuditFilter) -> PageR
         "SELECT (1000000 * percentile_cont(0.5) WITHIN GROUP (ORDER BY extract(epoch FROM coalesce(granted_at, last_event_at) - time)))::bigint AS median \
          FROM {source} AND status IN ('granted', 'used', 'denied')"
     );
-    let median = lake.query_row(query).await?.and_then(|row| row.text("median").parse().ok());
+    let median_row = lake.query_row(query).await?;
+    let median = median_row.and_then(|row| row.text("median").parse().ok());
 
     let count = |statuses: &str| {
-        groups
-            .iter()
-            .filter(|row| statuses.split(',').any(|it| it == row.text("status")))
-            .map(|row| row.number("n"))
-            .sum::<u64>()
+        let mut total: u64 = 0;
+        for group in &groups {
+            if statuses.split(',').any(|status| status == group.text("status")) {
+                total += group.number("n");
+            }
+        }
+        total
     };
     let url = |status: &str| {
         AuditFilter { status: status.to_owned(), ..filter.clone() }.url("/audit/approvals")
@@ -332,18 +335,14 @@ async fn render_completeness(
         ));
     }
 
-    let gaps = lake
-        .count_rows(&format!("gaps WHERE kind = 'gap' AND {}", filter.period_condition()?))
-        .await?;
-    let checkpoint = lake
-        .query_row(
-            "SELECT tree_size, time FROM checkpoints ORDER BY number DESC LIMIT 1".to_owned(),
-        )
-        .await?;
+    let gaps_source = format!("gaps WHERE kind = 'gap' AND {}", filter.period_condition()?);
+    let gaps = lake.count_rows(&gaps_source).await?;
+    let query = "SELECT tree_size, time FROM checkpoints ORDER BY number DESC LIMIT 1";
+    let checkpoint = lake.query_row(query.to_owned()).await?;
 
     let nodes =
         user.control_plane_client().list_edges(writ_proto::v1::Empty {}).await?.into_inner().edges;
-    let troubled =
+    let troubled_nodes =
         nodes.iter().filter(|node| !node.connected || !node.diverged.is_empty()).count() as u64;
 
     let url = AuditFilter { from: filter.from.clone(), ..AuditFilter::default() }
@@ -351,7 +350,7 @@ async fn render_completeness(
     Ok(section(html! {
         p {
             @if gaps > 0 { (badge(Tone::Bad, "Records were lost")) }
-            @else if troubled > 0 { a href="/system" { (badge(Tone::Warning, &format!("Unknown: {} not reporting", pluralize(troubled, "node")))) } }
+            @else if troubled_nodes > 0 { a href="/system" { (badge(Tone::Warning, &format!("Unknown: {} not reporting", pluralize(troubled_nodes, "node")))) } }
             @else if checkpoint.is_none() { (badge(Tone::Neutral, "Nothing is signed yet")) }
             @else { (badge(Tone::Good, "No gaps reported")) }
         }

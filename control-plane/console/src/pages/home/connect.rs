@@ -77,29 +77,26 @@ async fn render_page(
 ) -> PageResult {
     let mut client = user.control_plane_client();
     let reference = DatabaseRef::from(database);
-    let edges = client
-        .find_edges(v1::FindEdgesRequest { database: reference.to_string(), main_port: false })
-        .await?
-        .into_inner()
-        .addresses;
+    let request = v1::FindEdgesRequest { database: reference.to_string(), main_port: false };
+    let edges = client.find_edges(request).await?.into_inner().addresses;
 
     let environments = user.environments().await?.environments;
-    let issues_tokens = environments
-        .iter()
-        .any(|it| it.name == database.environment && it.console_connect.unwrap_or(true));
+    let issues_tokens = environments.iter().any(|environment| {
+        environment.name == database.environment && environment.console_connect.unwrap_or(true)
+    });
 
-    let mcp = client.list_delegations(v1::Empty {}).await?.into_inner().endpoints;
-    let mcp = mcp.iter().find(|it| it.environment == database.environment);
+    let endpoints = client.list_delegations(v1::Empty {}).await?.into_inner().endpoints;
+    let mcp = endpoints.iter().find(|endpoint| endpoint.environment == database.environment);
 
-    let settings =
-        edges.first().and_then(|it| it.rsplit_once(':')).map(|(host, port)| ClientSettings {
-            host,
-            port,
-            database: &database.name,
-            user: user.principal.id.strip_prefix("user:").unwrap_or_default(),
-            token: token.as_ref().map_or(TOKEN_PLACEHOLDER, |it| &it.token),
-            ca_file: CA_FILE,
-        });
+    let host_and_port = edges.first().and_then(|address| address.rsplit_once(':'));
+    let settings = host_and_port.map(|(host, port)| ClientSettings {
+        host,
+        port,
+        database: &database.name,
+        user: user.principal.id.strip_prefix("user:").unwrap_or_default(),
+        token: token.as_ref().map_or(TOKEN_PLACEHOLDER, |issued| &issued.token),
+        ca_file: CA_FILE,
+    });
     let engine = writ_engines::support_for(engine_of(database)?);
 
     let content = html! {

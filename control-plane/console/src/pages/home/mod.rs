@@ -49,16 +49,12 @@ pub(crate) async fn show_home(
         return Ok(redirect(&user.console, "/dashboard"));
     }
 
-    let pending = user
-        .control_plane_client()
-        .list_approvals(v1::ListApprovalsRequest::default())
-        .await?
-        .into_inner()
-        .approvals;
-    let waiting = pending.iter().filter(|it| can_vote_now(it)).count() as u64;
+    let request = v1::ListApprovalsRequest::default();
+    let pending = user.control_plane_client().list_approvals(request).await?.into_inner().approvals;
+    let waiting = pending.iter().filter(|approval| can_vote_now(approval)).count() as u64;
     let slack = slack::SlackLinkCalls(&user).load().await?;
 
-    let offered = |emergency| access.offers.iter().any(|it| it.emergency == emergency);
+    let offered = |emergency| access.offers.iter().any(|offer| offer.emergency == emergency);
     let regions = html! {
         @if waiting > 0 { p.notice.warning { a href="/inbox" { strong { (pluralize(waiting, "request")) } } @if waiting == 1 { " waits" } @else { " wait" } " for your decision." } }
         @if access.databases.is_empty() { .card { (render_empty_state(&user, has_nothing)) } }
@@ -82,9 +78,10 @@ pub(crate) async fn show_home(
     };
 
     let now = user.now();
-    let is_changing =
-        !pending.is_empty() || user.principal.temporary.iter().any(|it| now < it.until_micros);
-    Ok(Page::new("Databases", content).with_refresh(is_changing.then_some(10)).into_response())
+    let has_temporary_access =
+        user.principal.temporary.iter().any(|grant| now < grant.until_micros);
+    let refresh_seconds = if !pending.is_empty() || has_temporary_access { Some(10) } else { None };
+    Ok(Page::new("Databases", content).with_refresh(refresh_seconds).into_response())
 }
 
 /// Renders the links to the first and the next page of databases. `url` takes the number to skip.

@@ -59,23 +59,22 @@ async fn render_form(
     error: Option<PageError>,
 ) -> PageResult {
     let mut offers = super::describe_access(user, Default::default()).await?.offers;
-    offers.retain(|it| it.emergency == form.emergency);
+    offers.retain(|offer| offer.emergency == form.emergency);
     let title = if form.emergency { "Break glass" } else { "Request access" };
-    let Some(longest) = offers.iter().map(|it| it.duration_max_ms).max() else {
+    let status = error.as_ref().map(|error| error.status).unwrap_or_default();
+    let Some(longest) = offers.iter().map(|offer| offer.duration_max_ms).max() else {
         let content = html! { p { "No rule lets you request such access. Ask an administrator." } p { a.button href="/" { "Back" } } };
-        return Ok(Page {
-            status: error.map_or_else(Default::default, |it| it.status),
-            ..view::dialog(title, &content)
-        });
+        return Ok(Page { status, ..view::dialog(title, &content) });
     };
 
-    let usual = DURATION_MINUTES.map(|it| it * 60_000).into_iter().filter(|it| *it < longest);
-    let durations: std::collections::BTreeSet<u64> =
-        usual.chain(offers.iter().map(|it| it.duration_max_ms)).collect();
+    let usual_ms = DURATION_MINUTES.map(|minutes| minutes * 60_000);
+    let mut choices_ms: std::collections::BTreeSet<u64> =
+        usual_ms.into_iter().filter(|ms| *ms < longest).collect();
+    choices_ms.extend(offers.iter().map(|offer| offer.duration_max_ms));
     let durations: Vec<_> =
-        durations.into_iter().map(|it| (it.to_string(), DurationMs(it).describe())).collect();
+        choices_ms.into_iter().map(|ms| (ms.to_string(), DurationMs(ms).describe())).collect();
     let chosen =
-        Some(form.duration_ms).filter(|it| *it > 0).unwrap_or(DEFAULT_DURATION_MS.min(longest));
+        if form.duration_ms > 0 { form.duration_ms } else { DEFAULT_DURATION_MS.min(longest) };
 
     let content = html! {
         @if let Some(error) = &error { (error.render_notice()) }
@@ -100,10 +99,7 @@ async fn render_form(
             }
         }
     };
-    Ok(Page {
-        status: error.map_or_else(Default::default, |it| it.status),
-        ..view::dialog(title, &content)
-    })
+    Ok(Page { status, ..view::dialog(title, &content) })
 }
 
 fn render_offer(offer: &v1::AccessOffer, is_chosen: bool) -> Markup {

@@ -118,22 +118,24 @@ pub(crate) async fn run_template(
     let name = field_value(&fields, "template");
 
     let templates = query_runs::load_schema(&user, &database, address, name).await?.templates;
-    let template = templates.iter().find(|it| it.name == name);
+    let template = templates.iter().find(|template| template.name == name);
     let template = template
         .ok_or_else(|| PageError::not_found("This template has ended, or you may not use it."))?;
 
-    let engine = engine_of(&user.find_database(&database).await?)?;
+    let database_entry = user.find_database(&database).await?;
+    let engine = engine_of(&database_entry)?;
     let syntax = writ_engines::support_for(engine).template_syntax();
     let syntax = syntax.ok_or_else(|| PageError::invalid("This database has no templates."))?;
 
-    let values: Vec<_> = field_values(&fields, "value").map(|it| Some(it.to_owned())).collect();
+    let values: Vec<_> =
+        field_values(&fields, "value").map(|value| Some(value.to_owned())).collect();
     let sql = syntax
         .fill(&template.sql, &values)
         .ok_or_else(|| PageError::invalid("Fill in every field."))?;
 
     let statement = v1::QueryStatement { sql, is_export: false };
-    let id =
-        query_runs::start_run(&user, field_value(&fields, "nonce"), database, address, statement)?;
+    let nonce = field_value(&fields, "nonce");
+    let id = query_runs::start_run(&user, nonce, database, address, statement)?;
     Ok(redirect_to_run(&user.console, &id, field_value(&fields, "part")))
 }
 
@@ -233,11 +235,14 @@ async fn render_page(
     run: Option<&Arc<QueryRun>>,
 ) -> PageResult {
     let databases = queryable_databases(user).await?;
-    let wanted = query
-        .database
-        .clone()
-        .or_else(|| user.session.queries.lock().runs().first().map(|it| it.database.clone()));
-    let chosen = databases.iter().find(|(it, _)| Some(DatabaseRef::from(it)) == wanted);
+    let wanted = match &query.database {
+        Some(database) => Some(database.clone()),
+        None => {
+            let runs = user.session.queries.lock().runs();
+            runs.first().map(|run| run.database.clone())
+        }
+    };
+    let chosen = databases.iter().find(|(entry, _)| Some(DatabaseRef::from(entry)) == wanted);
     let fallback = if query.database.is_none() { databases.first() } else { None };
     let Some((entry, is_protected)) = chosen.or(fallback) else {
         let advice = "The page is off unless an administrator sets `console_query: true` for an environment, and it needs a database that you may use.";
@@ -246,10 +251,8 @@ async fn render_page(
         } else {
             "You have no database to query here"
         };
-        return Ok(Page::new(
-            "Query",
-            html! { h1 { "Query" } .card { (view::empty_state(title, advice)) } },
-        ));
+        let content = html! { h1 { "Query" } .card { (view::empty_state(title, advice)) } };
+        return Ok(Page::new("Query", content));
     };
 
     let database = DatabaseRef::from(entry);
@@ -260,7 +263,7 @@ async fn render_page(
     }
 
     let names: Vec<String> =
-        databases.iter().map(|(it, _)| DatabaseRef::from(it).to_string()).collect();
+        databases.iter().map(|(entry, _)| DatabaseRef::from(entry).to_string()).collect();
     let content = html! {
         .toolbar {
             header.heading { h1 { "Query " (view::environment_badge(&database.environment, *is_protected)) } }

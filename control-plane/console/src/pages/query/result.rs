@@ -66,14 +66,12 @@ async fn render_run(user: &SignedInUser, run: &QueryRun) -> Markup {
 }
 
 async fn render_progress(user: &SignedInUser, run: &QueryRun, state: &RunState) -> Markup {
-    let request = match state.request.clone() {
-        Some(id) => {
-            user.control_plane_client().show_approval(v1::ShowApprovalRequest { id }).await.ok()
-        }
-        None => None,
-    };
-    let request = request.map(tonic::Response::into_inner);
-    let pending = request.as_ref().filter(|it| it.status() == ApprovalStatus::Pending);
+    let mut pending = None;
+    if let Some(id) = state.request.clone() {
+        let reply = user.control_plane_client().show_approval(v1::ShowApprovalRequest { id }).await;
+        let approval = reply.ok().map(tonic::Response::into_inner);
+        pending = approval.filter(|approval| approval.status() == ApprovalStatus::Pending);
+    }
 
     html! {
         .result-head {
@@ -85,7 +83,7 @@ async fn render_progress(user: &SignedInUser, run: &QueryRun, state: &RunState) 
                 form method="post" action={ "/query/runs/" (run.id) "/cancel" } data-run { (user.csrf_field()) button { "Cancel" } }
             }
         }
-        @if let Some(approval) = pending {
+        @if let Some(approval) = &pending {
             .notice.warning.stack {
                 p { strong { (Untrusted(&approval.summary)) } }
                 p { (Message(approval.request.as_ref().map_or("", |it| &it.reason))) }
@@ -252,19 +250,6 @@ fn render_value(value: &v1::QueryValue) -> Markup {
 
 fn render_history(user: &SignedInUser) -> Markup {
     let runs = user.session.queries.lock().runs();
-    let state_badge = |state: RunState| match (&state.outcome, &state.request) {
-        (None, None) => badge(Tone::Info, "Running"),
-        (None, Some(_)) => badge(Tone::Warning, "Held"),
-        (Some((_, Ok(result))), _) => badge(Tone::Good, &describe_result(result, state.row_count)),
-        (Some((_, Err(error))), _) if error.is_outcome_unknown => badge(Tone::Warning, "Unknown"),
-        (Some((_, Err(error))), _) if error.sqlstate == CANCELLED => {
-            badge(Tone::Neutral, "Not finished")
-        }
-        (Some((_, Err(error))), _) if error.sqlstate == sqlstate::REFUSED.0 => {
-            badge(Tone::Bad, "Refused")
-        }
-        (Some((_, Err(_))), _) => badge(Tone::Bad, "Failed"),
-    };
 
     html! {
         @if !runs.is_empty() {
@@ -276,11 +261,29 @@ fn render_history(user: &SignedInUser) -> Markup {
                             a href={ "/query/runs/" (run.id) } { code { (Excerpt(&run.statement.sql, 100)) } }
                             small { (time::render_time(run.started_at)) " · " (Untrusted(&run.database.to_string())) @if run.statement.is_export { " · CSV export" } }
                         }
-                        (state_badge(run.state()))
+                        (render_state_badge(&run.state()))
                     }
                 } }
                 p.hint { "The " a href=(query_url("/audit", &[("actor", &user.principal.id)])) { "audit log" } " has your statements from earlier sessions." }
             }
         }
+    }
+}
+
+/// Renders how far a run has come, or how it ended.
+fn render_state_badge(state: &RunState) -> Markup {
+    let Some((_, outcome)) = &state.outcome else {
+        if state.request.is_some() {
+            return badge(Tone::Warning, "Held");
+        }
+        return badge(Tone::Info, "Running");
+    };
+
+    match outcome {
+        Ok(result) => badge(Tone::Good, &describe_result(result, state.row_count)),
+        Err(error) if error.is_outcome_unknown => badge(Tone::Warning, "Unknown"),
+        Err(error) if error.sqlstate == CANCELLED => badge(Tone::Neutral, "Not finished"),
+        Err(error) if error.sqlstate == sqlstate::REFUSED.0 => badge(Tone::Bad, "Refused"),
+        Err(_) => badge(Tone::Bad, "Failed"),
     }
 }

@@ -40,28 +40,31 @@ pub(super) fn status_summary<'a>(
     approval: &'a v1::Approval,
 ) -> Option<(Tone, &'static str, &'a str)> {
     approval.request.as_ref()?.deployment()?;
-    Some(match (approval.status(), approval.deployment_run().map(|run| run.ended_at)) {
-        (ApprovalStatus::Used, Some(None)) => {
+    let is_running = approval.deployment_run().is_some_and(|run| run.ended_at.is_none());
+
+    let summary = match approval.status() {
+        ApprovalStatus::Used if is_running => {
             (Tone::Warning, "Running.", "The command has the owner's access.")
         }
-        (ApprovalStatus::Used, _) => (
-            if approval.ended_reason == COMMAND_SUCCEEDED { Tone::Good } else { Tone::Bad },
-            "Ended.",
-            &approval.ended_reason,
-        ),
-        (ApprovalStatus::Granted, _) => (
+        ApprovalStatus::Used => {
+            let has_succeeded = approval.ended_reason == COMMAND_SUCCEEDED;
+            let tone = if has_succeeded { Tone::Good } else { Tone::Bad };
+            (tone, "Ended.", approval.ended_reason.as_str())
+        }
+        ApprovalStatus::Granted => (
             Tone::Good,
             "Approved.",
             "It starts once no other deployment to the database is running.",
         ),
-        (ApprovalStatus::Denied, _) => (Tone::Bad, "Denied.", "The command did not run."),
-        (ApprovalStatus::Pending, _) if is_own_request(approval, user) => (
+        ApprovalStatus::Denied => (Tone::Bad, "Denied.", "The command did not run."),
+        ApprovalStatus::Pending if is_own_request(approval, user) => (
             Tone::Warning,
             "Waiting for approval.",
             "To withdraw the request, stop `writ migrate`.",
         ),
         _ => return None,
-    })
+    };
+    Some(summary)
 }
 
 /// Renders the report and the statements. `statements` is `None` if the lake has not answered yet.

@@ -63,9 +63,10 @@ impl LineageGraph {
                     WriteCause::ForeignKey => ("by foreign key", "indirect"),
                     WriteCause::Trigger => ("by trigger", "indirect"),
                 };
-                let caption = impact
-                    .measured()
-                    .map_or_else(|| cause.to_owned(), |it| it.for_table(&write.table).describe());
+                let caption = match impact.measured() {
+                    Some(measured) => measured.for_table(&write.table).describe(),
+                    None => cause.to_owned(),
+                };
                 graph.add_node(&write.table, caption, class, write.via.as_deref());
             }
             for view in &impact.views {
@@ -191,20 +192,18 @@ pub(super) async fn render_recent_table_users(
     };
 
     let lookup = {
-        let mut known = user.session.recent_users.lock();
-        let lookup = match known.take().filter(|it| it.request_id == approval.id) {
-            Some(same) => known.insert(same),
-            None => {
+        let mut cached_lookup = user.session.recent_users.lock();
+        let lookup = match cached_lookup.take() {
+            Some(lookup) if lookup.request_id == approval.id => lookup,
+            _ => {
                 let user = user.clone();
                 let task =
                     tokio::spawn(async move { query_and_render_users(&user, query).await.ok() });
-                known.insert(RecentUsersLookup {
-                    request_id: approval.id.clone(),
-                    list: task.map(|done| done.ok().flatten()).boxed().shared(),
-                })
+                let list = task.map(|joined| joined.ok().flatten()).boxed().shared();
+                RecentUsersLookup { request_id: approval.id.clone(), list }
             }
         };
-        lookup.list.clone()
+        cached_lookup.insert(lookup).list.clone()
     };
 
     let list = tokio::time::timeout(LAKE_WAIT, lookup).await.ok()?;

@@ -86,23 +86,27 @@ pub(crate) async fn submit_vote(
     };
 
     let needs_login =
-        can_vote_now(&approval) && approval.request.as_ref().is_some_and(|it| it.step_up);
-    let cast = if approve && needs_login {
-        login::start_step_up_login(&user, StepUpAction::Vote(id.clone(), Box::new(command))).await
+        can_vote_now(&approval) && approval.request.as_ref().is_some_and(|request| request.step_up);
+    let outcome = if approve && needs_login {
+        let action = StepUpAction::Vote(id.clone(), Box::new(command));
+        login::start_step_up_login(&user, action).await
     } else if !approve && lacks_reason {
         Err(PageError::invalid("Give a reason for the denial. The requester will see it."))
     } else {
-        let next = query
-            .url(&format!("/approvals/{}", approval.id), query.view.unwrap_or(InboxView::Waiting));
+        let view = query.view.unwrap_or(InboxView::Waiting);
+        let next = query.url(&format!("/approvals/{}", approval.id), view);
         let reply = user.submit_command(command).await;
         reply.map(|_| login::redirect(&user.console, &next))
     };
 
-    match cast {
+    match outcome {
         Ok(response) => Ok(response),
         // The vote may have been counted, so the page must not say otherwise.
         Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE => Err(error),
-        Err(error) => Ok(render_page(&user, &id, &query, Some(error)).await?.into_response()),
+        Err(error) => {
+            let page = render_page(&user, &id, &query, Some(error)).await?;
+            Ok(page.into_response())
+        }
     }
 }
 
@@ -142,14 +146,22 @@ async fn render_page(
         Some(Ok(Vec::new()))
     };
 
-    let is_known = matches!(&runs, Some(Ok(runs)) if runs.len() >= approval.sessions_executed.min(20) as usize && runs.iter().all(|run| run.time("ended_at").is_some()));
+    let expected_runs = approval.sessions_executed.min(20) as usize;
+    let is_outcome_known = match &runs {
+        Some(Ok(rows)) => {
+            rows.len() >= expected_runs && rows.iter().all(|row| row.time("ended_at").is_some())
+        }
+        _ => false,
+    };
     let is_recent = user.now() - outcome::decided_at(&approval) < OUTCOME_POLL_WINDOW;
     let users = impact::render_recent_table_users(user, &approval).await;
-    let is_active = run
-        .as_ref()
-        .is_some_and(|it| it.ended_at.is_none_or(|at| user.now() - at.0 < 2 * time::MINUTE));
-    let refresh =
-        (is_active || runs.is_none() || users.is_none() || (!is_known && is_recent)).then_some(2);
+    let is_deployment_active = match &run {
+        Some(run) => run.ended_at.is_none_or(|at| user.now() - at.0 < 2 * time::MINUTE),
+        None => false,
+    };
+    let awaits_lake = runs.is_none() || users.is_none();
+    let may_change = is_deployment_active || awaits_lake || (!is_outcome_known && is_recent);
+    let refresh = if may_change { Some(2) } else { None };
 
     let (own_runs, deployed) =
         if run.is_some() { (Some(Ok(Vec::new())), runs) } else { (runs, None) };

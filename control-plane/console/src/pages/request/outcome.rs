@@ -29,14 +29,13 @@ pub(super) async fn load_executed_statements(
     user: &SignedInUser,
     approval: &v1::Approval,
 ) -> Option<PageResult<Vec<LakeRow>>> {
-    let query = format!(
-        "SELECT lake_index, command_tag, sqlstate, duration_us, ended_at FROM statements \
-         WHERE approval_id = {} AND effect = 'forwarded' AND time >= {} ORDER BY lake_index LIMIT 20",
-        sql_literal(&approval.id),
-        sql_timestamp(approval.requested_at_micros - time::HOUR),
-    );
     let query = if approval.run_json.is_empty() {
-        query
+        format!(
+            "SELECT lake_index, command_tag, sqlstate, duration_us, ended_at FROM statements \
+             WHERE approval_id = {} AND effect = 'forwarded' AND time >= {} ORDER BY lake_index LIMIT 20",
+            sql_literal(&approval.id),
+            sql_timestamp(approval.requested_at_micros - time::HOUR),
+        )
     } else {
         approval.deployment_statements_query(deployment::STATEMENTS_MAX)
     };
@@ -48,8 +47,9 @@ pub(super) async fn load_executed_statements(
 
     let is_reported = approval.deployment_run().is_some_and(|run| run.report.is_some());
     let age = Duration::from_micros((now - decided_at(approval)).try_into().unwrap_or(0));
-    let wait = age.clamp(LAKE_WAIT_MIN, LAKE_WAIT_MAX);
-    tokio::time::timeout(if is_reported { LAKE_WAIT_MAX } else { wait }, task).await.ok()?.ok()
+    let wait = if is_reported { LAKE_WAIT_MAX } else { age.clamp(LAKE_WAIT_MIN, LAKE_WAIT_MAX) };
+    let joined = tokio::time::timeout(wait, task).await.ok()?;
+    joined.ok()
 }
 
 /// Returns the color, the title and the explanation of a request's state.

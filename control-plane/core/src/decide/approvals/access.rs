@@ -133,7 +133,8 @@ pub(super) fn decide_request(
 
     let access = &permitted.access;
     let who = &user.principal.id;
-    let request = accept_request(build_access_request(state, id, who, permitted)?)?;
+    let request = build_access_request(state, id, who, permitted)?;
+    let request = accept_request(request)?;
     check_policy_and_groups_unchanged(state, &request)?;
 
     if request.reason.trim().is_empty()
@@ -147,37 +148,42 @@ pub(super) fn decide_request(
         return Err(Refusal::Conflict(format!("{who} is already a member of {}", access.group)));
     }
 
-    let own = || state.approvals.values().filter(|it| it.request.principal == *who);
+    let mut user_approvals =
+        state.approvals.values().filter(|approval| approval.request.principal == *who);
     let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
-    if !access.emergency {
-        let is_same = |it: &&Approval| {
-            it.status == ApprovalStatus::Pending
-                && it.request.binding_digest == request.binding_digest
-                && it.request.access().is_some_and(|it| it.group == access.group && !it.emergency)
-        };
-        if let Some(Approval { id, .. }) = own().find(is_same) {
+    if access.emergency {
+        let unreviewed = user_approvals.filter(|approval| approval.awaits_review()).count();
+        if unreviewed >= UNREVIEWED_EMERGENCIES_MAX {
+            return Err(Refusal::Conflict(format!(
+                "{UNREVIEWED_EMERGENCIES_MAX} emergencies of {who} are unreviewed; ask an approver to review them"
+            )));
+        }
+    } else {
+        let duplicate = user_approvals.find(|approval| {
+            let other_access = approval.request.access();
+            approval.status == ApprovalStatus::Pending
+                && approval.request.binding_digest == request.binding_digest
+                && other_access.is_some_and(|other| other.group == access.group && !other.emergency)
+        });
+        if let Some(Approval { id, .. }) = duplicate {
             return Err(Refusal::Conflict(format!(
                 "{id} already requests this group; wait for it, or withdraw it with `writ access revoke {id}`"
             )));
         }
         check_pending_limits(state, &edge, &request.environment, &user)?;
-    } else if own().filter(|it| it.awaits_review()).count() >= UNREVIEWED_EMERGENCIES_MAX {
-        return Err(Refusal::Conflict(format!(
-            "{UNREVIEWED_EMERGENCIES_MAX} emergencies of {who} are unreviewed; ask an approver to review them"
-        )));
     }
 
-    let started = access.emergency.then(|| grant_event(id, &request, at)).flatten();
-    let expires_at =
-        at.plus(if access.emergency { EMERGENCY_REVIEW_TIMEOUT } else { request.expires });
-    let requested = Event::ApprovalRequested {
+    let started = if access.emergency { grant_event(id, &request, at) } else { None };
+    let timeout = if access.emergency { EMERGENCY_REVIEW_TIMEOUT } else { request.expires };
+    let mut events = vec![Event::ApprovalRequested {
         id: id.clone(),
         edge,
         request,
         excluded_voters: Vec::new(),
-        expires_at,
-    };
-    Ok([requested].into_iter().chain(started).collect())
+        expires_at: at.plus(timeout),
+    }];
+    events.extend(started);
+    Ok(events)
 }
 
 /// Fails if a request for access was permitted under other rules, or for a user with other groups.

@@ -39,26 +39,20 @@ pub(super) fn decide_request(
         return Err(Refusal::Conflict(format!("approval {id} already exists; try again")));
     }
 
-    let terms = writ_model::HoldTerms { step_up: *step_up, ..admin_approval_terms(state, author)? };
-    let request = Box::new(ApprovalRequest {
-        reason: format_truncated_name_list(change.actions.clone(), 1)
-            .chars()
-            .take(REASON_CHARS_MAX)
-            .collect(),
-        ..base_request_without_sql(
-            state,
-            id,
-            author,
-            parse_name(TWO_ADMIN_RULE_ID)?,
-            terms,
-            *digest,
-            RequestSubject::Config(Box::new(change.clone())),
-        )?
-    });
+    let admin_terms = admin_approval_terms(state, author)?;
+    let terms = writ_model::HoldTerms { step_up: *step_up, ..admin_terms };
+    let actions = format_truncated_name_list(change.actions.clone(), 1);
+    let reason = actions.chars().take(REASON_CHARS_MAX).collect();
+
+    let rule = parse_name(TWO_ADMIN_RULE_ID)?;
+    let subject = RequestSubject::Config(Box::new(change.clone()));
+    let base = base_request_without_sql(state, id, author, rule, terms, *digest, subject)?;
+    let request = Box::new(ApprovalRequest { reason, ..base });
     check_request(&request)?;
 
     let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
-    check_pending_limits(state, &edge, &request.environment, &state.resolve_actor_chain(author)?)?;
+    let requester = state.resolve_actor_chain(author)?;
+    check_pending_limits(state, &edge, &request.environment, &requester)?;
 
     let expires_at = at.plus(request.expires);
     Ok(vec![Event::ApprovalRequested {

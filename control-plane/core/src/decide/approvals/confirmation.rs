@@ -57,10 +57,11 @@ pub(super) fn confirm(
     // The approvers get their full time, however long the person took.
     let wait = DurationMs(approval.request.expires.0.min(APPROVAL_TIMEOUT_MAX.0));
     let expires_at = approval.expires_at.max(at.plus(wait));
-    let confirmed = Event::ApprovalConfirmed { id: id.clone(), expires_at };
-    let granted =
-        if approval.request.quorum == 0 { grant_events(state, approval, at)? } else { Vec::new() };
-    Ok([confirmed].into_iter().chain(granted).collect())
+    let mut events = vec![Event::ApprovalConfirmed { id: id.clone(), expires_at }];
+    if approval.request.quorum == 0 {
+        events.extend(grant_events(state, approval, at)?);
+    }
+    Ok(events)
 }
 
 /// Ends a request because its person does not want the statement to run.

@@ -44,20 +44,22 @@ pub(super) fn decide(
         }
         DeploymentCommand::End { run_key, reason } => {
             let approval = find_approval(state, id)?;
-            run_key.as_ref().map_or_else(
-                || require_system_caller(actor),
-                |key| approval.check_requester_and_run_key(actor, key),
-            )?;
+            match run_key {
+                Some(key) => approval.check_requester_and_run_key(actor, key)?,
+                None => require_system_caller(actor)?,
+            }
             check_length("the outcome", reason)?;
-            let withdrawn = Event::ApprovalCancelled { id: id.clone(), reason: reason.clone() };
-            Ok(if approval.status.can_expire() {
-                vec![withdrawn]
-            } else {
-                end_events(approval, reason)
-            })
+            if approval.status.can_expire() {
+                return Ok(vec![Event::ApprovalCancelled {
+                    id: id.clone(),
+                    reason: reason.clone(),
+                }]);
+            }
+            Ok(end_events(approval, reason))
         }
-        DeploymentCommand::Report(found) => {
-            decide_edge_report(state, actor, find_approval(state, id)?, found)
+        DeploymentCommand::Report(report) => {
+            let approval = find_approval(state, id)?;
+            decide_edge_report(state, actor, approval, report)
         }
     }
 }
@@ -92,11 +94,13 @@ fn decide_request(
         }
     };
 
-    let known = state.database_in_environment(&environment, &database).zip(rules.first());
-    let (target, rule) = match known {
-        Some(((_, target), rule)) if !state.approvals.contains_key(id) => (target, rule),
-        _ => return Err(Refusal::Conflict("the configuration has changed; try again".to_owned())),
-    };
+    let outdated = || Refusal::Conflict("the configuration has changed; try again".to_owned());
+    let (_, target) =
+        state.database_in_environment(&environment, &database).ok_or_else(outdated)?;
+    let rule = rules.first().ok_or_else(outdated)?;
+    if state.approvals.contains_key(id) {
+        return Err(outdated());
+    }
 
     let common = base_request_without_sql(
         state,
@@ -223,18 +227,16 @@ fn decide_edge_report(
     found: &DeploymentReport,
 ) -> Result<Vec<Event>, Refusal> {
     let Approval { id, request, run, .. } = approval;
-    let is_own =
-        require_edge_caller(state, actor)?.1.environment.as_ref() == Some(&request.environment);
-    let known =
-        run.as_ref().zip(state.database_in_environment(&request.environment, &request.database));
-    let (run, database) = match known {
-        Some((run, (database, _))) if is_own => (run, database),
-        _ => {
-            return Err(Refusal::Conflict(format!(
-                "{id} is not a deployment in this edge's environment"
-            )));
-        }
-    };
+    let (_, edge) = require_edge_caller(state, actor)?;
+    let not_here =
+        || Refusal::Conflict(format!("{id} is not a deployment in this edge's environment"));
+    if edge.environment.as_ref() != Some(&request.environment) {
+        return Err(not_here());
+    }
+    let run = run.as_ref().ok_or_else(not_here)?;
+    let (database, _) = state
+        .database_in_environment(&request.environment, &request.database)
+        .ok_or_else(not_here)?;
 
     if found.copies.len() > REPORT_COPIES_MAX {
         return Err(Refusal::Invalid(format!(
@@ -262,26 +264,28 @@ fn tag_copies(
 ) -> Vec<Event> {
     // C7: another tag could have a weaker mask, so a report tags only columns that have none.
     let classifications = state.classifications.get(database);
-    let known = classifications.map(|it| it.effective_classifications()).unwrap_or_default();
-    let decided: BTreeSet<&ColumnRef> = known
+    let effective =
+        classifications.map(|columns| columns.effective_classifications()).unwrap_or_default();
+    let decided_columns: BTreeSet<&ColumnRef> = effective
         .iter()
-        .filter(|it| it.tag.is_some() || it.source == ClassificationSource::Override)
-        .map(|it| &it.column)
+        .filter(|entry| entry.tag.is_some() || entry.source == ClassificationSource::Override)
+        .map(|entry| &entry.column)
         .collect();
 
-    copies
-        .into_iter()
-        .filter(|(column, tag)| !decided.contains(column) && !is_text_trust_tag(tag))
-        .map(|(column, tag)| Event::ClassificationOverridden {
-            database: database.clone(),
-            classification: ColumnClassification {
-                column,
-                tag: Some(tag),
-                other_tags: [].into(),
-                confidence_percent: 100,
-                reason: format!("deployment {id} filled it with the values of a sensitive column"),
-                source: ClassificationSource::Override,
-            },
-        })
-        .collect()
+    let mut events = Vec::new();
+    for (column, tag) in copies {
+        if decided_columns.contains(&column) || is_text_trust_tag(&tag) {
+            continue;
+        }
+        let classification = ColumnClassification {
+            column,
+            tag: Some(tag),
+            other_tags: [].into(),
+            confidence_percent: 100,
+            reason: format!("deployment {id} filled it with the values of a sensitive column"),
+            source: ClassificationSource::Override,
+        };
+        events.push(Event::ClassificationOverridden { database: database.clone(), classification });
+    }
+    events
 }

@@ -58,12 +58,12 @@ pub(super) fn claim_grant(
         return refuse("a different request was already made with the same statement id");
     }
 
-    let known = &approval.request;
-    if known.database != request.database || known.environment != request.environment {
+    let approved = &approval.request;
+    if approved.database != request.database || approved.environment != request.environment {
         return refuse("the approval is for another database");
     }
 
-    let obstacle = match &known.subject {
+    let obstacle = match &approved.subject {
         RequestSubject::Template(_) if !is_usable(approval, at) => {
             Some("the template is not granted or has expired")
         }
@@ -76,10 +76,13 @@ pub(super) fn claim_grant(
         | RequestSubject::Access(_)
         | RequestSubject::Config(_) => Some("the approval is not for a template or a script"),
     };
-    match obstacle.or_else(|| find_unmet_term(state, at, approval, request)) {
-        Some(reason) => refuse(reason),
-        None => Ok(vec![claim_event(approval, edge, request)]),
+    if let Some(reason) = obstacle {
+        return refuse(reason);
     }
+    if let Some(reason) = find_unmet_term(state, at, approval, request) {
+        return refuse(reason);
+    }
+    Ok(vec![claim_event(approval, edge, request)])
 }
 
 fn claim_event(approval: &Approval, edge: &EdgeId, request: &ApprovalRequest) -> Event {

@@ -150,16 +150,16 @@ fn request_approval(
     let (edge, _) = require_environment_edge(state, actor, request)?;
     let request = accept_request(request.clone())?;
 
-    let who = WaitingSession::from_request(edge, &request);
-    if let Some((known, seat)) = state.find_waiter(edge, &request.idempotency_key, None) {
+    let session = WaitingSession::from_request(edge, &request);
+    if let Some((earlier, seat)) = state.find_waiter(edge, &request.idempotency_key, None) {
         let is_same_claim =
             seat.session.is_claim && seat.session.binding_digest == request.binding_digest;
-        if is_same_claim || join::is_same_request(&known.request, &seat.session, &request) {
+        if is_same_claim || join::is_same_request(&earlier.request, &seat.session, &request) {
             return Ok(Vec::new());
         }
         return Err(Refusal::Conflict(format!(
             "approval {} was requested under this key for another statement",
-            known.id
+            earlier.id
         )));
     }
 
@@ -177,8 +177,9 @@ fn request_approval(
     if let Some(claim) = later_runs::claim_approved_retry(state, at, edge, &request) {
         return Ok(vec![claim]);
     }
-    if let Some(open) = join::find_joinable_request(state, at, &who, &request) {
-        return Ok(vec![Event::ApprovalJoined { id: open.id.clone(), session: Box::new(who) }]);
+    if let Some(joinable) = join::find_joinable_request(state, at, &session, &request) {
+        let id = joinable.id.clone();
+        return Ok(vec![Event::ApprovalJoined { id, session: Box::new(session) }]);
     }
     if state.find_duplicate_request(at, &request).is_some() {
         return Ok(Vec::new());
@@ -242,10 +243,8 @@ fn use_grant(
     }
 
     state.resolve_requester(&approval.request, at)?;
-    if state
-        .first_incomplete_step(&approval.request, &state.valid_approvers(approval, at))
-        .is_some()
-    {
+    let approvers = state.valid_approvers(approval, at);
+    if state.first_incomplete_step(&approval.request, &approvers).is_some() {
         let why = "one of its approvers is no longer eligible to approve it";
         return Err(Refusal::NotCovered(approval.id.to_string(), why));
     }
@@ -319,34 +318,34 @@ fn revoke(
     let mut groups = approval.request.approver_groups();
     let is_change = approval.request.config().is_some();
     groups.push(GROUP_ADMINS);
-    groups.extend((!is_change).then_some(GROUP_DBA));
+    if !is_change {
+        groups.push(GROUP_DBA);
+    }
     groups.sort_unstable();
     groups.dedup();
     // A requester may revoke their own request if there is no session to cancel it.
-    let own = approval.request.subject != RequestSubject::HELD_STATEMENT
+    let may_revoke_own = approval.request.subject != RequestSubject::HELD_STATEMENT
         && matches!(actor, ActorName::Principal(id) if *id == approval.request.principal);
-    if !own {
+    if !may_revoke_own {
         require_group_member(state, actor, &groups)?;
     }
 
     let is_applied = is_change && approval.status == ApprovalStatus::Used;
-    if approval.status.is_final()
-        || is_applied
-        || (approval.run.is_some() && !approval.is_deploying())
-    {
+    let has_deployment_ended = approval.run.is_some() && !approval.is_deploying();
+    if approval.status.is_final() || is_applied || has_deployment_ended {
         return Err(wrong_status_refusal(approval, approval.status));
     }
 
     let reason = format!("revoked by {actor}: {reason}");
     let stopped = deployments::end_events(approval, &reason);
-    let revoked = Event::ApprovalRevoked { id: id.clone(), reason };
+    let mut events = Vec::new();
     // Ending emergency access does not replace its review.
-    let revoked = if approval.awaits_review() { None } else { Some(revoked) };
-    Ok(revoked
-        .into_iter()
-        .chain(access::early_end_event(state, approval, at))
-        .chain(stopped)
-        .collect())
+    if !approval.awaits_review() {
+        events.push(Event::ApprovalRevoked { id: id.clone(), reason });
+    }
+    events.extend(access::early_end_event(state, approval, at));
+    events.extend(stopped);
+    Ok(events)
 }
 
 fn expire_due_approvals(state: &ControlState, at: Timestamp) -> Vec<Event> {

@@ -42,12 +42,12 @@ pub(super) fn decide_request(
         return Err(Refusal::Conflict(format!("approval {id} already exists; try again")));
     }
 
-    let mut pending =
-        state.approvals.values().filter(|it| it.status.can_expire() && at < it.expires_at);
-    if let Some(open) =
-        pending.find(|it| it.request.is_for_observe_mode() && it.request.principal == *service)
-    {
-        let id = &open.id;
+    let duplicate = state.approvals.values().find(|approval| {
+        let is_open = approval.status.can_expire() && at < approval.expires_at;
+        is_open && approval.request.is_for_observe_mode() && approval.request.principal == *service
+    });
+    if let Some(duplicate) = duplicate {
+        let id = &duplicate.id;
         return Err(Refusal::Conflict(format!(
             "{id} already requests observe mode for {service}; wait for it, or withdraw it with `writ approvals revoke {id}`"
         )));
@@ -65,19 +65,19 @@ pub(super) fn decide_request(
     let request = accept_request(request)?;
 
     let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
-    check_pending_limits(state, &edge, &request.environment, &state.resolve_actor_chain(service)?)?;
+    let requester = state.resolve_actor_chain(service)?;
+    check_pending_limits(state, &edge, &request.environment, &requester)?;
 
-    let granted = Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(duration) };
-    let at_once =
+    let started =
         if state.needs_two_administrators() { None } else { grant_event(id, &request, at) };
     let excluded_voters = vec![administrator.clone()];
     let expires_at = at.plus(request.expires);
     let requested =
         Event::ApprovalRequested { id: id.clone(), edge, request, excluded_voters, expires_at };
-    Ok([requested]
-        .into_iter()
-        .chain(at_once.into_iter().flat_map(|started| [granted.clone(), started]))
-        .collect())
+    let Some(started) = started else { return Ok(vec![requested]) };
+
+    let granted = Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(duration) };
+    Ok(vec![requested, granted, started])
 }
 
 /// Fails if the administrator who requested observe mode no longer is one.

@@ -26,31 +26,39 @@ pub(super) fn check_pending_limits(
     requester: &Actor,
 ) -> Result<(), Refusal> {
     let person = requester.chain_ids().last().unwrap_or(&requester.principal.id);
-    let mut all = 0;
-    let mut own = 0;
-    let mut here = 0;
-    for approval in state.approvals.values().filter(|a| a.status == ApprovalStatus::Pending) {
-        all += 1;
-        let theirs =
+    let mut total_count: usize = 0;
+    let mut person_count: usize = 0;
+    let mut edge_count: usize = 0;
+    for approval in state.approvals.values() {
+        if approval.status != ApprovalStatus::Pending {
+            continue;
+        }
+        total_count += 1;
+
+        let involves_person =
             approval.request.principal == *person || approval.excluded_voters.contains(person);
         // Count per environment: a compromised edge could file requests in any user's name.
-        own += usize::from(theirs && approval.request.environment == *environment);
-        here += usize::from(
-            approval.waiters.iter().next().is_some_and(|seat| seat.session.edge == *edge),
-        );
+        if involves_person && approval.request.environment == *environment {
+            person_count += 1;
+        }
+
+        let first_waiter = approval.waiters.iter().next();
+        if first_waiter.is_some_and(|seat| seat.session.edge == *edge) {
+            edge_count += 1;
+        }
     }
 
-    if own >= PENDING_PER_USER_MAX {
+    if person_count >= PENDING_PER_USER_MAX {
         return Err(Refusal::Conflict(format!(
-            "{person} and their agents have {own} pending requests, the limit per user; cancel some, or wait for the approvers"
+            "{person} and their agents have {person_count} pending requests, the limit per user; cancel some, or wait for the approvers"
         )));
     }
-    if here >= PENDING_PER_EDGE_MAX {
+    if edge_count >= PENDING_PER_EDGE_MAX {
         return Err(Refusal::Conflict(format!(
-            "{edge} has {here} pending requests, the limit per edge; try again later, or use another edge"
+            "{edge} has {edge_count} pending requests, the limit per edge; try again later, or use another edge"
         )));
     }
-    if all >= PENDING_APPROVALS_MAX {
+    if total_count >= PENDING_APPROVALS_MAX {
         return Err(Refusal::Conflict(format!(
             "the limit of {PENDING_APPROVALS_MAX} pending requests is reached; try again later"
         )));
@@ -81,12 +89,13 @@ pub(super) fn find_approval<'s>(
 }
 
 pub(super) fn wrong_status_refusal(approval: &Approval, status: ApprovalStatus) -> Refusal {
+    let request = &approval.request;
+    let is_deployment_or_script = request.deployment().is_some() || request.script().is_some();
+    let is_config_change = request.config().is_some();
     let next = match status {
-        _ if approval.request.deployment().is_some() || approval.request.script().is_some() => {
-            "`writ approvals show` has the details"
-        }
-        ApprovalStatus::Used if approval.request.config().is_some() => "the change was made",
-        _ if approval.request.config().is_some() => "its author must run the command again",
+        _ if is_deployment_or_script => "`writ approvals show` has the details",
+        ApprovalStatus::Used if is_config_change => "the change was made",
+        _ if is_config_change => "its author must run the command again",
         ApprovalStatus::Pending => "it needs more votes first",
         ApprovalStatus::Granted => {
             "the edge is about to use it; revoke it with `writ approvals revoke`"

@@ -21,26 +21,28 @@ pub(super) fn find_claim_obstacle(
     edge: &EdgeId,
     request: &ApprovalRequest,
 ) -> Option<&'static str> {
-    let known = &approval.request;
-    if known.principal != request.principal || known.delegation != request.delegation {
+    let approved = &approval.request;
+    if approved.principal != request.principal || approved.delegation != request.delegation {
         return Some("only its requester can run the script");
     }
 
     if request.subject == RequestSubject::HELD_STATEMENT {
-        let is_of_run = approval
-            .script_runner()
-            .is_some_and(|it| it.session.edge == *edge && it.session.session == request.session);
-        let may_continue = is_of_run && approval.status == ApprovalStatus::Used;
-        return (!may_continue).then_some("the script's approval has ended");
+        let is_of_run = approval.script_runner().is_some_and(|runner| {
+            runner.session.edge == *edge && runner.session.session == request.session
+        });
+        if is_of_run && approval.status == ApprovalStatus::Used {
+            return None;
+        }
+        return Some("the script's approval has ended");
     }
 
     if approval.script_run.is_some() {
         Some("the script has already been started")
     } else if !is_usable(approval, at) {
         Some("the script is not approved, or its approval has ended")
-    } else if !is_same_sql(known, request) {
+    } else if !is_same_sql(approved, request) {
         Some("the approval is for other SQL")
-    } else if known.subject != request.subject {
+    } else if approved.subject != request.subject {
         Some("objects or rules that the script uses have changed since its request")
     } else {
         None

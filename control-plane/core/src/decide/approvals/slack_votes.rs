@@ -14,7 +14,8 @@ pub(super) fn decide(
     (actor, at): CommandContext<'_>,
     SlackVote { account, id, approve, reason, follow_up }: &SlackVote,
 ) -> Result<Vec<Event>, Refusal> {
-    if *actor != ActorName::Principal(state.slack_voter(account, at)?.clone()) {
+    let voter = state.slack_voter(account, at)?;
+    if *actor != ActorName::Principal(voter.clone()) {
         return Err(Refusal::Conflict(
             "the link of your Slack account has just changed; try again".to_owned(),
         ));
@@ -24,7 +25,8 @@ pub(super) fn decide(
         return decide_deny_vote(state, (actor, at), id, reason, Some(account));
     }
 
-    if let Some(obstacle) = pending::find_approval(state, id)?.request.slack_approval_obstacle() {
+    let approval = pending::find_approval(state, id)?;
+    if let Some(obstacle) = approval.request.slack_approval_obstacle() {
         return Err(Refusal::Conflict(format!(
             "{id} cannot be approved in Slack, because {obstacle}; use the console"
         )));

@@ -64,7 +64,9 @@ fn check_text_sizes(request: &ApprovalRequest) -> Result<(), Refusal> {
 
     check_subject(request)?;
     check_steps_and_details(request)?;
-    delegation.as_ref().map_or(Ok(()), |it| check_length("the purpose", &it.purpose))?;
+    if let Some(delegation) = delegation {
+        check_length("the purpose", &delegation.purpose)?;
+    }
     check_length("the reason", reason)?;
     check_length("the idempotency key", idempotency_key)?;
     check_length("the database's owner", database_owner)?;
@@ -78,11 +80,8 @@ fn check_text_sizes(request: &ApprovalRequest) -> Result<(), Refusal> {
     let columns =
         columns.iter().flat_map(|c| [&c.schema, &c.relation, &c.column, &c.tag]).map(String::len);
     check_size(NAME_LIST_BYTES_MAX, "the names of its columns", columns.sum())?;
-    check_size(
-        NAME_LIST_BYTES_MAX,
-        "the names of its objects",
-        objects.iter().map(String::len).sum(),
-    )?;
+    let objects = objects.iter().map(String::len);
+    check_size(NAME_LIST_BYTES_MAX, "the names of its objects", objects.sum())?;
 
     let people = on_behalf_of.iter().map(|id| id.to_string().len());
     let groups = approvers.iter().map(|group| group.as_str().len());
@@ -166,27 +165,33 @@ fn validate_request(deployment: &RequestedDeployment, reason: &str) -> Result<()
     check_length("the command", command)?;
     check_length("the commit", commit)?;
 
-    let mut lines = allowance.may_drop.iter().map(String::as_str).chain([reason]);
-    let problem = if !(DurationMs::from_seconds(1)..=DURATION_MAX).contains(duration) {
-        format!(
+    if !(DurationMs::from_seconds(1)..=DURATION_MAX).contains(duration) {
+        return Err(Refusal::Invalid(format!(
             "a deployment lasts at most {}; choose another time with --for",
             DURATION_MAX.describe()
-        )
-    } else if reason.len() > PURPOSE_BYTES_MAX
-        || lines.any(|it| it.trim().is_empty() || it.contains(char::is_control))
-    {
-        format!(
+        )));
+    }
+
+    let mut lines = allowance.may_drop.iter().map(String::as_str).chain([reason]);
+    let has_invalid_line =
+        lines.any(|line| line.trim().is_empty() || line.contains(char::is_control));
+    if reason.len() > PURPOSE_BYTES_MAX || has_invalid_line {
+        return Err(Refusal::Invalid(format!(
             "the reason and each name in --may-drop must be one line of 1 to {PURPOSE_BYTES_MAX} bytes"
-        )
-    } else if serde_json::to_vec(&allowance.may_drop).unwrap_or_default().len() > MAY_DROP_BYTES_MAX
-    {
-        format!(
+        )));
+    }
+
+    let may_drop_json = serde_json::to_vec(&allowance.may_drop).unwrap_or_default();
+    if may_drop_json.len() > MAY_DROP_BYTES_MAX {
+        return Err(Refusal::Invalid(format!(
             "--may-drop has more than {MAY_DROP_BYTES_MAX} bytes; name whole tables, or SCHEMA.*"
-        )
-    } else if plan.len() > SHOWN_TEXT_BYTES_MAX {
-        format!("the plan has more than {SHOWN_TEXT_BYTES_MAX} bytes; attach a summary instead")
-    } else {
-        return Ok(());
-    };
-    Err(Refusal::Invalid(problem))
+        )));
+    }
+
+    if plan.len() > SHOWN_TEXT_BYTES_MAX {
+        return Err(Refusal::Invalid(format!(
+            "the plan has more than {SHOWN_TEXT_BYTES_MAX} bytes; attach a summary instead"
+        )));
+    }
+    Ok(())
 }

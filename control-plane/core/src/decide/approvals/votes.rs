@@ -53,23 +53,24 @@ pub(super) fn decide_approve_vote(
     };
     events.push(Event::ApprovalVoted { id: approval.id.clone(), vote });
 
-    let mut yes = state.valid_approvers(approval, at);
-    let before = state.first_incomplete_step(&approval.request, &yes);
-    yes.push(approver);
-    match state.first_incomplete_step(&approval.request, &yes) {
-        None => events.extend(grant_events(state, approval, at)?),
+    let mut approvers = state.valid_approvers(approval, at);
+    let step_before_vote = state.first_incomplete_step(&approval.request, &approvers);
+    approvers.push(approver);
+    let step_after_vote = state.first_incomplete_step(&approval.request, &approvers);
+    let Some((next_index, next_step)) = step_after_vote else {
+        events.extend(grant_events(state, approval, at)?);
+        return Ok(events);
+    };
+
+    let has_advanced = step_before_vote.is_some_and(|(index, _)| index < next_index);
+    if has_advanced {
         // The next approvers get their full time.
-        Some(next) if before.is_some_and(|(place, _)| place < next.0) => {
-            let expires_at = approval
-                .expires_at
-                .max(at.plus(approval.request.expires.min(APPROVAL_TIMEOUT_MAX)));
-            events.push(Event::ApprovalAdvanced {
-                id: approval.id.clone(),
-                approvers: next.1.approvers,
-                expires_at,
-            });
-        }
-        Some(_) => {}
+        let wait = approval.request.expires.min(APPROVAL_TIMEOUT_MAX);
+        events.push(Event::ApprovalAdvanced {
+            id: approval.id.clone(),
+            approvers: next_step.approvers,
+            expires_at: approval.expires_at.max(at.plus(wait)),
+        });
     }
 
     Ok(events)
@@ -95,11 +96,12 @@ pub(super) fn decide_deny_vote(
 
     let reason = if reason.is_empty() { "no reason given" } else { reason };
     let reason = format!("denied by {approver}: {reason}");
-    let denied = [
+    let mut events = vec![
         Event::ApprovalVoted { id: id.clone(), vote },
         Event::ApprovalDenied { id: id.clone(), reason },
     ];
-    Ok(denied.into_iter().chain(access::early_end_event(state, approval, at)).collect())
+    events.extend(access::early_end_event(state, approval, at));
+    Ok(events)
 }
 
 /// Returns the approval and the voter, or an error unless the request is still open and `actor` may

@@ -33,9 +33,9 @@ pub(super) fn decide_detection_report(
     name: &DatabaseName,
     columns: &[ColumnClassification],
 ) -> Result<Vec<Event>, Refusal> {
-    let Some((key, _)) =
-        environment.and_then(|environment| state.database_in_environment(environment, name))
-    else {
+    let database =
+        environment.and_then(|environment| state.database_in_environment(environment, name));
+    let Some((key, _)) = database else {
         let (_, elsewhere) = state.find_database(name)?;
         let required = format!("environment {}", elsewhere.environment);
         return Err(Refusal::Forbidden { actor: "this edge".to_owned(), required });
@@ -63,11 +63,11 @@ pub(super) fn decide_detection_report(
 
     // Edges report repeatedly, from different samples. An equivalent report must not start a new
     // epoch.
-    let is_known = |known: &ClassifiedColumns| {
-        let mut both = known.detected.iter().zip(&columns);
-        known.detected.len() == columns.len() && both.all(|(old, new)| old.is_equivalent_to(new))
+    let is_equivalent = |stored: &ClassifiedColumns| {
+        let mut pairs = stored.detected.iter().zip(&columns);
+        stored.detected.len() == columns.len() && pairs.all(|(old, new)| old.is_equivalent_to(new))
     };
-    if state.classifications.get(&key).is_some_and(is_known) {
+    if state.classifications.get(&key).is_some_and(is_equivalent) {
         return Ok(Vec::new());
     }
 
@@ -81,43 +81,47 @@ pub(crate) fn adopt_sensitive_tags(
     database: &DatabaseKey,
     reported: &[ColumnClassification],
 ) -> Vec<Event> {
-    let here = state.classifications.get(database).cloned().unwrap_or_default();
-    let effective = here.effective_classifications();
-    let tag = |column: &ColumnRef| {
-        let place = effective.binary_search_by(|known| known.column.cmp(column)).ok()?;
-        effective.get(place)?.tag.as_ref()
+    let stored = state.classifications.get(database).cloned().unwrap_or_default();
+    let effective = stored.effective_classifications();
+    let current_tag = |column: &ColumnRef| {
+        let index = effective.binary_search_by(|entry| entry.column.cmp(column)).ok()?;
+        effective.get(index)?.tag.as_ref()
     };
 
-    let news = reported
-        .iter()
-        .filter(|entry| entry.tag.is_some() && tag(&entry.column) != entry.tag.as_ref());
-    let (overrides, found): (Vec<_>, Vec<_>) =
-        news.cloned().partition(|entry| entry.source == ClassificationSource::Override);
-    let mut events: Vec<Event> = overrides
-        .into_iter()
-        .map(|entry| Event::ClassificationOverridden {
-            database: database.clone(),
-            classification: entry,
-        })
-        .collect();
-    if found.is_empty() {
+    let mut events = Vec::new();
+    let mut detected = Vec::new();
+    for entry in reported {
+        if entry.tag.is_none() || current_tag(&entry.column) == entry.tag.as_ref() {
+            continue;
+        }
+        if entry.source == ClassificationSource::Override {
+            events.push(Event::ClassificationOverridden {
+                database: database.clone(),
+                classification: entry.clone(),
+            });
+        } else {
+            detected.push(entry.clone());
+        }
+    }
+    if detected.is_empty() {
         return events;
     }
 
     // The node has a detected tag for this column, so the override must have been reset since the
     // backup.
-    let is_overridden = |found: &&ColumnClassification| {
-        here.overrides.iter().any(|entry| entry.column == found.column)
-    };
-    events.extend(found.iter().filter(is_overridden).map(|found| Event::ClassificationReset {
-        database: database.clone(),
-        column: found.column.clone(),
-    }));
+    for entry in &detected {
+        if stored.overrides.iter().any(|overridden| overridden.column == entry.column) {
+            let column = entry.column.clone();
+            events.push(Event::ClassificationReset { database: database.clone(), column });
+        }
+    }
 
-    let all = here.detected.iter().cloned().chain(found);
-    let all: BTreeMap<ColumnRef, ColumnClassification> =
-        all.map(|known| (known.column.clone(), known)).collect();
-    events.extend(split_report_into_events(database, all.into_values().collect()));
+    // The node's entries come last, so they replace the stored ones.
+    let mut merged: BTreeMap<ColumnRef, ColumnClassification> = BTreeMap::new();
+    for entry in stored.detected.iter().cloned().chain(detected) {
+        merged.insert(entry.column.clone(), entry);
+    }
+    events.extend(split_report_into_events(database, merged.into_values().collect()));
     events
 }
 
@@ -255,23 +259,27 @@ fn check_column_exists(
     database: &DatabaseKey,
     column: &ColumnRef,
 ) -> Result<(), Refusal> {
-    let Some(known) = state.classifications.get(database).filter(|k| !k.detected.is_empty()) else {
+    let Some(stored) = state.classifications.get(database) else { return Ok(()) };
+    if stored.detected.is_empty() {
         return Ok(());
-    };
+    }
     // `decide_detection_report` sorted them.
-    if known.detected.binary_search_by(|seen| seen.column.cmp(column)).is_ok() {
+    if stored.detected.binary_search_by(|seen| seen.column.cmp(column)).is_ok() {
         return Ok(());
     }
 
     let wanted = column.to_string();
-    let like = |seen: &ColumnClassification| {
+    let scored_names = stored.detected.iter().map(|seen| {
         let name = seen.column.to_string();
         (strsim::jaro_winkler(&name, &wanted), name)
+    });
+    let closest = scored_names.max_by(|(a, _), (b, _)| a.total_cmp(b));
+    let suggestion = match closest {
+        Some((similarity, name)) if similarity >= TYPO_SIMILARITY_MIN => {
+            format!("did you mean {name}? ")
+        }
+        _ => String::new(),
     };
-    let suggestion = known.detected.iter().map(like).max_by(|(a, _), (b, _)| a.total_cmp(b));
-    let suggestion = suggestion.filter(|(likeness, _)| *likeness >= TYPO_SIMILARITY_MIN);
-    let suggestion =
-        suggestion.map(|(_, name)| format!("did you mean {name}? ")).unwrap_or_default();
 
     Err(Refusal::NoColumn { column: wanted, database: database.to_string(), suggestion })
 }

@@ -40,7 +40,8 @@ pub(super) fn decide(
         }
         DatabaseCommand::RemoveDatabase { name } => {
             require_group_member(state, actor, &[GROUP_ADMINS])?;
-            Ok(vec![Event::DatabaseRemoved { name: state.find_database(name)?.0.clone() }])
+            let (key, _) = state.find_database(name)?;
+            Ok(vec![Event::DatabaseRemoved { name: key.clone() }])
         }
         DatabaseCommand::ReportClassification { database, columns } => {
             let (_, node) = require_edge_caller(state, actor)?;
@@ -73,11 +74,8 @@ pub(super) fn decide(
         }
         DatabaseCommand::ResetClassification { database, column } => {
             require_group_member(state, actor, &[GROUP_ADMINS, GROUP_DBA])?;
-            Ok(classifications::decide_remove_override(
-                state,
-                state.find_database(database)?.0,
-                column,
-            ))
+            let (key, _) = state.find_database(database)?;
+            Ok(classifications::decide_remove_override(state, key, column))
         }
     }
 }
@@ -182,24 +180,24 @@ fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>,
             database.name
         )));
     }
-    LoginKind::LIMITED
-        .into_iter()
-        .try_for_each(|kind| check_restricted_or_writer_role(database, kind))?;
+    for kind in LoginKind::LIMITED {
+        check_restricted_or_writer_role(database, kind)?;
+    }
 
     let key = match state.database_in_environment(&database.environment, &database.name) {
-        Some((_, known)) if known == database => return Ok(Vec::new()),
-        Some((_, known)) if known.engine != database.engine => {
+        Some((_, existing)) if existing == database => return Ok(Vec::new()),
+        Some((_, existing)) if existing.engine != database.engine => {
             return Err(Refusal::Conflict(format!(
                 "database {0} has the engine {1}; add --engine {1}, or remove the database first",
-                known.name,
-                known.engine.as_str()
+                existing.name,
+                existing.engine.as_str()
             )));
         }
         Some((key, _)) => key,
         None => allocate_database_key(state, database)?,
     };
 
-    let key = Some(key).filter(|key| key.as_str() != database.name.as_str());
+    let key = if key.as_str() == database.name.as_str() { None } else { Some(key) };
     Ok(vec![Event::DatabaseSet { database: database.clone(), key }])
 }
 
@@ -220,17 +218,17 @@ fn allocate_database_key(
             "invalid database name {name}; use a short name without `/`, and give the environment separately"
         ))
     };
-    let later: DatabaseKey =
+    let qualified_key: DatabaseKey =
         qualified_name(database.environment.as_str(), name).parse().map_err(|_| invalid())?;
-    if name.contains('/') || state.databases.contains_key(&later) {
+    if name.contains('/') || state.databases.contains_key(&qualified_key) {
         return Err(invalid());
     }
 
-    let names = || state.databases.values().map(|it| it.name.as_str());
-    if names().any(|known| known == name) {
-        return Ok(later);
+    let existing_names = || state.databases.values().map(|existing| existing.name.as_str());
+    if existing_names().any(|existing| existing == name) {
+        return Ok(qualified_key);
     }
-    confusable_names::check_not_confusable(name, names())?;
+    confusable_names::check_not_confusable(name, existing_names())?;
     Ok(DatabaseKey::from_unique_name(&database.name))
 }
 

@@ -57,15 +57,17 @@ fn check_trust(state: &ControlState, trust: &Trust) -> Result<(), Refusal> {
             confusable_names::check_not_confusable(name.as_str(), names)?;
 
             // Names and issuers correspond one to one, so a mapping never moves to another issuer.
-            let clash = federation.providers.iter().find(|(other, known)| {
-                (*other == name) != (known.settings.issuer.url == settings.issuer.url)
-            });
-            clash.map_or(Ok(()), |(other, known)| {
-                Err(Refusal::Conflict(format!(
-                    "identity provider {other} already exists with issuer {}; use that name and issuer together, or remove it first",
-                    known.settings.issuer.url
-                )))
-            })
+            for (other, existing) in federation.providers.iter() {
+                let has_same_name = other == name;
+                let has_same_issuer = existing.settings.issuer.url == settings.issuer.url;
+                if has_same_name != has_same_issuer {
+                    return Err(Refusal::Conflict(format!(
+                        "identity provider {other} already exists with issuer {}; use that name and issuer together, or remove it first",
+                        existing.settings.issuer.url
+                    )));
+                }
+            }
+            Ok(())
         }
         Trust::Mapping { provider, mapping } => {
             federation.provider(provider)?;
@@ -74,13 +76,12 @@ fn check_trust(state: &ControlState, trust: &Trust) -> Result<(), Refusal> {
         }
         Trust::ScimToken { provider, hash } => {
             federation.provider(provider)?;
-            match federation
-                .find_provider_by_scim_token(*hash)
-                .filter(|(other, _)| *other != provider)
+            if let Some((other, _)) = federation.find_provider_by_scim_token(*hash)
+                && other != provider
             {
-                Some((other, _)) => Err(Refusal::Conflict(format!("{other} has this SCIM token"))),
-                None => Ok(()),
+                return Err(Refusal::Conflict(format!("{other} has this SCIM token")));
             }
+            Ok(())
         }
         Trust::Workload { name: _, rule } => {
             check_principal_kind(state, &rule.service, PrincipalKind::Service)?;
@@ -90,12 +91,14 @@ fn check_trust(state: &ControlState, trust: &Trust) -> Result<(), Refusal> {
             check_principal_kind(state, user, PrincipalKind::User)?;
             check_text("the subject", subject)?;
             let issuer = &federation.provider(provider)?.settings.issuer.url;
-            match federation.user_for_account(issuer, subject).filter(|owner| *owner != user) {
-                Some(owner) => Err(Refusal::Conflict(format!(
+            if let Some(owner) = federation.user_for_account(issuer, subject)
+                && owner != user
+            {
+                return Err(Refusal::Conflict(format!(
                     "this account at {provider} already belongs to {owner}"
-                ))),
-                None => Ok(()),
+                )));
             }
+            Ok(())
         }
     }
 }
@@ -122,20 +125,27 @@ fn add_trust_events(
         Trust::Provider { .. } | Trust::ScimToken { .. } => {}
         Trust::Mapping { provider, mapping } => {
             // Policies can name the group before its first member logs in.
-            events.extend(principals::add_missing_groups(state, &[mapping.group.clone()].into())?);
-            let provider = state.credentials.federation.provider(provider)?;
-            let grants =
-                provider.directory.members_for_mapping(mapping).into_iter().filter_map(|id| {
-                    let account = state.credentials.federation.accounts.get(id)?;
-                    let granted = account.granted.iter().chain([mapping]).cloned().collect();
-                    (account.issuer == provider.settings.issuer.url).then_some((id, granted))
-                });
+            let groups = [mapping.group.clone()].into();
+            events.extend(principals::add_missing_groups(state, &groups)?);
+
+            let federation = &state.credentials.federation;
+            let provider = federation.provider(provider)?;
+            let mut grants = Vec::new();
+            for id in provider.directory.members_for_mapping(mapping) {
+                let Some(account) = federation.accounts.get(id) else { continue };
+                if account.issuer == provider.settings.issuer.url {
+                    let mut granted = account.granted.clone();
+                    granted.insert(mapping.clone());
+                    grants.push((id, granted));
+                }
+            }
             events.extend(replace_mappings(state, at, grants)?);
         }
         // The new rule may be narrower than the one that it replaces.
         Trust::Workload { name, .. } => {
-            let replaced = state.credentials.federation.workloads.get(name);
-            events.extend(replaced.map(|rule| Event::TokensEnded { id: rule.service.clone() }));
+            if let Some(replaced) = state.credentials.federation.workloads.get(name) {
+                events.push(Event::TokensEnded { id: replaced.service.clone() });
+            }
         }
         // From now on, only the provider vouches for the user.
         Trust::Link { user, .. } => events.push(Event::TokensEnded { id: user.clone() }),
@@ -157,8 +167,11 @@ pub(super) fn remove_trust(
         TrustRemoval::Provider { name } => {
             let issuer = &federation.provider(name)?.settings.issuer.url;
             events.extend(withdraw_mapped_groups(issuer, state, at, |_| true)?);
-            let users = federation.accounts.iter().filter(|(_, known)| known.issuer == *issuer);
-            events.extend(users.map(|(id, _)| Event::TokensEnded { id: id.clone() }));
+            for (id, account) in federation.accounts.iter() {
+                if account.issuer == *issuer {
+                    events.push(Event::TokensEnded { id: id.clone() });
+                }
+            }
         }
         TrustRemoval::Mapping { provider, mapping } => {
             let provider = federation.provider(provider)?;

@@ -53,17 +53,20 @@ pub(super) fn log_in_user(
     let mut granted = mappings_allowed_by_scim(state, &id, provider.provisioned_mappings(&id));
     // A guarded membership that only claims have confirmed ends when they no longer do.
     let unapproved = state.credentials.federation.unapproved.get(&id);
-    granted.retain(|it| {
-        state.are_all_groups_unguarded([&it.group])
-            || unapproved.is_none_or(|all| !all.contains(it))
+    granted.retain(|mapping| {
+        let is_unapproved = unapproved.is_some_and(|mappings| mappings.contains(mapping));
+        state.are_all_groups_unguarded([&mapping.group])
+            || !is_unapproved
             || !state.needs_two_administrators()
     });
+
+    // Provisioned groups make the claim optional.
+    let may_omit_claim = provider.directory.knows_groups_of_user(&id)
+        && claims.is_absent(&provider.settings.groups_claim);
     match provider.matching_group_mappings(claims) {
-        // Provisioned groups make the claim optional.
-        Err(_)
-            if provider.directory.knows_groups_of_user(&id)
-                && claims.is_absent(&provider.settings.groups_claim) => {}
-        claimed => granted.extend(claimed?),
+        Ok(claimed) => granted.extend(claimed),
+        Err(_) if may_omit_claim => {}
+        Err(refusal) => return Err(refusal),
     }
 
     let groups = groups_after_mapping(state, &id, &granted);
@@ -74,22 +77,24 @@ pub(super) fn log_in_user(
         principals::add_principal(state, &new_user(&id, claims, groups))?
     };
 
-    let known = state.credentials.federation.accounts.get(&id);
+    let stored_account = state.credentials.federation.accounts.get(&id);
     let account = ExternalAccount { issuer: issuer.clone(), subject: subject.to_owned(), granted };
-    if known.is_some() {
+    if stored_account.is_some() {
         events.extend(check_name_matches_provider(name, provider, state, &id, claims)?);
     }
-    if known != Some(&account) {
+    if stored_account != Some(&account) {
         events.push(Event::ExternalAccountSet { id: id.clone(), account });
     }
 
-    events.extend(login.map(|login| Event::LoggedIn {
-        id,
-        via: name.to_string(),
-        subject: subject.to_owned(),
-        login: login.to_owned(),
-        authentication: claims.authentication_facts(),
-    }));
+    if let Some(login) = login {
+        events.push(Event::LoggedIn {
+            id,
+            via: name.to_string(),
+            subject: subject.to_owned(),
+            login: login.to_owned(),
+            authentication: claims.authentication_facts(),
+        });
+    }
     Ok(events)
 }
 
@@ -105,9 +110,11 @@ fn check_name_matches_provider(
 ) -> Result<Option<Event>, Refusal> {
     let holders = &state.credentials.holders;
     let is_linked = state.credentials.federation.linked.contains_key(id);
-    let own = provider.user_id(claims).ok();
-    let agrees = own.as_ref().is_some_and(|it| it == id || local_part(it) == id.name());
-    if agrees
+    let claimed_id = provider.user_id(claims).ok();
+    let names_agree = claimed_id
+        .as_ref()
+        .is_some_and(|claimed| claimed == id || local_part(claimed) == id.name());
+    if names_agree
         || holders.login_names.contains_key(id)
         || (state.has_logged_in_with_sso(id) && !is_linked)
     {
@@ -115,21 +122,24 @@ fn check_name_matches_provider(
     }
 
     let administrators =
-        state.principals.keys().filter(|it| state.is_member(it, &[crate::GROUP_ADMINS]));
-    let mut suspects = holders.scim_token_holders().chain(administrators).map(local_part);
-    let mut hides = |own| suspects.any(|it| it == own && it != local_part(id));
-    if !is_linked
-        && state.needs_two_administrators()
-        && (!state.are_all_groups_unguarded(&state.groups_of(id))
-            || own.as_ref().is_none_or(|it| hides(local_part(it))))
-    {
+        state.principals.keys().filter(|other| state.is_member(other, &[crate::GROUP_ADMINS]));
+    let mut suspect_names = holders.scim_token_holders().chain(administrators).map(local_part);
+    let may_hide_suspect = match &claimed_id {
+        Some(claimed) => {
+            let claimed_name = local_part(claimed);
+            claimed_name != local_part(id) && suspect_names.any(|suspect| suspect == claimed_name)
+        }
+        None => true,
+    };
+    let has_guarded_group = !state.are_all_groups_unguarded(&state.groups_of(id));
+    if !is_linked && state.needs_two_administrators() && (has_guarded_group || may_hide_suspect) {
         let subject = provider.subject(claims)?;
         return Err(Refusal::Login(format!(
             "SCIM named your account {id}, but it has another name at {name}; if that user is you, an administrator can run `writ identity-providers link {name} {id} --subject {subject:?}`"
         )));
     }
 
-    Ok(own.map(|name| Event::LoginNameDiffered { id: id.clone(), name }))
+    Ok(claimed_id.map(|name| Event::LoginNameDiffered { id: id.clone(), name }))
 }
 
 /// Returns the ID for an account that has no user yet.

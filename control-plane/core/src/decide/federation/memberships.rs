@@ -60,14 +60,14 @@ pub(super) fn replace_mappings<'a>(
     let mut events = Vec::new();
     let mut demoted = BTreeSet::new();
     for (id, granted) in grants {
-        let account =
-            state.credentials.federation.accounts.get(id).filter(|known| known.granted != granted);
-        let Some(account) = account else { continue };
+        let Some(account) = state.credentials.federation.accounts.get(id) else { continue };
+        if account.granted == granted {
+            continue;
+        }
 
         let groups = groups_after_mapping(state, id, &granted);
-        if state.is_member(id, &[GROUP_ADMINS])
-            && !groups.iter().any(|g| g.as_str() == GROUP_ADMINS)
-        {
+        let keeps_admin_group = groups.iter().any(|group| group.as_str() == GROUP_ADMINS);
+        if state.is_member(id, &[GROUP_ADMINS]) && !keeps_admin_group {
             demoted.insert(id);
         }
 
@@ -78,12 +78,12 @@ pub(super) fn replace_mappings<'a>(
         events.push(Event::ExternalAccountSet { id: id.clone(), account });
     }
 
-    let remains = |id: &PrincipalId| {
+    let is_remaining_admin = |id: &PrincipalId| {
         id.kind() == PrincipalKind::User
             && !demoted.contains(id)
             && state.is_member(id, &[GROUP_ADMINS])
     };
-    if demoted.is_empty() || state.principals.keys().any(remains) {
+    if demoted.is_empty() || state.principals.keys().any(is_remaining_admin) {
         return Ok(events);
     }
     Err(Refusal::Conflict(format!(

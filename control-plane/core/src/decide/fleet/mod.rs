@@ -119,16 +119,14 @@ fn advance_epoch_past(
     }
 
     // Only a report with policies may supersede the reports of other edges.
-    let has_policies = known.is_some_and(|known| known.environment.is_some());
-    let event = if has_policies { held.event } else { None };
-    let event = event.unwrap_or_default();
+    let has_policies = known.is_some_and(|config| config.environment.is_some());
+    let event = if has_policies { held.event.unwrap_or_default() } else { Default::default() };
 
     let mut events = vec![Event::EpochPassed { node_epoch: held.epoch, event }];
-    events
-        .extend(known.into_iter().flat_map(|known| reconcile::revocation_events(state, at, known)));
-    events.extend(
-        known.and_then(|known| reconcile::adopt_newer_policies(state, held.signed_at, known)),
-    );
+    if let Some(config) = known {
+        events.extend(reconcile::revocation_events(state, at, config));
+        events.extend(reconcile::adopt_newer_policies(state, held.signed_at, config));
+    }
     events
 }
 

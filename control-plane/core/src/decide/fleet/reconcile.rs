@@ -6,9 +6,7 @@
 use std::collections::BTreeSet;
 
 use writ_model::config::EdgeConfig;
-use writ_model::{
-    DatabaseKey, DatabaseName, DurationMs, EdgeId, Principal, PrincipalId, Timestamp,
-};
+use writ_model::{DatabaseKey, DatabaseName, DurationMs, Principal, Timestamp};
 
 use crate::GROUP_ADMINS;
 use crate::decide::databases::classifications;
@@ -42,47 +40,55 @@ pub(super) fn revocation_events(
     at: Timestamp,
     known: &EdgeConfig,
 ) -> Vec<Event> {
-    let both = || {
-        let there = |id: &PrincipalId| known.principals.get(id);
-        state.principals.iter().filter_map(move |(id, here)| Some((here, there(id)?)))
-    };
     // If no administrator would remain, spare the current ones, so that someone can repair the
     // state.
-    let spared = both().all(|(here, there)| !is_enabled_admin(here) || !is_enabled_admin(there));
+    let has_remaining_admin = state.principals.iter().any(|(id, current)| {
+        is_enabled_admin(current) && known.principals.get(id).is_some_and(is_enabled_admin)
+    });
 
     let mut events = Vec::new();
-    for (here, there) in both().filter(|(here, _)| !spared || !is_enabled_admin(here)) {
-        let id = &here.id;
-        let disabled = there.disabled.then(|| principals::disable(state, id).unwrap_or_default());
-        let disabled = disabled.unwrap_or_default();
-        let generation = here.token_generation.saturating_add((!disabled.is_empty()).into());
-        events.extend(disabled);
-        let over =
-            (generation..there.token_generation).map(|_| Event::TokensEnded { id: id.clone() });
-        events.extend(over);
+    for (id, current) in state.principals.iter() {
+        let Some(newer) = known.principals.get(id) else { continue };
+        if !has_remaining_admin && is_enabled_admin(current) {
+            continue;
+        }
 
-        let groups: BTreeSet<_> = here.groups.intersection(&there.groups).cloned().collect();
-        if groups != here.groups {
+        let id = &current.id;
+        let mut generation = current.token_generation;
+        if newer.disabled {
+            let disable_events = principals::disable(state, id).unwrap_or_default();
+            if !disable_events.is_empty() {
+                generation = generation.saturating_add(1);
+            }
+            events.extend(disable_events);
+        }
+        for _ in generation..newer.token_generation {
+            events.push(Event::TokensEnded { id: id.clone() });
+        }
+
+        let groups: BTreeSet<_> = current.groups.intersection(&newer.groups).cloned().collect();
+        if groups != current.groups {
             events.push(Event::PrincipalGroupsSet { id: id.clone(), groups });
         }
     }
 
-    let revoked = &state.credentials.tokens.revoked;
-    let ended = known.revoked_tokens.iter().filter(|id| !revoked.contains_key(*id));
     let expires_at = at.plus(REVOCATION_RETENTION);
-    events.extend(ended.map(|id| Event::TokenRevoked { id: id.clone(), expires_at }));
+    for id in known.revoked_tokens.iter() {
+        if !state.credentials.tokens.revoked.contains_key(id) {
+            events.push(Event::TokenRevoked { id: id.clone(), expires_at });
+        }
+    }
 
-    let is_out = |(name, key): &&(EdgeId, [u8; 32])| {
-        state.nodes.get(name).is_some_and(|node| node.is_bound_to_key(&EventHash(*key)))
-    };
-    let out = known.departed_nodes.iter().filter(is_out);
-    events.extend(out.map(|(name, _)| Event::NodeRemoved { name: name.clone() }));
+    for (name, key) in known.departed_nodes.iter() {
+        if state.nodes.get(name).is_some_and(|node| node.is_bound_to_key(&EventHash(*key))) {
+            events.push(Event::NodeRemoved { name: name.clone() });
+        }
+    }
 
     for (name, columns) in &known.classifications {
-        let key = database_key(state, known, name);
-        events.extend(
-            key.iter().flat_map(|key| classifications::adopt_sensitive_tags(state, key, columns)),
-        );
+        if let Some(key) = &database_key(state, known, name) {
+            events.extend(classifications::adopt_sensitive_tags(state, key, columns));
+        }
     }
 
     events

@@ -42,16 +42,19 @@ pub(super) fn issue_workload_join_token(
     check_length("the subject", &subject)?;
 
     let history = state.credentials.workloads.get(&name);
-    if let WorkloadRole::ControlPlane { first } = &role
-        && let Some(id) =
-            history.and_then(|it| it.member).or((first.as_ref() == Some(&name)).then_some(1))
-        && members.contains(&id)
-    {
-        return Err(Refusal::Invalid(format!(
-            "{name} is already node {id}; if it has lost its data, run `writ cluster remove {id}`"
-        )));
+    if let WorkloadRole::ControlPlane { first } = &role {
+        let initial_id = if first.as_ref() == Some(&name) { Some(1) } else { None };
+        let member_id = history.and_then(|history| history.member).or(initial_id);
+        if let Some(id) = member_id
+            && members.contains(&id)
+        {
+            return Err(Refusal::Invalid(format!(
+                "{name} is already node {id}; if it has lost its data, run `writ cluster remove {id}`"
+            )));
+        }
     }
-    if history.and_then(|it| it.last_issued_at).is_some_and(|used| issued_at <= used) {
+    let last_issued_at = history.and_then(|history| history.last_issued_at);
+    if last_issued_at.is_some_and(|last| issued_at <= last) {
         return Err(Refusal::Invalid(format!(
             "this service account token was already used to enroll {name}; recreate the pod, or wait for its next token"
         )));
@@ -68,8 +71,10 @@ pub(super) fn issue_workload_join_token(
         }
         WorkloadRole::Lake => vec![token(NodeKind::Lake, None)],
         WorkloadRole::Edge(environment) => {
-            let created = create_environment_if_missing(state, &environment)?;
-            created.into_iter().chain([token(NodeKind::Edge, Some(environment))]).collect()
+            let mut events = Vec::new();
+            events.extend(create_environment_if_missing(state, &environment)?);
+            events.push(token(NodeKind::Edge, Some(environment)));
+            events
         }
     };
 

@@ -97,38 +97,40 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
         Event::PrincipalAdded { principal } => {
             principal.id.kind() == PrincipalKind::Agent
                 || !state.are_all_groups_unguarded(&principal.groups)
-                || state.environments.values().any(|it| it.logins.certificates.is_some())
+                || state
+                    .environments
+                    .values()
+                    .any(|environment| environment.logins.certificates.is_some())
         }
         Event::PrincipalGroupsSet { id, groups } => {
             !state.are_all_groups_unguarded(groups.symmetric_difference(&state.groups_of(id)))
         }
         // Revoking all of a user's tokens disables and enables the user in one command.
-        Event::PrincipalEnabled { id } => state.principals.get(id).is_none_or(|it| it.disabled),
+        Event::PrincipalEnabled { id } => state.principals.get(id).is_none_or(|old| old.disabled),
         Event::ExternalAccountSet { id, account } => {
             !changes_only_unguarded_groups(state, id, account)
         }
         Event::TokenIssued { token } => !is_delegation_or_own_agent_token(state, token),
         Event::TrustRemoved { removal } => withdraws_guarded_group(state, removal),
-        Event::EnvironmentSet { environment } => !state
-            .environments
-            .get(&environment.name)
-            .is_some_and(|old| is_at_least_as_strict(old, environment)),
+        Event::EnvironmentSet { environment } => {
+            let old = state.environments.get(&environment.name);
+            old.is_none_or(|old| !is_at_least_as_strict(old, environment))
+        }
         // It would lack its manual tags when it is added again.
         Event::DatabaseRemoved { name } => count_protective_tags(state, name) > 0,
         Event::ClassificationOverridden { database, classification } => {
             override_may_widen_access(state, database, classification)
         }
         Event::ClassificationReset { database, column } => {
-            find_column_override(state, database, column)
-                .flatten()
-                .is_some_and(|it| it.as_str() != TRUSTED_TEXT)
+            let manual_tag = find_column_override(state, database, column).flatten();
+            manual_tag.is_some_and(|tag| tag.as_str() != TRUSTED_TEXT)
         }
         Event::DisclosureIndexSet { settings } => {
             !settings.covers(&state.log.monitoring.disclosure_index)
         }
         // Without the lake, nobody sees the audit records.
         Event::NodeRemoved { name } => {
-            state.nodes.get(name).is_none_or(|it| it.kind != NodeKind::Edge)
+            state.nodes.get(name).is_none_or(|node| node.kind != NodeKind::Edge)
         }
 
         Event::ClusterBootstrapped { .. }

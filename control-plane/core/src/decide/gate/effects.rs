@@ -128,23 +128,22 @@ fn flatten_settings(path: &str, value: &Value) -> BTreeMap<String, String> {
 
 /// Returns the effect of `event`, or `None` if it only accompanies another event.
 pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -> Option<Effect> {
-    let channel = |name, new| {
-        Effect::from_object_change(
-            format!("channel {name}"),
-            state.channel(name).ok().map(|it| &it.channel),
-            new,
-        )
+    let channel_effect = |name, new| {
+        let old = state.channel(name).ok().map(|entry| &entry.channel);
+        Effect::from_object_change(format!("channel {name}"), old, new)
     };
 
-    Some(match event {
+    let effect = match event {
         Event::PoliciesApplied { files } => {
             Effect::from_description("change the policy".to_owned(), (&state.policies, files))
         }
         Event::PrincipalAdded { principal } => {
             let id = &principal.id;
             let groups = &principal.groups;
-            let action = format_groups(groups)
-                .map_or_else(|| format!("add {id}"), |it| format!("add {id} to {it}"));
+            let action = match format_groups(groups) {
+                Some(group_names) => format!("add {id} to {group_names}"),
+                None => format!("add {id}"),
+            };
             let new = json!({ "name": principal.display_name, "groups": groups, "on_behalf_of": principal.on_behalf_of, "disabled": principal.disabled.then_some(true) });
             Effect { action, object: id.to_string(), old: Value::Null, new }
         }
@@ -159,23 +158,20 @@ pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -
         }
         Event::DatabaseSet { database, .. } => effect_of_setting_database(state, database),
         Event::DatabaseRemoved { name } => {
-            let effect = Effect::from_object_change(
-                format!("database {name}"),
-                state.databases.get(name),
-                None,
-            );
+            let old = state.databases.get(name);
+            let effect = Effect::from_object_change(format!("database {name}"), old, None);
             let tags = pluralize(count_protective_tags(state, name) as u64, "manual tag");
             Effect { action: format!("remove the database {name} with {tags}"), ..effect }
         }
         Event::EnvironmentSet { environment } => effect_of_setting_environment(state, environment),
         Event::TrustAdded { trust } => effect_of_adding_trust(state, trust),
         Event::TrustRemoved { removal } => effect_of_removing_trust(state, removal),
-        Event::ChannelSet { channel: new } => channel(&new.name, Some(new)),
-        Event::ChannelRemoved { name } => channel(name, None),
-        Event::NodeRemoved { name } => Effect::from_description(
-            format!("remove the node {name}"),
-            state.nodes.get(name).map(|it| it.key),
-        ),
+        Event::ChannelSet { channel: new } => channel_effect(&new.name, Some(new)),
+        Event::ChannelRemoved { name } => channel_effect(name, None),
+        Event::NodeRemoved { name } => {
+            let key = state.nodes.get(name).map(|node| node.key);
+            Effect::from_description(format!("remove the node {name}"), key)
+        }
         Event::EdgeResumed { name } => effect_of_resuming_edge(state, name),
         Event::ApprovalRevoked { id, .. } => Effect::from_description(format!("revoke {id}"), ()),
         Event::TwoAdministratorRuleSet { enabled: false, .. } => {
@@ -192,7 +188,8 @@ pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -
         Event::ExternalAccountSet { .. } => return None,
         _ if !needs_second_admin(state, event) => return None,
         _ => effect_of_other_event(state, at, event),
-    })
+    };
+    Some(effect)
 }
 
 fn effect_of_other_event(state: &ControlState, at: Timestamp, event: &Event) -> Effect {
@@ -231,46 +228,42 @@ fn effect_of_setting_detections(state: &ControlState, new: &DetectionSettings) -
 /// Describes a new secret without its value, which differs when the author collects it.
 fn describe_new_secret(state: &ControlState, at: Timestamp, event: &Event) -> Option<String> {
     // The lifetime is rounded, because it starts again at that time.
-    let valid = |end: Timestamp| {
-        format!("valid for up to {}", pluralize(end.since(at).0.div_ceil(DAY_MS).max(1), "day"))
+    let validity = |end: Timestamp| {
+        let days = end.since(at).0.div_ceil(DAY_MS).max(1);
+        format!("valid for up to {}", pluralize(days, "day"))
     };
 
-    Some(match event {
-        Event::TokenIssued { token } => format!(
-            "issue a token of {} for {}, {}",
-            describe_principal(state, &token.principal),
-            token.audience,
-            valid(token.expires_at)
-        ),
+    let description = match event {
+        Event::TokenIssued { token } => {
+            let owner = describe_principal(state, &token.principal);
+            let audience = &token.audience;
+            format!("issue a token of {owner} for {audience}, {}", validity(token.expires_at))
+        }
         Event::PasswordSet { id, environments, .. } => {
-            let places: Vec<&str> = environments.iter().map(|it| it.as_str()).collect();
-            format!(
-                "set a password for {} in {}",
-                describe_principal(state, id),
-                places.join(" and ")
-            )
+            let owner = describe_principal(state, id);
+            let names: Vec<&str> = environments.iter().map(|name| name.as_str()).collect();
+            format!("set a password for {owner} in {}", names.join(" and "))
         }
         Event::InvitationIssued { principal, expires_at, .. } => {
-            let known = if state.has_ever_logged_in(principal) {
-                ", who already has an account"
-            } else {
-                ""
-            };
-            format!(
-                "get an invitation for {}{known}, {}",
-                describe_principal(state, principal),
-                valid(*expires_at)
-            )
+            let invitee = describe_principal(state, principal);
+            let has_account = state.has_ever_logged_in(principal);
+            let remark = if has_account { ", who already has an account" } else { "" };
+            format!("get an invitation for {invitee}{remark}, {}", validity(*expires_at))
         }
         Event::JoinTokenIssued { kind, environment, replaces, expires_at, hash: _ } => {
-            let node = replaces
-                .as_ref()
-                .map_or(format!("a new {}", kind.as_str()), |it| format!("a replacement for {it}"));
-            let place = environment.as_ref().map(|it| format!(" in {it}")).unwrap_or_default();
-            format!("get a join token for {node}{place}, {}", valid(*expires_at))
+            let node = match replaces {
+                Some(replaced) => format!("a replacement for {replaced}"),
+                None => format!("a new {}", kind.as_str()),
+            };
+            let in_environment = match environment {
+                Some(name) => format!(" in {name}"),
+                None => String::new(),
+            };
+            format!("get a join token for {node}{in_environment}, {}", validity(*expires_at))
         }
         _ => return None,
-    })
+    };
+    Some(description)
 }
 
 fn format_groups<'g>(groups: impl IntoIterator<Item = &'g GroupName>) -> Option<String> {
@@ -338,29 +331,30 @@ fn classification_effect(
     column: &ColumnRef,
     new: Option<&ColumnClassification>,
 ) -> Effect {
-    let mut scanned =
-        state.classifications.get(database).into_iter().flat_map(|it| it.detected.iter());
-    let detected = scanned.find(|it| it.column == *column).map(|it| it.tag.as_ref());
-    let reason = new.map(|it| it.reason.as_str()).filter(|it| !it.is_empty());
-    let value = |manual: Option<Option<&Tag>>, reason: Option<&str>| {
-        let source = if manual.is_some() { "manual" } else { "scan" };
-        json!({ "tag": manual.or(detected).map(|it| it.map_or("harmless", Tag::as_str)), "source": source, "column": column, "reason": reason })
+    let scanned = state.classifications.get(database);
+    let detected =
+        scanned.and_then(|scanned| scanned.detected.iter().find(|entry| entry.column == *column));
+    let detected_tag = detected.map(|entry| tag_name(entry.tag.as_ref()));
+    let value = |tag: Option<&str>, source: &str, reason: Option<&str>| json!({ "tag": tag, "source": source, "column": column, "reason": reason });
+
+    let old = match find_column_override(state, database, column) {
+        Some(manual_tag) => value(Some(tag_name(manual_tag)), "manual", None),
+        None => value(detected_tag, "scan", None),
     };
 
     let object = format!("{} in {database}", quote_if_needed(&column.to_string()));
-    let new = new.map(|it| it.tag.as_ref());
-    let action = match new {
-        None => format!("remove the manual tag of {object}"),
-        Some(None) => format!("unmask {object}"),
-        Some(Some(tag)) => format!("tag {object} as {tag}"),
+    let Some(manual) = new else {
+        let action = format!("remove the manual tag of {object}");
+        return Effect { action, object, old, new: value(detected_tag, "scan", None) };
     };
 
-    Effect {
-        action,
-        object,
-        old: value(find_column_override(state, database, column), None),
-        new: value(new, reason),
-    }
+    let action = match &manual.tag {
+        Some(tag) => format!("tag {object} as {tag}"),
+        None => format!("unmask {object}"),
+    };
+    let reason = if manual.reason.is_empty() { None } else { Some(manual.reason.as_str()) };
+    let new = value(Some(tag_name(manual.tag.as_ref())), "manual", reason);
+    Effect { action, object, old, new }
 }
 
 fn effect_of_setting_database(state: &ControlState, new: &Database) -> Effect {
@@ -403,50 +397,38 @@ fn effect_of_setting_environment(state: &ControlState, new: &Environment) -> Eff
 
 fn effect_of_adding_trust(state: &ControlState, trust: &Trust) -> Effect {
     let federation = &state.credentials.federation;
-    let issuer = |name| federation.providers.get(name).map(|it| &it.settings.issuer.url);
+    let issuer =
+        |name| federation.providers.get(name).map(|provider| &provider.settings.issuer.url);
     match trust {
-        Trust::Provider { name, settings } => Effect::from_object_change(
-            format!("identity provider {name}"),
-            federation.providers.get(name).map(|it| &it.settings),
-            Some(settings),
-        ),
+        Trust::Provider { name, settings } => {
+            let old = federation.providers.get(name).map(|provider| &provider.settings);
+            Effect::from_object_change(format!("identity provider {name}"), old, Some(settings))
+        }
         Trust::Mapping { provider, mapping } => {
             let new =
                 json!({ "issuer": issuer(provider), "provider_group": mapping.provider_group });
-            Effect::from_object_change(
-                format!("mapping from {provider} to {}", mapping.group),
-                None,
-                Some(new),
-            )
+            let object = format!("mapping from {provider} to {}", mapping.group);
+            Effect::from_object_change(object, None, Some(new))
         }
         Trust::Workload { name, rule } => {
-            let effect = Effect::from_object_change(
-                format!("workload rule {name}"),
-                federation.workloads.get(name),
-                Some(rule),
-            );
-            Effect {
-                action: format!(
-                    "{} for {}",
-                    effect.action,
-                    describe_principal(state, &rule.service)
-                ),
-                ..effect
-            }
+            let old = federation.workloads.get(name);
+            let effect =
+                Effect::from_object_change(format!("workload rule {name}"), old, Some(rule));
+            let service = describe_principal(state, &rule.service);
+            Effect { action: format!("{} for {service}", effect.action), ..effect }
         }
-        Trust::Link { provider, subject, user } => Effect {
-            action: format!("link {} to an account at {provider}", describe_principal(state, user)),
-            object: format!("account of {user}"),
-            old: json!(
-                federation
-                    .accounts
-                    .get(user)
-                    .map(|it| json!({ "issuer": it.issuer, "subject": it.subject }))
-            ),
-            new: json!({ "issuer": issuer(provider), "subject": subject }),
-        },
+        Trust::Link { provider, subject, user } => {
+            let old = match federation.accounts.get(user) {
+                Some(account) => json!({ "issuer": account.issuer, "subject": account.subject }),
+                None => Value::Null,
+            };
+            let new = json!({ "issuer": issuer(provider), "subject": subject });
+            let owner = describe_principal(state, user);
+            let action = format!("link {owner} to an account at {provider}");
+            Effect { action, object: format!("account of {user}"), old, new }
+        }
         Trust::ScimToken { provider, hash: _ } => {
-            let old = federation.providers.get(provider).map(|it| it.directory.token);
+            let old = federation.providers.get(provider).map(|entry| entry.directory.token);
             Effect::from_description(
                 format!("get a new SCIM token for {provider}"),
                 (issuer(provider), old),
@@ -479,4 +461,9 @@ fn effect_of_removing_trust(state: &ControlState, removal: &TrustRemoval) -> Eff
             Effect::from_description(format!("revoke the SCIM token of {provider}"), ())
         }
     }
+}
+
+/// Returns the name of a column's tag. A classified column without a tag is harmless.
+fn tag_name(tag: Option<&Tag>) -> &str {
+    tag.map_or("harmless", Tag::as_str)
 }

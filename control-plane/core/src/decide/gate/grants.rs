@@ -36,19 +36,21 @@ pub(crate) fn prepend_grant_use_events(
 ) -> Vec<Event> {
     let used =
         Event::ApprovalUsed { id: id.clone(), binding_digest: needed.digest, key: id.to_string() };
+    let mut all_events = vec![used];
 
-    // Otherwise they would show a wrong diff, and could be used after a rollback.
-    let is_outdated = |it: &&Approval| {
-        it.id != *id
-            && needed.change.policies.is_some()
-            && it.request.config().is_some_and(|it| it.policies.is_some())
-    };
-    let cancelled = state.open_config_change_requests(at).filter(is_outdated).map(|it| {
-        Event::ApprovalCancelled {
-            id: it.id.clone(),
-            reason: format!("{id} changed the policy first"),
+    // Other requests to change the policy are cancelled. Otherwise they would show a wrong diff,
+    // and could be used after a rollback.
+    if needed.change.policies.is_some() {
+        for other in state.open_config_change_requests(at) {
+            let changes_policy =
+                other.request.config().is_some_and(|change| change.policies.is_some());
+            if other.id != *id && changes_policy {
+                let reason = format!("{id} changed the policy first");
+                all_events.push(Event::ApprovalCancelled { id: other.id.clone(), reason });
+            }
         }
-    });
+    }
 
-    [used].into_iter().chain(cancelled).chain(events).collect()
+    all_events.extend(events);
+    all_events
 }

@@ -42,7 +42,8 @@ pub(super) fn enforce_approval(
 
     match actor {
         ActorName::Principal(_) => {
-            grants::consume_grant(state, *at, describe_change(state, submission, &events)?, events)
+            let change = describe_change(state, submission, &events)?;
+            grants::consume_grant(state, *at, change, events)
         }
         ActorName::System | ActorName::Node(_) => {
             let unlisted = events.iter().find(|event| {
@@ -69,7 +70,8 @@ pub(super) fn describe_change(
     let invalid = |error: ChainError| Refusal::Invalid(error.to_string());
     let mut current = state.clone();
     let mut effects = Vec::new();
-    for envelope in chain_events(state, submission, events.to_vec()).map_err(invalid)? {
+    let envelopes = chain_events(state, submission, events.to_vec()).map_err(invalid)?;
+    for envelope in envelopes {
         effects.extend(effects::event_effect(&current, submission.at, &envelope.event));
         current.apply(&envelope).map_err(invalid)?;
     }
@@ -100,11 +102,11 @@ pub(super) fn describe_change(
         }
     }
 
-    let bound = serde_json::json!([submission.actor, step_up, effects]).to_string();
+    let digest_input = serde_json::json!([submission.actor, step_up, effects]).to_string();
     let values = effects::all_changed_values(&effects);
-    let actions = effects.into_iter().map(|it| it.action).collect();
+    let actions = effects.into_iter().map(|effect| effect.action).collect();
     let change = ConfigChange { actions, policies, proposal, ..ConfigChange::default() };
-    let digest = BindingDigest(EventHash::digest(bound.as_bytes()).0);
+    let digest = BindingDigest(EventHash::digest(digest_input.as_bytes()).0);
     let excluded_voters = members_who_may_not_approve(state, &submission.actor, events);
     Ok(UnapprovedChange { change, values, step_up, excluded_voters, digest })
 }

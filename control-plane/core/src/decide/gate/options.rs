@@ -26,9 +26,9 @@ pub(crate) fn set_options(
         step_up: step_up.unwrap_or(old.step_up),
     };
 
-    if let Some(group) =
-        options.open_groups.iter().find(|it| ALWAYS_GUARDED_GROUPS.contains(&it.as_str()))
-    {
+    let guarded_group =
+        options.open_groups.iter().find(|group| ALWAYS_GUARDED_GROUPS.contains(&group.as_str()));
+    if let Some(group) = guarded_group {
         return Err(Refusal::Invalid(format!(
             "{group} cannot be an open group, because it has rights in Writ itself"
         )));
@@ -40,8 +40,8 @@ pub(crate) fn set_options(
         ));
     }
 
-    Ok((options != *old)
-        .then_some(Event::TwoAdministratorOptionsSet { options })
-        .into_iter()
-        .collect())
+    if options == *old {
+        return Ok(Vec::new());
+    }
+    Ok(vec![Event::TwoAdministratorOptionsSet { options }])
 }

@@ -62,28 +62,38 @@ pub(crate) fn auto_enable_event(
         return None;
     }
 
-    let users = events.iter().filter_map(|event| match event {
-        Event::LoggedIn { id, .. } | Event::PrincipalEnabled { id } => Some(id),
-        Event::PrincipalGroupsSet { id, groups } => {
-            groups.iter().any(|it| it.as_str() == GROUP_ADMINS).then_some(id)
+    let mut candidates = Vec::new();
+    for event in events {
+        match event {
+            Event::LoggedIn { id, .. } | Event::PrincipalEnabled { id } => candidates.push(id),
+            Event::PrincipalGroupsSet { id, groups }
+                if groups.iter().any(|group| group.as_str() == GROUP_ADMINS) =>
+            {
+                candidates.push(id);
+            }
+            Event::InvitationUsed { hash, .. } => {
+                let invitation = state.credentials.invitations.get(hash);
+                candidates.extend(invitation.map(|invitation| &invitation.principal));
+            }
+            _ => {}
         }
-        Event::InvitationUsed { hash, .. } => {
-            state.credentials.invitations.get(hash).map(|it| &it.principal)
-        }
-        _ => None,
-    });
-    let mut new = users.filter(|id| !is_logged_in_human_admin(state, id)).peekable();
-    new.peek()?;
+    }
+    candidates.retain(|id| !is_logged_in_human_admin(state, id));
+    if candidates.is_empty() {
+        return None;
+    }
 
     // If this fails, so does the command.
     let mut after = state.clone();
-    chain_events(state, submission, events.to_vec())
-        .ok()?
-        .iter()
-        .try_for_each(|it| after.apply(it))
-        .ok()?;
+    let envelopes = chain_events(state, submission, events.to_vec()).ok()?;
+    for envelope in &envelopes {
+        after.apply(envelope).ok()?;
+    }
 
-    new.any(|id| is_one_of_two_admins(&after, id)).then_some(Event::TwoAdministratorRuleSet {
+    if !candidates.iter().any(|id| is_one_of_two_admins(&after, id)) {
+        return None;
+    }
+    Some(Event::TwoAdministratorRuleSet {
         enabled: true,
         cause: RuleChangeCause::SecondAdministrator,
     })

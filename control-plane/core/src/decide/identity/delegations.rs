@@ -33,25 +33,33 @@ pub(super) fn start(
     let agent = &token.principal;
     writ_model::config::resolve_delegated_actor(state, agent, Some(person))?;
 
-    let amounts = [budget.rows, budget.bytes, budget.statements];
-    let own = state.active_delegations(at).filter(|(_, it)| it.terms.person == *person).count();
-    let problem = if agent.kind() != PrincipalKind::Agent {
-        format!("{agent} is not an agent; name one such as agent:assistant")
-    } else if purpose.trim().is_empty() || purpose.len() > PURPOSE_BYTES_MAX {
-        format!("state the purpose in 1 to {PURPOSE_BYTES_MAX} bytes")
-    } else if purpose.chars().any(char::is_control) {
-        "the purpose must be one line of text".to_owned()
-    } else if *expires_at <= at || *expires_at > at.plus(LIFETIME_MAX) {
-        "a delegation lasts at most 24 hours; choose a shorter time".to_owned()
-    } else if amounts.contains(&0) {
-        "the budgets for rows, bytes and statements must be at least 1".to_owned()
-    } else if own >= DELEGATIONS_PER_PERSON_MAX {
-        format!("{person} has {own} active delegations, the limit; end some with `writ agent stop`")
-    } else {
-        tokens::check_token_limits(state, (actor, at))?;
-        return Ok(vec![Event::TokenIssued { token: token.clone() }]);
-    };
-    Err(Refusal::Invalid(problem))
+    let invalid = |problem: String| Err(Refusal::Invalid(problem));
+    if agent.kind() != PrincipalKind::Agent {
+        return invalid(format!("{agent} is not an agent; name one such as agent:assistant"));
+    }
+    if purpose.trim().is_empty() || purpose.len() > PURPOSE_BYTES_MAX {
+        return invalid(format!("state the purpose in 1 to {PURPOSE_BYTES_MAX} bytes"));
+    }
+    if purpose.chars().any(char::is_control) {
+        return invalid("the purpose must be one line of text".to_owned());
+    }
+    if *expires_at <= at || *expires_at > at.plus(LIFETIME_MAX) {
+        return invalid("a delegation lasts at most 24 hours; choose a shorter time".to_owned());
+    }
+    if [budget.rows, budget.bytes, budget.statements].contains(&0) {
+        return invalid("the budgets for rows, bytes and statements must be at least 1".to_owned());
+    }
+
+    let delegations = state.active_delegations(at);
+    let count = delegations.filter(|(_, active)| active.terms.person == *person).count();
+    if count >= DELEGATIONS_PER_PERSON_MAX {
+        return invalid(format!(
+            "{person} has {count} active delegations, the limit; end some with `writ agent stop`"
+        ));
+    }
+
+    tokens::check_token_limits(state, (actor, at))?;
+    Ok(vec![Event::TokenIssued { token: token.clone() }])
 }
 
 /// Returns the events that end the delegations which were started with a single sign-on login.

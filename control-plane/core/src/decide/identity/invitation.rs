@@ -47,8 +47,9 @@ pub(super) fn invite(
     if expires_at > at.plus(INVITATION_LIFETIME_MAX) {
         return Err(Refusal::Invalid("an invitation is valid for at most 7 days".to_owned()));
     }
-    let out = state.credentials.invitations.values().filter(|known| known.expires_at > at);
-    if out.count() >= INVITATIONS_MAX {
+    let invitations = state.credentials.invitations.values();
+    let outstanding = invitations.filter(|invitation| invitation.expires_at > at).count();
+    if outstanding >= INVITATIONS_MAX {
         return Err(Refusal::Conflict(format!(
             "the limit of {INVITATIONS_MAX} outstanding invitations is reached"
         )));
@@ -65,15 +66,16 @@ pub(super) fn redeem(
     hash: EventHash,
     key: &TokenKey,
 ) -> Result<Vec<Event>, Refusal> {
-    let known = state.credentials.invitations.get(&hash);
-    let known = known.ok_or(Refusal::Invitation("is unknown or was already used"))?;
-    if known.expires_at <= at {
+    let Some(invitation) = state.credentials.invitations.get(&hash) else {
+        return Err(Refusal::Invitation("is unknown or was already used"));
+    };
+    if invitation.expires_at <= at {
         return Err(Refusal::Invitation("has expired"));
     }
-    if !state.is_system_or_current_admin(&known.issued_by) {
+    if !state.is_system_or_current_admin(&invitation.issued_by) {
         return Err(Refusal::Invitation("was issued by someone who is no longer an administrator"));
     }
-    if *actor != ActorName::Principal(known.principal.clone()) {
+    if *actor != ActorName::Principal(invitation.principal.clone()) {
         return Err(Refusal::Invitation("is for another user"));
     }
 
@@ -86,17 +88,16 @@ pub(super) fn redeem(
         ));
     }
 
-    state.resolve_actor_chain(&known.principal)?;
+    state.resolve_actor_chain(&invitation.principal)?;
     // The issuer may have been the only administrator then, and must not keep a way to act as somebody else.
-    let confirmed = known.approved
-        || known.issued_by == ActorName::System
-        || known.issued_by == *actor
+    let confirmed = invitation.approved
+        || invitation.issued_by == ActorName::System
+        || invitation.issued_by == *actor
         || !state.needs_two_administrators();
-    let user = &known.principal;
-    if !confirmed
-        && (state.has_ever_logged_in(user)
-            || !state.are_all_groups_unguarded(&state.groups_of(user)))
-    {
+    let user = &invitation.principal;
+    let needs_confirmation =
+        state.has_ever_logged_in(user) || !state.are_all_groups_unguarded(&state.groups_of(user));
+    if needs_confirmation && !confirmed {
         return Err(Refusal::Invitation(
             "needs a second administrator's approval, because the two-administrator rule is now on",
         ));
@@ -141,18 +142,23 @@ pub(super) fn issue_service_or_agent_token(
                 "only {id} can get a token for {id}; invite them with `writ identities invite {id}`"
             )));
         }
-        PrincipalKind::Service => drop(require_human_admin(state, actor)?),
+        PrincipalKind::Service => {
+            require_human_admin(state, actor)?;
+        }
         PrincipalKind::Agent => {
             // An agent acts in the name of the principal at the end of its chain, however long the
             // chain is.
-            let last = chain.last().map(|last| &last.id);
-            match last.filter(|last| last.kind() == PrincipalKind::User) {
+            let chain_end = chain.last().map(|principal| &principal.id);
+            let responsible_user = chain_end.filter(|end| end.kind() == PrincipalKind::User);
+            match responsible_user {
                 // The chain does not end in a user, so an administrator is responsible.
-                None => drop(require_human_admin(state, actor)?),
-                Some(who) if ActorName::Principal(who.clone()) == *actor => {}
-                Some(who) => {
+                None => {
+                    require_human_admin(state, actor)?;
+                }
+                Some(user) if ActorName::Principal(user.clone()) == *actor => {}
+                Some(user) => {
                     let required = format!(
-                        "the delegation chain of {id}: only {who}, whom it acts for, may issue its tokens"
+                        "the delegation chain of {id}: only {user}, whom it acts for, may issue its tokens"
                     );
                     return Err(Refusal::Forbidden { actor: actor.to_string(), required });
                 }

@@ -18,6 +18,7 @@ use crate::command::identity::IdentityCommand;
 use crate::event::Event;
 use crate::state::ControlState;
 use crate::state::callers::{require_group_member, require_human_admin};
+use crate::types::actor::ActorName;
 use crate::types::refusal::Refusal;
 use crate::{GROUP_ADMINS, GROUP_DBA};
 
@@ -30,43 +31,38 @@ pub(super) fn decide(
     command: &IdentityCommand,
 ) -> Result<Vec<Event>, Refusal> {
     let (actor, at) = by;
-    let administers = || require_group_member(state, actor, &[GROUP_ADMINS]).map(drop);
-    // C6: a service acts for whoever holds its token, so it may not hand out credentials or the right to decide for others.
-    let in_person = || require_human_admin(state, actor).map(drop);
-    let gives_groups = |groups: &BTreeSet<GroupName>| match has_privileged_group(
-        groups.iter().map(GroupName::as_str),
-    ) {
-        true => in_person(),
-        false => administers(),
-    };
+    let require_admin = || require_group_member(state, actor, &[GROUP_ADMINS]);
 
     match command {
         IdentityCommand::AddPrincipal { principal } => {
-            gives_groups(&principal.groups)?;
+            check_may_give_groups(state, actor, &principal.groups)?;
             principals::add_principal(state, principal)
         }
         IdentityCommand::DisablePrincipal { id } => {
-            administers()?;
-            Ok([principals::disable(state, id)?, provisioning::admin_override_events(state, id)]
-                .concat())
+            require_admin()?;
+            let mut events = principals::disable(state, id)?;
+            events.extend(provisioning::admin_override_events(state, id));
+            Ok(events)
         }
         IdentityCommand::EnablePrincipal { id } => {
-            administers()?;
-            Ok([principals::enable(state, id)?, provisioning::admin_override_events(state, id)]
-                .concat())
+            require_admin()?;
+            let mut events = principals::enable(state, id)?;
+            events.extend(provisioning::admin_override_events(state, id));
+            Ok(events)
         }
         IdentityCommand::SetGroups { id, groups } => {
-            gives_groups(groups)?;
+            check_may_give_groups(state, actor, groups)?;
             let mut events = principals::set_groups(state, at, id, groups)?;
             events.extend(provisioning::scim_assignment_event(state, id, groups));
             Ok(events)
         }
         IdentityCommand::SetPassword { id, salt, keys, environments } => {
-            in_person()?;
+            // C6: a service acts for whoever holds its token, so it may not hand out credentials.
+            require_human_admin(state, actor)?;
             password::set(state, id, *salt, keys, environments)
         }
         IdentityCommand::RemovePassword { id, number } => {
-            administers()?;
+            require_admin()?;
             password::remove(state, id, *number)
         }
         IdentityCommand::Invite { hash, principal, expires_at } => {
@@ -95,4 +91,19 @@ pub(super) fn decide(
 /// Returns true if any of `groups` makes decisions for others.
 fn has_privileged_group<'a>(mut groups: impl Iterator<Item = &'a str>) -> bool {
     groups.any(|group| PRIVILEGED_GROUPS.contains(&group))
+}
+
+/// Checks that `actor` may put a principal into `groups`.
+fn check_may_give_groups(
+    state: &ControlState,
+    actor: &ActorName,
+    groups: &BTreeSet<GroupName>,
+) -> Result<(), Refusal> {
+    // C6: a service acts for whoever holds its token, so it may not hand out the right to decide for others.
+    if has_privileged_group(groups.iter().map(GroupName::as_str)) {
+        require_human_admin(state, actor)?;
+    } else {
+        require_group_member(state, actor, &[GROUP_ADMINS])?;
+    }
+    Ok(())
 }

@@ -34,25 +34,31 @@ pub(super) fn set(
     }
 
     let environments = resolve_environments(state, environments)?;
-    let known = state.passwords.get(id);
-    if let Some(known) = known.filter(|known| !known.list.is_empty()) {
-        let count = |place: &&EnvironmentName| {
-            known.list.iter().filter(|p| p.is_for_environment(place)).count()
-        };
-        if let Some(full) = environments.iter().find(|place| count(place) >= PASSWORDS_MAX) {
-            return Err(Refusal::Conflict(format!(
-                "{id} has reached the limit of {PASSWORDS_MAX} passwords in {full}; remove an unused one with \
-                 `writ identities password remove {id} NUMBER`"
-            )));
+    let existing = state.passwords.get(id);
+    if let Some(existing) = existing
+        && !existing.list.is_empty()
+    {
+        for environment in &environments {
+            let count = existing
+                .list
+                .iter()
+                .filter(|password| password.is_for_environment(environment))
+                .count();
+            if count >= PASSWORDS_MAX {
+                return Err(Refusal::Conflict(format!(
+                    "{id} has reached the limit of {PASSWORDS_MAX} passwords in {environment}; remove an unused one with \
+                     `writ identities password remove {id} NUMBER`"
+                )));
+            }
         }
-        if known.salt != salt {
+        if existing.salt != salt {
             return Err(Refusal::Conflict(format!(
                 "another password of {id} was set concurrently; run the command again"
             )));
         }
     }
 
-    let number = known.map_or(0, |known| known.last).saturating_add(1);
+    let number = existing.map_or(0, |existing| existing.last).saturating_add(1);
     let id = id.clone();
     let keys = keys.clone();
     Ok(vec![Event::PasswordSet { id, number, salt, keys, environments }])

@@ -69,8 +69,9 @@ pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec
     }
 
     let new = &Principal { token_generation: 0, temporary: Vec::new(), ..new.clone() };
-    if let Some(known) = state.principals.get(&new.id) {
-        if (Principal { token_generation: 0, temporary: Vec::new(), ..known.clone() }) == *new {
+    if let Some(existing) = state.principals.get(&new.id) {
+        let existing = Principal { token_generation: 0, temporary: Vec::new(), ..existing.clone() };
+        if existing == *new {
             return Ok(Vec::new());
         }
         return Err(Refusal::Conflict(format!(
@@ -79,27 +80,24 @@ pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec
         )));
     }
 
-    confusable_names::check_not_confusable(
-        new.id.name(),
-        state.principals.keys().map(PrincipalId::name),
-    )?;
+    let existing_names = state.principals.keys().map(PrincipalId::name);
+    confusable_names::check_not_confusable(new.id.name(), existing_names)?;
     if state.principals.size() >= PRINCIPALS_MAX {
         return Err(Refusal::Conflict(format!(
             "the limit of {PRINCIPALS_MAX} principals is reached"
         )));
     }
 
-    match (&new.on_behalf_of, new.id.kind()) {
-        (Some(_), PrincipalKind::User | PrincipalKind::Service) => {
+    if let Some(sponsor) = &new.on_behalf_of {
+        if new.id.kind() != PrincipalKind::Agent {
             return Err(Refusal::Invalid(format!(
                 "only an agent can act on behalf of another principal, and {} is not an agent",
                 new.id
             )));
         }
-        (Some(behind), PrincipalKind::Agent) if !state.principals.contains_key(behind) => {
-            return Err(unknown_principal(behind));
+        if !state.principals.contains_key(sponsor) {
+            return Err(unknown_principal(sponsor));
         }
-        _ => {}
     }
     if new.id.to_string() == writ_model::detection::DETECTION_PRINCIPAL {
         return Err(Refusal::Conflict(format!("the name {} is reserved; choose another", new.id)));

@@ -20,7 +20,7 @@ pub(super) fn decide_access_review(
     accounts: &[ReviewedAccount],
 ) -> Result<Vec<Event>, Refusal> {
     let reviewer = require_human_admin(state, actor)?;
-    let signs = state.resolve_actor_chain(reviewer)?;
+    let reviewer_chain = state.resolve_actor_chain(reviewer)?;
     if accounts.is_empty() || accounts.len() > ACCOUNTS_PER_REVIEW_MAX {
         let count = accounts.len();
         return Err(Refusal::Invalid(format!(
@@ -32,12 +32,12 @@ pub(super) fn decide_access_review(
     for account in accounts {
         let ReviewedAccount { id, groups, on_behalf_of, keep: _, note } = account;
         check_length("a note", note)?;
-        let known = principals::find_principal(state, id)?;
+        let principal = principals::find_principal(state, id)?;
 
         // Reviewers may not review themselves, anyone they act for, or anyone who acts for them.
-        let is_own = known.on_behalf_of.as_ref() == Some(reviewer)
+        let acts_for_reviewer = principal.on_behalf_of.as_ref() == Some(reviewer)
             || state.resolve_actor_chain(id).is_ok_and(|account| account.is_or_acts_for(reviewer));
-        if signs.is_or_acts_for(id) || is_own {
+        if reviewer_chain.is_or_acts_for(id) || acts_for_reviewer {
             return Err(Refusal::Forbidden {
                 actor: reviewer.to_string(),
                 required: format!("{GROUP_ADMINS}, and a reviewer who is independent of {id}"),
@@ -47,8 +47,8 @@ pub(super) fn decide_access_review(
         if !seen.insert(id) {
             return Err(Refusal::Invalid(format!("{id} is in the review twice")));
         }
-        let as_shown = known.groups == *groups && known.on_behalf_of == *on_behalf_of;
-        if known.disabled || !as_shown {
+        let is_as_shown = principal.groups == *groups && principal.on_behalf_of == *on_behalf_of;
+        if principal.disabled || !is_as_shown {
             return Err(Refusal::Conflict(format!(
                 "{id} has changed since it was shown; review it again with `writ identities review`"
             )));
@@ -60,9 +60,15 @@ pub(super) fn decide_access_review(
     let mut cancelled = BTreeSet::new();
     for account in accounts.iter().filter(|account| !account.keep) {
         let disabled = principals::disable(state, &account.id)?;
-        let is_new =
-            |event: &Event| event.approval_id().is_none_or(|id| cancelled.insert(id.clone()));
-        events.extend(disabled.into_iter().filter(is_new));
+        for event in disabled {
+            let is_new = match event.approval_id() {
+                Some(id) => cancelled.insert(id.clone()),
+                None => true,
+            };
+            if is_new {
+                events.push(event);
+            }
+        }
     }
 
     Ok(events)

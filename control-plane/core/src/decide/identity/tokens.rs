@@ -67,22 +67,27 @@ pub(super) fn check_token_limits(
     state: &ControlState,
     (by, at): CommandContext<'_>,
 ) -> Result<(), Refusal> {
-    let given = &state.credentials.tokens.outstanding;
+    let outstanding = &state.credentials.tokens.outstanding;
     // Fast path: too few tokens to reach either limit.
-    if given.size() < TOKENS_PER_ISSUER_MAX {
+    if outstanding.size() < TOKENS_PER_ISSUER_MAX {
         return Ok(());
     }
 
-    let out = given.values().filter(|known| known.token.expires_at > at);
-    let (all, own) = out.fold((0, 0), |(all, own), known| {
-        (all + 1_usize, own + usize::from(known.issued_by == *by))
-    });
-    if own >= TOKENS_PER_ISSUER_MAX {
+    let unexpired = outstanding.values().filter(|entry| entry.token.expires_at > at);
+    let mut total_count: usize = 0;
+    let mut issuer_count: usize = 0;
+    for entry in unexpired {
+        total_count += 1;
+        if entry.issued_by == *by {
+            issuer_count += 1;
+        }
+    }
+    if issuer_count >= TOKENS_PER_ISSUER_MAX {
         return Err(Refusal::Invalid(format!(
             "{by} has reached the limit of {TOKENS_PER_ISSUER_MAX} outstanding tokens; revoke some (`writ token list`, `writ token revoke`), or issue shorter-lived ones"
         )));
     }
-    if all >= OUTSTANDING_TOKENS_MAX {
+    if total_count >= OUTSTANDING_TOKENS_MAX {
         return Err(Refusal::Invalid(format!(
             "the limit of {OUTSTANDING_TOKENS_MAX} outstanding tokens is reached; an administrator can revoke some (`writ token list`)"
         )));

@@ -24,29 +24,40 @@ pub(super) fn decide_findings(
     source: &AlertSource,
     findings: &[Finding],
 ) -> Vec<Event> {
-    let open =
-        state.alerts.values().filter(|it| it.closed.is_none() && it.source.rule == source.rule);
-    let mut numbers: BTreeMap<Vec<String>, u64> =
-        open.map(|it| (it.finding.key.clone(), it.number)).collect();
+    let open_alerts = state
+        .alerts
+        .values()
+        .filter(|alert| alert.closed.is_none() && alert.source.rule == source.rule);
+    let mut numbers_by_key: BTreeMap<Vec<String>, u64> =
+        open_alerts.map(|alert| (alert.finding.key.clone(), alert.number)).collect();
 
-    let mut last = state.last_alert;
+    let mut last_number = state.last_alert;
     let mut merged = BTreeMap::<u64, Finding>::new();
     for mut finding in findings.iter().cloned() {
-        if numbers.len() >= OPEN_PER_RULE_MAX && !numbers.contains_key(&finding.key) {
+        if numbers_by_key.len() >= OPEN_PER_RULE_MAX && !numbers_by_key.contains_key(&finding.key) {
             finding.key = vec![OVERFLOW_KEY.to_owned()];
         }
-        let number = *numbers.entry(finding.key.clone()).or_insert_with(|| {
-            last = last.saturating_add(1);
-            last
-        });
-        merged.entry(number).and_modify(|it| it.merge(&finding)).or_insert(finding);
+        let number = match numbers_by_key.get(&finding.key).copied() {
+            Some(number) => number,
+            None => {
+                last_number = last_number.saturating_add(1);
+                numbers_by_key.insert(finding.key.clone(), last_number);
+                last_number
+            }
+        };
+        merged.entry(number).and_modify(|earlier| earlier.merge(&finding)).or_insert(finding);
     }
 
-    let event = |(number, finding)| match number > state.last_alert {
-        true => Event::AlertRaised { number, source: source.clone(), finding: Box::new(finding) },
-        false => Event::AlertRepeated { number, finding: Box::new(finding) },
-    };
-    merged.into_iter().map(event).collect()
+    let mut events = Vec::new();
+    for (number, finding) in merged {
+        let finding = Box::new(finding);
+        if number > state.last_alert {
+            events.push(Event::AlertRaised { number, source: source.clone(), finding });
+        } else {
+            events.push(Event::AlertRepeated { number, finding });
+        }
+    }
+    events
 }
 
 pub(super) fn decide_close(

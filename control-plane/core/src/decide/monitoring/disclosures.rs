@@ -32,7 +32,9 @@ pub(super) fn decide_settings(
     }
 
     // A misspelled name would silently index nothing.
-    settings.tags.difference(&old.tags).try_for_each(|tag| check_tag_typo(state, tag))?;
+    for tag in settings.tags.difference(&old.tags) {
+        check_tag_typo(state, tag)?;
+    }
     for id in settings.services.difference(&old.services) {
         if id.kind() != PrincipalKind::Service {
             return Err(Refusal::Invalid(format!(
@@ -46,8 +48,10 @@ pub(super) fn decide_settings(
         }
     }
 
-    let changed = (settings != old).then(|| settings.clone());
-    Ok(changed.map(|settings| Event::DisclosureIndexSet { settings }).into_iter().collect())
+    if settings == old {
+        return Ok(Vec::new());
+    }
+    Ok(vec![Event::DisclosureIndexSet { settings: settings.clone() }])
 }
 
 pub(super) fn decide_search(
@@ -79,7 +83,8 @@ pub(super) fn decide_search(
         DisclosureSearch::Exposure { .. } => {}
     }
 
-    if current_hour(&state.log.monitoring, auditor, at).1 >= SEARCHES_PER_HOUR_MAX {
+    let searches_this_hour = current_hour(&state.log.monitoring, auditor, at).1;
+    if searches_this_hour >= SEARCHES_PER_HOUR_MAX {
         return Err(Refusal::Conflict(format!(
             "you have reached the limit of {SEARCHES_PER_HOUR_MAX} searches in an hour; try again later"
         )));

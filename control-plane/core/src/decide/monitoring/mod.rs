@@ -35,18 +35,19 @@ pub(super) fn decide(
         MonitoringCommand::ReportFindings { source, findings, progress } => {
             require_system_caller(actor)?;
 
-            let known = state.log.monitoring.progress.get(&source.rule);
             // A run whose report had an unknown outcome is repeated.
-            if known
-                .zip(progress.as_ref())
-                .is_some_and(|(old, new)| old.next_record >= new.next_record)
+            if let Some(old) = state.log.monitoring.progress.get(&source.rule)
+                && let Some(new) = progress
+                && old.next_record >= new.next_record
             {
                 return Ok(Vec::new());
             }
 
             let mut events = alerts::decide_findings(&state.log.monitoring, source, findings);
-            let rules = progress.clone().map(|it| [(source.rule.clone(), it)].into());
-            events.extend(rules.map(|rules| Event::DetectionsRan { rules }));
+            if let Some(progress) = progress.clone() {
+                let rules = [(source.rule.clone(), progress)].into();
+                events.push(Event::DetectionsRan { rules });
+            }
             Ok(events)
         }
         MonitoringCommand::ReportProgress { rules } => {

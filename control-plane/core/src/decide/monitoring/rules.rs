@@ -37,5 +37,8 @@ pub(super) fn decide_settings(
         }
     }
 
-    Ok((settings != *old).then_some(Event::DetectionRulesSet { settings }).into_iter().collect())
+    if settings == *old {
+        return Ok(Vec::new());
+    }
+    Ok(vec![Event::DetectionRulesSet { settings }])
 }

@@ -29,31 +29,43 @@ pub(super) fn decide(
     }
 
     let NotificationState { silent_edges, gaps, .. } = &state.log.notifications;
-    let event = match command.clone() {
+    let mut events = Vec::new();
+    match command.clone() {
         Command::AddChannel { channel, replace } => {
             check_channel(state, &channel, replace)?;
-            let is_same = state.channel(&channel.name).is_ok_and(|it| it.channel == channel);
-            (!is_same).then_some(Event::ChannelSet { channel })
+            let is_same = state.channel(&channel.name).is_ok_and(|old| old.channel == channel);
+            if !is_same {
+                events.push(Event::ChannelSet { channel });
+            }
         }
         Command::RemoveChannel { name } => {
             state.channel(&name)?;
-            Some(Event::ChannelRemoved { name })
+            events.push(Event::ChannelRemoved { name });
         }
-        Command::AdvanceChannel { name, delivered } => (state.channel(&name)?.delivered
-            < delivered)
-            .then_some(Event::ChannelAdvanced { name, delivered }),
+        Command::AdvanceChannel { name, delivered } => {
+            let channel = state.channel(&name)?;
+            if channel.delivered < delivered {
+                events.push(Event::ChannelAdvanced { name, delivered });
+            }
+        }
         Command::ReportSilence { edge } => {
-            (!silent_edges.contains(&edge)).then_some(Event::EdgeFellSilent { name: edge })
+            if !silent_edges.contains(&edge) {
+                events.push(Event::EdgeFellSilent { name: edge });
+            }
         }
         Command::ReportRecovery { edge } => {
-            silent_edges.contains(&edge).then_some(Event::EdgeRecovered { name: edge })
+            if silent_edges.contains(&edge) {
+                events.push(Event::EdgeRecovered { name: edge });
+            }
         }
         Command::ReportGap { edge, at } => {
-            (gaps.get(&edge) != Some(&at)).then_some(Event::AuditGapReported { name: edge, at })
+            if gaps.get(&edge) != Some(&at) {
+                events.push(Event::AuditGapReported { name: edge, at });
+            }
         }
-    };
+    }
 
-    Ok(event.into_iter().collect())
+    Ok(events)
 }
 
 fn check_channel(state: &ControlState, channel: &Channel, replace: bool) -> Result<(), Refusal> {
@@ -73,23 +85,26 @@ fn check_channel(state: &ControlState, channel: &Channel, replace: bool) -> Resu
     }
 
     // A misspelt name would silently match nothing.
-    if let Some(name) = filter.environments.iter().find(|it| !state.environments.contains_key(it)) {
-        let name = name.to_string();
-        return Err(Refusal::NotFound {
-            kind: "environment",
-            name,
-            list: "writ environments list",
-        });
+    for environment in filter.environments.iter() {
+        if !state.environments.contains_key(environment) {
+            let name = environment.to_string();
+            let list = "writ environments list";
+            return Err(Refusal::NotFound { kind: "environment", name, list });
+        }
     }
-    if let Some(name) = filter.groups.iter().find(|it| !state.groups.contains(it)) {
-        let name = name.to_string();
-        return Err(Refusal::NotFound { kind: "group", name, list: "writ identities list" });
+    for group in filter.groups.iter() {
+        if !state.groups.contains(group) {
+            let name = group.to_string();
+            return Err(Refusal::NotFound { kind: "group", name, list: "writ identities list" });
+        }
     }
 
-    match filter.events.iter().find(|kind| !kind.has_approvers()) {
-        Some(kind) if !filter.groups.is_empty() => Err(Refusal::Invalid(format!(
+    if !filter.groups.is_empty()
+        && let Some(kind) = filter.events.iter().find(|kind| !kind.has_approvers())
+    {
+        return Err(Refusal::Invalid(format!(
             "{kind} has no approver group; remove --group, or use another channel for it"
-        ))),
-        _ => Ok(()),
+        )));
     }
+    Ok(())
 }

@@ -15,7 +15,7 @@ pub(crate) fn decide(
     (actor, _): CommandContext<'_>,
     command: &SlackCommand,
 ) -> Result<Vec<Event>, Refusal> {
-    let user = || match actor {
+    let require_person = || match actor {
         ActorName::Principal(id) if state.is_individual_human(id) => {
             state.resolve_actor_chain(id)?;
             Ok(id.clone())
@@ -25,42 +25,42 @@ pub(crate) fn decide(
         )),
     };
 
-    let event = match command.clone() {
+    match command.clone() {
         SlackCommand::LinkSlackAccount { account, generation, single_sign_on } => {
-            let id = user()?;
-            [&account.workspace, &account.user]
-                .into_iter()
-                .try_for_each(|it| check_length("an id", it))?;
+            let id = require_person()?;
+            check_length("an id", &account.workspace)?;
+            check_length("an id", &account.user)?;
             if generation != token_generation(state, &id) {
                 return Err(Refusal::Conflict(
                     "the login that got this code has ended; get a new code".to_owned(),
                 ));
             }
-            if let Some((other, _)) =
-                state.find_slack_link(&account).filter(|(other, _)| **other != id)
+            if let Some((other, _)) = state.find_slack_link(&account)
+                && *other != id
             {
                 return Err(Refusal::Conflict(format!(
                     "your Slack account is linked to {other}; run `/writ unlink` first"
                 )));
             }
 
-            Some(Event::SlackAccountLinked { id, account, single_sign_on })
+            Ok(vec![Event::SlackAccountLinked { id, account, single_sign_on }])
         }
         SlackCommand::UnlinkSlackAccount => {
-            let id = user()?;
-            state.slack_link(&id).is_some().then_some(Event::SlackAccountUnlinked { id })
+            let id = require_person()?;
+            if state.slack_link(&id).is_none() {
+                return Ok(Vec::new());
+            }
+            Ok(vec![Event::SlackAccountUnlinked { id }])
         }
         SlackCommand::RecordSlackMessage { approval, message } => {
             require_system_caller(actor)?;
-            [&message.workspace, &message.conversation, &message.ts]
-                .into_iter()
-                .try_for_each(|it| check_length("an id", it))?;
-            state
-                .approvals
-                .contains_key(&approval)
-                .then_some(Event::SlackMessagePosted { approval, message })
+            check_length("an id", &message.workspace)?;
+            check_length("an id", &message.conversation)?;
+            check_length("an id", &message.ts)?;
+            if !state.approvals.contains_key(&approval) {
+                return Ok(Vec::new());
+            }
+            Ok(vec![Event::SlackMessagePosted { approval, message }])
         }
-    };
-
-    Ok(event.into_iter().collect())
+    }
 }

@@ -48,9 +48,8 @@ pub(super) fn apply_requested(state: &mut ControlState, envelope: &EventEnvelope
         slack_messages: Vec::new(),
     };
     if request.has_statement() {
-        approval
-            .waiters
-            .push(Waiter::new(WaitingSession::from_request(edge, request), envelope.at));
+        let session = WaitingSession::from_request(edge, request);
+        approval.waiters.push(Waiter::new(session, envelope.at));
     }
 
     state.approvals.insert_mut(id.clone(), approval);
@@ -151,8 +150,10 @@ pub(super) fn apply_grant_used(state: &mut ControlState, envelope: &EventEnvelop
                 .end_all(ApprovalStatus::Cancelled, "another session has used the approval");
         }
     }
-    approval.applied = approval.request.config().map(|_| (envelope.seq, envelope.epoch));
-    if approval.request.config().is_some() || approval.request.deployment().is_some() {
+
+    let is_config_change = approval.request.config().is_some();
+    approval.applied = if is_config_change { Some((envelope.seq, envelope.epoch)) } else { None };
+    if is_config_change || approval.request.deployment().is_some() {
         approval.status = ApprovalStatus::Used;
     }
     mark_used_if_done(approval);
@@ -230,17 +231,20 @@ fn evict_oldest_over_limit(
     at: Timestamp,
     is_among: impl Fn(ApprovalStatus) -> bool,
 ) {
-    let mut ended: Vec<(Timestamp, ApprovalId, usize)> = state
-        .approvals
-        .values()
-        .filter(|a| {
-            is_among(a.status)
-                && !may_have_running_statement(state, a, at)
-                && !a.is_deploying()
-                && state.membership_granted_by(a, at).is_none()
-        })
-        .map(|a| (a.requested_at, a.id.clone(), a.waiters.joined_count()))
-        .collect();
+    let mut ended: Vec<(Timestamp, ApprovalId, usize)> = Vec::new();
+    for approval in state.approvals.values() {
+        let may_evict = is_among(approval.status)
+            && !may_have_running_statement(state, approval, at)
+            && !approval.is_deploying()
+            && state.membership_granted_by(approval, at).is_none();
+        if may_evict {
+            ended.push((
+                approval.requested_at,
+                approval.id.clone(),
+                approval.waiters.joined_count(),
+            ));
+        }
+    }
 
     let mut seats: usize = ended.iter().map(|(_, _, seats)| *seats).sum();
     let mut count = ended.len();
@@ -248,14 +252,15 @@ fn evict_oldest_over_limit(
         return;
     }
 
+    // The tuples start with the time of the request, so the oldest come first.
     ended.sort();
-    for (_, id, of_it) in ended {
+    for (_, id, evicted_seats) in ended {
         if count <= ENDED_APPROVALS_KEPT_MAX && seats <= ENDED_WAITERS_KEPT_MAX {
             return;
         }
         state.approvals.remove_mut(&id);
         count = count.saturating_sub(1);
-        seats = seats.saturating_sub(of_it);
+        seats = seats.saturating_sub(evicted_seats);
     }
 }
 

@@ -33,8 +33,12 @@ impl ScimDirectory {
             Event::ScimGroupSet { id, resource, added, removed, .. } => {
                 let mut members =
                     self.groups.get(id).map(|old| old.members.clone()).unwrap_or_default();
-                added.iter().for_each(|member| members.insert_mut(member.clone(), ()));
-                removed.iter().for_each(|member| _ = members.remove_mut(member));
+                for member in added {
+                    members.insert_mut(member.clone(), ());
+                }
+                for member in removed {
+                    members.remove_mut(member);
+                }
                 self.groups
                     .insert_mut(id.clone(), ScimGroup { resource: resource.clone(), members });
             }
@@ -45,8 +49,11 @@ impl ScimDirectory {
                 }
                 self.remove_user(id);
                 let joined = self.groups.iter().filter(|(_, group)| group.members.contains_key(id));
-                for group in joined.map(|(group, _)| group.clone()).collect::<Vec<_>>() {
-                    self.groups.get_mut(&group).map(|group| group.members.remove_mut(id));
+                let group_ids: Vec<_> = joined.map(|(group_id, _)| group_id.clone()).collect();
+                for group_id in group_ids {
+                    if let Some(group) = self.groups.get_mut(&group_id) {
+                        group.members.remove_mut(id);
+                    }
                 }
             }
             _ => {}

@@ -21,20 +21,23 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::PasswordSet { id, number, .. } => holders.add(id, by, Password(*number), None),
         Event::PasswordRemoved { id, number } => holders.set_end_time(id, &Password(*number), at),
         Event::InvitationUsed { hash, expires_at, confirmed: false, .. } => {
-            if let Some(it) = invitations.get(hash) {
-                holders.add(&it.principal, &it.issued_by, LoginKey(*hash), Some(*expires_at));
+            if let Some(invitation) = invitations.get(hash) {
+                let key = LoginKey(*hash);
+                holders.add(&invitation.principal, &invitation.issued_by, key, Some(*expires_at));
             }
         }
         // This ends the user's keys, sessions and requests.
-        Event::PrincipalDisabled { id } => holders.remove_where(id, |it| matches!(it, LoginKey(_))),
+        Event::PrincipalDisabled { id } => {
+            holders.remove_where(id, |credential| matches!(credential, LoginKey(_)))
+        }
         Event::LoginNameDiffered { id, name } => {
             holders.login_names.insert_mut(id.clone(), name.clone())
         }
         Event::TrustAdded { trust } => {
             match &**trust {
                 Trust::Workload { name, rule } => {
-                    if let Some(old) =
-                        federation.workloads.get(name).filter(|it| it.service != rule.service)
+                    if let Some(old) = federation.workloads.get(name)
+                        && old.service != rule.service
                     {
                         holders.set_end_time(&old.service, &WorkloadRule(name.clone()), at);
                     }

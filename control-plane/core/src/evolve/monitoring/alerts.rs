@@ -18,16 +18,21 @@ pub(super) fn evolve(state: &mut MonitoringState, envelope: &EventEnvelope) {
             state.last_alert = number;
         }
         Event::AlertRepeated { number, finding } => {
-            state.alerts.get_mut(&number).into_iter().for_each(|it| it.finding.merge(&finding));
+            if let Some(alert) = state.alerts.get_mut(&number) {
+                alert.finding.merge(&finding);
+            }
         }
         Event::AlertClosed { number, reason } => {
             if let Some(alert) = state.alerts.get_mut(&number) {
                 alert.closed = Some(AlertClosure { by, at, reason });
             }
 
-            let closed =
-                state.alerts.values().filter_map(|it| Some((it.closed.as_ref()?.at, it.number)));
-            let closed: Vec<_> = closed.collect();
+            let mut closed = Vec::new();
+            for alert in state.alerts.values() {
+                if let Some(closure) = &alert.closed {
+                    closed.push((closure.at, alert.number));
+                }
+            }
             if closed.len() > CLOSED_KEPT_MAX
                 && let Some((_, oldest)) = closed.iter().min()
             {

@@ -20,21 +20,25 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
 
     match &envelope.event {
         Event::SlackAccountLinked { id, account, single_sign_on } => {
-            let expires_at =
-                at.plus(if *single_sign_on { SINGLE_SIGN_ON_LIFETIME } else { LOGIN_KEY_LIFETIME });
-            links.insert_mut(
-                id.clone(),
-                SlackLink { account: account.clone(), expires_at, single_sign_on: *single_sign_on },
-            );
+            let single_sign_on = *single_sign_on;
+            let lifetime =
+                if single_sign_on { SINGLE_SIGN_ON_LIFETIME } else { LOGIN_KEY_LIFETIME };
+            let expires_at = at.plus(lifetime);
+            let link = SlackLink { account: account.clone(), expires_at, single_sign_on };
+            links.insert_mut(id.clone(), link);
         }
         Event::LoggedIn { id, .. } => {
-            if let Some(link) = links.get_mut(id).filter(|it| it.single_sign_on) {
+            if let Some(link) = links.get_mut(id)
+                && link.single_sign_on
+            {
                 link.expires_at = at.plus(SINGLE_SIGN_ON_LIFETIME);
             }
         }
         Event::SlackAccountUnlinked { id }
         | Event::PrincipalDisabled { id }
-        | Event::TokensEnded { id } => _ = links.remove_mut(id),
+        | Event::TokensEnded { id } => {
+            links.remove_mut(id);
+        }
         // This replaces every other way to act as the user.
         Event::TrustAdded { trust } => {
             if let Trust::Link { user, .. } = &**trust {

@@ -83,21 +83,23 @@ pub(crate) fn require_eligible_voter<'a>(
     at: Timestamp,
     approval: &Approval,
 ) -> Result<&'a PrincipalId, Refusal> {
-    let no = |why| Err(Refusal::NotAnApprover(actor.to_string(), why));
-    let ActorName::Principal(id) = actor else { return no("only users may vote") };
+    let refuse = |why| Err(Refusal::NotAnApprover(actor.to_string(), why));
+    let ActorName::Principal(id) = actor else { return refuse("only users may vote") };
     check_approver_eligible(state, id, at, approval)?;
 
     if approval.is_unconfirmed() {
-        return no("the person that the requester acts for has not confirmed it yet");
+        return refuse("the person that the requester acts for has not confirmed it yet");
     }
-    if approval.votes.iter().any(|v| {
-        state.may_be_one_person(&v.approver, id, at) && state.is_voter_token_generation_current(v)
-    }) {
-        return no("they have already voted; another approver is required");
+    let has_voted = approval.votes.iter().any(|vote| {
+        state.may_be_one_person(&vote.approver, id, at)
+            && state.is_voter_token_generation_current(vote)
+    });
+    if has_voted {
+        return refuse("they have already voted; another approver is required");
     }
 
-    if let Some((_, step)) =
-        state.first_incomplete_step(&approval.request, &state.valid_approvers(approval, at))
+    let approvers = state.valid_approvers(approval, at);
+    if let Some((_, step)) = state.first_incomplete_step(&approval.request, &approvers)
         && !state.is_member(id, &approver_group_names(&step))
     {
         return Err(Refusal::Conflict(format!(
@@ -122,17 +124,19 @@ fn check_approver_eligible(
 ) -> Result<(), Refusal> {
     let request = &approval.request;
     let groups = request.approver_groups();
-    let no = |why| Err(Refusal::NotAnApprover(id.to_string(), why));
+    let refuse = |why| Err(Refusal::NotAnApprover(id.to_string(), why));
 
     let approver = state.resolve_actor_chain(id)?;
     match id.kind() {
         PrincipalKind::User if !state.is_individual_human(id) => {
-            return no("the bootstrap account stands for no person; log in under your own name");
+            return refuse(
+                "the bootstrap account stands for no person; log in under your own name",
+            );
         }
         PrincipalKind::User => {}
-        PrincipalKind::Agent => return no("agents cannot approve"),
+        PrincipalKind::Agent => return refuse("agents cannot approve"),
         // The person who had the service's token issued could use it to vote twice.
-        PrincipalKind::Service => return no("services cannot approve"),
+        PrincipalKind::Service => return refuse("services cannot approve"),
     }
 
     // Two approvers are two people, whoever is behind a service or agent that changes the configuration.
@@ -141,7 +145,7 @@ fn check_approver_eligible(
     }
 
     if groups.is_empty() {
-        return no("it needs a confirmation and no approval");
+        return refuse("it needs a confirmation and no approval");
     }
     if !state.is_member(id, &groups) {
         return Err(Refusal::Forbidden { actor: id.to_string(), required: groups.join(" or ") });
@@ -159,41 +163,47 @@ fn check_not_requester(
 ) -> Result<(), Refusal> {
     let id = &approver.principal.id;
     let request = &approval.request;
-    let no = |why| Err(Refusal::NotAnApprover(id.to_string(), why));
+    let refuse = |why| Err(Refusal::NotAnApprover(id.to_string(), why));
 
     if approver.is_or_acts_for(&request.principal) {
-        return no(match (request.access(), request.config()) {
-            (Some(_), _) => "they cannot approve their own access",
-            (_, Some(_)) => "they cannot approve their own change",
-            _ if request.deployment().is_some() => "they cannot approve their own deployment",
-            _ => "they cannot approve their own statement",
-        });
+        let why = if request.access().is_some() {
+            "they cannot approve their own access"
+        } else if request.config().is_some() {
+            "they cannot approve their own change"
+        } else if request.deployment().is_some() {
+            "they cannot approve their own deployment"
+        } else {
+            "they cannot approve their own statement"
+        };
+        return refuse(why);
     }
 
-    let requester_chain = state.resolve_requester(request, at).map(|a| a.chain).unwrap_or_default();
-    let mut behind = approval.excluded_voters.iter().chain(requester_chain.iter().map(|p| &p.id));
-    if behind.any(|involved| approver.is_or_acts_for(involved)) {
-        return no(match approval.is_unconfirmed() {
-            _ if request.config().is_some() => "it is about their own access",
-            _ if request.is_for_observe_mode() => {
-                "they requested it; another administrator must approve"
-            }
-            true => {
-                "the statement runs on their behalf; to confirm it, run `writ approvals confirm`"
-            }
-            false => "the statement runs on their behalf",
-        });
+    let requester_chain =
+        state.resolve_requester(request, at).map(|actor| actor.chain).unwrap_or_default();
+    let chain_ids = || requester_chain.iter().map(|principal| &principal.id);
+    let mut involved = approval.excluded_voters.iter().chain(chain_ids());
+    if involved.any(|other| approver.is_or_acts_for(other)) {
+        let why = if request.config().is_some() {
+            "it is about their own access"
+        } else if request.is_for_observe_mode() {
+            "they requested it; another administrator must approve"
+        } else if approval.is_unconfirmed() {
+            "the statement runs on their behalf; to confirm it, run `writ approvals confirm`"
+        } else {
+            "the statement runs on their behalf"
+        };
+        return refuse(why);
     }
 
     let requesters = || [&request.principal].into_iter().chain(&approval.excluded_voters);
-    let mut people = requesters().chain(requester_chain.iter().map(|p| &p.id));
+    let mut people = requesters().chain(chain_ids());
     if people.any(|other| state.are_likely_same_user(id, other)) {
-        return no(
+        return refuse(
             "the requester has the same name and may be the same person; ask another approver",
         );
     }
     if requesters().any(|other| state.may_be_one_person(id, other, at)) {
-        return no(
+        return refuse(
             "one person has held both their credentials and the requester's, and could be using them; ask another approver",
         );
     }

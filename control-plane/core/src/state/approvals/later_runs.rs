@@ -21,22 +21,22 @@ impl ControlState {
         }
 
         self.approvals.values().find(|approval| {
-            let known = &approval.request;
+            let earlier = &approval.request;
             let is_open = match approval.status {
                 ApprovalStatus::Pending => true,
                 // A granted statement that did not cover its repetition never will.
                 ApprovalStatus::Granted => {
-                    known.subject != RequestSubject::RETRIED_STATEMENT
+                    earlier.subject != RequestSubject::RETRIED_STATEMENT
                         && find_unmet_term(self, at, approval, request).is_none()
                 }
                 _ => false,
             };
             is_open
                 && approval.expires_at > at
-                && is_same_sql(known, request)
-                && known.subject == request.subject
-                && known.delegation == request.delegation
-                && has_same_terms(known, request)
+                && is_same_sql(earlier, request)
+                && earlier.subject == request.subject
+                && earlier.delegation == request.delegation
+                && has_same_terms(earlier, request)
                 && approval.waiters.count_with_status(ApprovalStatus::Used) == 0
         })
     }
@@ -88,17 +88,19 @@ pub(crate) fn find_unmet_term(
     approval: &Approval,
     request: &ApprovalRequest,
 ) -> Option<&'static str> {
-    let known = &approval.request;
-    let has_slack_vote = approval.votes.iter().any(|it| it.slack.is_some());
-    let needs_confirmation = request.confirm && (known.template().is_none() || request.quorum == 0);
+    let approved = &approval.request;
+    let has_slack_vote = approval.votes.iter().any(|vote| vote.slack.is_some());
+    let needs_confirmation =
+        request.confirm && (approved.template().is_none() || request.quorum == 0);
 
-    if state.first_incomplete_step(request, &state.valid_approvers(approval, at)).is_some() {
+    let approvers = state.valid_approvers(approval, at);
+    if state.first_incomplete_step(request, &approvers).is_some() {
         Some("the rule that holds this statement requires different or additional approvers")
-    } else if request.step_up && !known.step_up {
+    } else if request.step_up && !approved.step_up {
         Some("the rule that holds this statement requires a fresh login by its approvers")
-    } else if needs_confirmation && !known.confirm {
+    } else if needs_confirmation && !approved.confirm {
         Some("the rule that holds this statement requires a confirmation")
-    } else if find_ticket(&request.ticket_patterns, known).is_err() {
+    } else if find_ticket(&request.ticket_patterns, approved).is_err() {
         Some(
             "the rule that holds this statement requires a ticket reference that the approval lacks",
         )

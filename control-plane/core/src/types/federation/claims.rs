@@ -132,16 +132,18 @@ impl ClaimConditions {
             check_text("the value of a claim", wanted)?;
             // `repo:acme*` would also match `repo:acme-evil`.
             let prefix = wanted.strip_suffix('*');
-            let ends_well = prefix.is_none_or(|prefix| prefix.ends_with(['/', ':']));
-            if !ends_well || prefix.unwrap_or(wanted).contains('*') {
+            let lacks_separator = prefix.is_some_and(|prefix| !prefix.ends_with(['/', ':']));
+            let has_inner_wildcard = prefix.unwrap_or(wanted).contains('*');
+            if lacks_separator || has_inner_wildcard {
                 return Err(Refusal::Invalid(format!(
                     "invalid condition {claim}={wanted}; `*` is allowed only at the end, after `/` or `:`"
                 )));
             }
 
             // `repo:*` and `project_path:*` match every customer of the platform.
-            if prefix.and_then(|it| it.strip_suffix(':')).is_some_and(|it| !it.contains([':', '/']))
-            {
+            let scope = prefix.and_then(|prefix| prefix.strip_suffix(':'));
+            let is_too_broad = scope.is_some_and(|scope| !scope.contains([':', '/']));
+            if is_too_broad {
                 return Err(Refusal::Invalid(format!(
                     "the condition {claim}={wanted} is too broad; name your organization before the `*`"
                 )));

@@ -122,10 +122,13 @@ impl IdentityProvider {
     /// Returns the groups in the value of a groups claim, or `None` if any part of it has an unknown form.
     fn parse_groups(&self, value: &Value) -> Option<Vec<ClaimedGroup>> {
         let is_mapped = |text: &str| {
-            self.mappings.iter().any(|it| {
-                group_id_from_mapping(&it.provider_group).unwrap_or(&it.provider_group) == text
+            self.mappings.iter().any(|mapping| {
+                let group = &mapping.provider_group;
+                group_id_from_mapping(group).unwrap_or(group) == text
             })
         };
+        let has_mapped_part =
+            |text: &str| text.split([',', ';', '[', ']', '"']).map(str::trim).any(is_mapped);
 
         match value {
             Value::Array(list) if matches!(list[..], [Value::String(_)]) => {
@@ -133,21 +136,15 @@ impl IdentityProvider {
             }
             Value::Array(list) => list.iter().map(ClaimedGroup::parse).collect(),
             // Zitadel sends each role as a key.
-            Value::Object(roles)
-                if roles.values().all(|it| {
-                    it.as_object().is_some_and(|it| it.values().all(Value::is_string))
-                }) =>
-            {
+            Value::Object(roles) if roles.values().all(is_object_of_strings) => {
                 Some(roles.keys().cloned().map(ClaimedGroup::from_text).collect())
             }
             // This is either a list in one string, or one group that is named like such a list.
-            Value::String(text)
-                if !is_mapped(text)
-                    && text.split([',', ';', '[', ']', '"']).map(str::trim).any(is_mapped) =>
-            {
-                None
+            Value::String(text) if !is_mapped(text) && has_mapped_part(text) => None,
+            _ => {
+                let group = ClaimedGroup::parse(value)?;
+                Some(vec![group])
             }
-            one => Some(vec![ClaimedGroup::parse(one)?]),
         }
     }
 
@@ -169,23 +166,24 @@ impl IdentityProvider {
             )));
         }
 
-        let groups = claims.get(claim).and_then(|it| self.parse_groups(it)).ok_or_else(|| {
+        let groups = claims.get(claim).and_then(|value| self.parse_groups(value));
+        let groups = groups.ok_or_else(|| {
             Refusal::Login(format!("the identity provider's `{claim}` claim is not a list of groups; an administrator can change its format there, or name a nested claim with --groups-claim {claim}.NAME"))
         })?;
-        let applies = |mapping: &&GroupMapping| {
-            groups.iter().any(|it| it.matches_mapping_value(&mapping.provider_group))
-        };
 
-        let mut mapped = self.mappings.iter().map(|it| &it.provider_group);
-        if let Some(id) =
-            mapped.find(|value| groups.iter().any(|it| it.is_name_mapping_likely_an_id(value)))
-        {
-            return Err(Refusal::Login(format!(
-                "a mapping uses {id:?} as a group's name, but the `{claim}` claim has it as an ID, or has IDs of that form; an administrator can map \"id:{id}\" instead"
-            )));
+        let mut matching = BTreeSet::new();
+        for mapping in &self.mappings {
+            let value = &mapping.provider_group;
+            if groups.iter().any(|group| group.is_name_mapping_likely_an_id(value)) {
+                return Err(Refusal::Login(format!(
+                    "a mapping uses {value:?} as a group's name, but the `{claim}` claim has it as an ID, or has IDs of that form; an administrator can map \"id:{value}\" instead"
+                )));
+            }
+            if groups.iter().any(|group| group.matches_mapping_value(value)) {
+                matching.insert(mapping.clone());
+            }
         }
-
-        Ok(self.mappings.iter().filter(applies).cloned().collect())
+        Ok(matching)
     }
 
     /// Returns the mappings that apply to `user` through provisioned groups.
@@ -198,4 +196,9 @@ impl IdentityProvider {
         .cloned()
         .collect()
     }
+}
+
+/// Returns true if `value` is an object whose values are all strings.
+fn is_object_of_strings(value: &Value) -> bool {
+    value.as_object().is_some_and(|fields| fields.values().all(Value::is_string))
 }

@@ -164,32 +164,31 @@ impl ProviderSettings {
         self.issuer.validate()?;
         check_text("the client ID", &self.client_id)?;
         check_text("the groups claim", &self.groups_claim)?;
-        check_length(
-            "the client secret",
-            self.sealed_client_secret.as_deref().unwrap_or_default(),
-        )?;
+        let client_secret = self.sealed_client_secret.as_deref().unwrap_or_default();
+        check_length("the client secret", client_secret)?;
         check_length("the list of scopes", &self.scopes.join(" "))?;
-        check_length(
-            "the authorization parameters",
-            &format!("{:?}", self.authorization_parameters),
-        )?;
+        let parameters = format!("{:?}", self.authorization_parameters);
+        check_length("the authorization parameters", &parameters)?;
 
-        if let Some(name) = RESERVED_PARAMETERS
-            .split(' ')
-            .find(|it| self.authorization_parameters.contains_key(*it))
-        {
-            return Err(Refusal::Invalid(format!("Writ controls the parameter {name}; remove it")));
+        for name in RESERVED_PARAMETERS.split(' ') {
+            if self.authorization_parameters.contains_key(name) {
+                return Err(Refusal::Invalid(format!(
+                    "Writ controls the parameter {name}; remove it"
+                )));
+            }
         }
-        if let Some(scope) =
-            self.omitted_scopes.iter().find(|it| !DEFAULT_SCOPES.contains(&it.as_str()))
-        {
-            return Err(Refusal::Invalid(format!(
-                "the scope {scope:?} cannot be omitted; only these can: {}",
-                DEFAULT_SCOPES.join(", ")
-            )));
+        for scope in &self.omitted_scopes {
+            if !DEFAULT_SCOPES.contains(&scope.as_str()) {
+                return Err(Refusal::Invalid(format!(
+                    "the scope {scope:?} cannot be omitted; only these can: {}",
+                    DEFAULT_SCOPES.join(", ")
+                )));
+            }
         }
 
-        self.name_claim.iter().try_for_each(|claim| check_text("the name claim", claim))?;
+        if let Some(claim) = &self.name_claim {
+            check_text("the name claim", claim)?;
+        }
         if self.issuer.url == GOOGLE_ISSUER && self.required_claims.0.is_empty() {
             return Err(Refusal::Invalid(
                 "anyone with a Google account could log in; add --require-claim hd=YOUR_DOMAIN"

@@ -31,31 +31,35 @@ pub(super) fn decide(
     write: &ScimWrite,
 ) -> Result<Vec<Event>, Refusal> {
     let before = context.provider.directory.groups.get(id);
-    let known = || before.ok_or_else(|| resource_not_found(Group, id));
-    let listed = |body| {
-        let ids =
-            get_field_ignore_case(body, "members").map(member_ids).transpose()?.unwrap_or_default();
-        Ok::<_, Refusal>((Group.normalize(body)?, ids.into_iter().map(|id| (id, ())).collect()))
-    };
+    let require_group = || before.ok_or_else(|| resource_not_found(Group, id));
 
-    let (attributes, members): (_, Members) = match write {
-        ScimWrite::Create(body) => listed(body)?,
-        ScimWrite::Replace(body) => known().and_then(|_| listed(body))?,
+    let (attributes, members) = match write {
+        ScimWrite::Create(body) => {
+            let members = parse_members(body)?;
+            (Group.normalize(body)?, members)
+        }
+        ScimWrite::Replace(body) => {
+            require_group()?;
+            let members = parse_members(body)?;
+            (Group.normalize(body)?, members)
+        }
         ScimWrite::Patch(body) => {
-            let group = known()?;
+            let group = require_group()?;
             let operations = patch::parse(Group, body)?;
             let mut members = group.members.clone();
-            for operation in
-                operations.iter().filter(|it| it.attribute.eq_ignore_ascii_case("members"))
-            {
-                patch_members(&mut members, operation)?;
+            for operation in &operations {
+                if operation.attribute.eq_ignore_ascii_case("members") {
+                    patch_members(&mut members, operation)?;
+                }
             }
-            (patch::apply(Group, &group.resource.attributes, &operations)?, members)
+            let attributes = patch::apply(Group, &group.resource.attributes, &operations)?;
+            (attributes, members)
         }
         ScimWrite::Delete => {
+            let group = require_group()?;
             let deleted =
                 Event::ScimResourceDeleted { provider: context.name.clone(), id: id.clone() };
-            return with_membership_events(context, deleted, known()?.members.keys());
+            return with_membership_events(context, deleted, group.members.keys());
         }
     };
 
@@ -82,32 +86,26 @@ fn set_group(
         ));
     }
 
-    let mut others = directory.groups.iter().filter(|(other, _)| *other != id);
-    if others.any(|(_, other)| {
-        other.resource.text_attribute("displayName") == resource.text_attribute("displayName")
-    }) {
+    let display_name = resource.text_attribute("displayName");
+    let is_name_taken = directory.groups.iter().any(|(other_id, other)| {
+        other_id != id && other.resource.text_attribute("displayName") == display_name
+    });
+    if is_name_taken {
         return Err(scim_refusal("uniqueness", "another group has this displayName"));
     }
 
-    let old = before.map(|group| group.members.clone()).unwrap_or_default();
-    let only_in = |these: &Members, those: &Members| -> BTreeSet<String> {
-        these
-            .changed_since(those)
-            .into_iter()
-            .map(|(id, ())| id)
-            .filter(|id| !those.contains_key(*id))
-            .cloned()
-            .collect()
-    };
-    let mut added = only_in(&members, &old);
-    let removed = only_in(&old, &members);
+    let old_members = before.map(|group| group.members.clone()).unwrap_or_default();
+    let mut added = members_only_in(&members, &old_members);
+    let removed = members_only_in(&old_members, &members);
     // A deleted user or a nested group must not keep the other members from changing. The answer omits it.
     added.retain(|member| directory.users.contains_key(member));
 
     // A new name can change the mappings of every member.
     let is_renamed = before.is_none_or(|group| group.resource.attributes != resource.attributes);
-    let all = is_renamed.then(|| members.keys()).into_iter().flatten();
-    let affected: BTreeSet<String> = added.iter().chain(&removed).chain(all).cloned().collect();
+    let mut affected: BTreeSet<String> = added.union(&removed).cloned().collect();
+    if is_renamed {
+        affected.extend(members.keys().cloned());
+    }
     if affected.is_empty() && !is_renamed {
         return Ok(Vec::new());
     }
@@ -186,4 +184,17 @@ fn member_ids(list: &Value) -> Result<Vec<String>, Refusal> {
 fn too_many_members_refusal() -> Refusal {
     let advice = "push only the groups that are mapped in Writ, or split the group";
     scim_refusal("tooMany", format!("a group can have at most {MEMBERS_MAX} members; {advice}"))
+}
+
+/// Returns the members that the body of a whole group lists.
+fn parse_members(body: &Value) -> Result<Members, Refusal> {
+    let Some(list) = get_field_ignore_case(body, "members") else { return Ok(Members::default()) };
+    let ids = member_ids(list)?;
+    Ok(ids.into_iter().map(|id| (id, ())).collect())
+}
+
+/// Returns the ids that are in `members`, but not in `others`.
+fn members_only_in(members: &Members, others: &Members) -> BTreeSet<String> {
+    let changed_ids = members.changed_since(others).into_iter().map(|(id, ())| id);
+    changed_ids.filter(|id| !others.contains_key(*id)).cloned().collect()
 }

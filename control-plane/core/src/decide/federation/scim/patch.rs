@@ -34,11 +34,11 @@ pub(super) struct PatchOperation<'a> {
 /// Parses a request body. Operations on the attributes of other schemas are dropped.
 pub(super) fn parse(kind: ResourceKind, body: &Value) -> Result<Vec<PatchOperation<'_>>, Refusal> {
     let syntax = |detail: &str| scim_refusal("invalidSyntax", detail);
-    let given = get_field_ignore_case(body, "Operations").and_then(Value::as_array);
-    let given = given.ok_or_else(|| syntax("Operations must be a list"))?;
+    let operations = get_field_ignore_case(body, "Operations").and_then(Value::as_array);
+    let operations = operations.ok_or_else(|| syntax("Operations must be a list"))?;
 
     let mut targets = Vec::new();
-    for operation in given {
+    for operation in operations {
         let name = get_field_ignore_case(operation, "op")
             .and_then(Value::as_str)
             .map(str::to_ascii_lowercase);
@@ -50,17 +50,24 @@ pub(super) fn parse(kind: ResourceKind, body: &Value) -> Result<Vec<PatchOperati
         };
 
         let value = get_field_ignore_case(operation, "value").unwrap_or(&Value::Null);
-        match (get_field_ignore_case(operation, "path").and_then(Value::as_str), value) {
-            (Some(path), _) => targets.push((action, path, value)),
-            // Without a path, each key of the value is one.
-            (None, Value::Object(all)) if action != PatchAction::Remove => {
-                // The attributes may also be nested under the URN of their schema.
-                let nested = get_field_ignore_case(value, &kind.urn()).and_then(Value::as_object);
-                let plain = all.iter();
-                let all = plain.chain(nested.into_iter().flatten());
-                targets.extend(all.map(|(path, value)| (action, path.as_str(), value)));
+        if let Some(path) = get_field_ignore_case(operation, "path").and_then(Value::as_str) {
+            targets.push((action, path, value));
+            continue;
+        }
+
+        // Without a path, each key of the value is one.
+        let attributes = match value {
+            Value::Object(attributes) if action != PatchAction::Remove => attributes,
+            _ => return Err(scim_refusal("noTarget", "the operation needs a path")),
+        };
+        for (path, value) in attributes {
+            targets.push((action, path.as_str(), value));
+        }
+        // The attributes may also be nested under the URN of their schema.
+        if let Some(Value::Object(nested)) = get_field_ignore_case(value, &kind.urn()) {
+            for (path, value) in nested {
+                targets.push((action, path.as_str(), value));
             }
-            (None, _) => return Err(scim_refusal("noTarget", "the operation needs a path")),
         }
     }
 
@@ -68,9 +75,13 @@ pub(super) fn parse(kind: ResourceKind, body: &Value) -> Result<Vec<PatchOperati
         return Err(scim_refusal("tooMany", format!("send at most {OPERATIONS_MAX} operations")));
     }
 
-    let parsed =
-        targets.into_iter().map(|(action, path, value)| parse_operation(kind, action, path, value));
-    parsed.filter_map(Result::transpose).collect()
+    let mut parsed = Vec::new();
+    for (action, path, value) in targets {
+        if let Some(operation) = parse_operation(kind, action, path, value)? {
+            parsed.push(operation);
+        }
+    }
+    Ok(parsed)
 }
 
 fn parse_operation<'a>(

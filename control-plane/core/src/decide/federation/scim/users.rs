@@ -24,15 +24,17 @@ pub(super) fn decide(
     write: &ScimWrite,
 ) -> Result<Vec<Event>, Refusal> {
     let directory = &context.provider.directory;
-    let known = || directory.users.get(id).ok_or_else(|| resource_not_found(User, id));
+    let require_user = || directory.users.get(id).ok_or_else(|| resource_not_found(User, id));
     let (before, attributes) = match write {
         ScimWrite::Create(body) => (None, User.normalize(body)?),
-        ScimWrite::Replace(body) => (Some(known()?), User.normalize(body)?),
+        ScimWrite::Replace(body) => (Some(require_user()?), User.normalize(body)?),
         ScimWrite::Patch(body) => {
-            let attributes = &known()?.resource.attributes;
-            (Some(known()?), patch::apply(User, attributes, &patch::parse(User, body)?)?)
+            let user = require_user()?;
+            let operations = patch::parse(User, body)?;
+            let attributes = patch::apply(User, &user.resource.attributes, &operations)?;
+            (Some(user), attributes)
         }
-        ScimWrite::Delete => return deprovision_user(context, id, known()?),
+        ScimWrite::Delete => return deprovision_user(context, id, require_user()?),
     };
 
     let created = before.map_or(context.at, |user| user.resource.created);
@@ -49,7 +51,7 @@ pub(super) fn decide(
     let is_new = !events.is_empty();
 
     // C7: somebody who returns gets back no guarded group that was assigned by hand.
-    let returns = if let Some(deleted) = directory.deleted.get(&principal)
+    let returning_user = if let Some(deleted) = directory.deleted.get(&principal)
         && context.state.are_all_groups_unguarded(&context.state.groups_of(&principal))
     {
         Some(&deleted.1)
@@ -57,19 +59,18 @@ pub(super) fn decide(
         None
     };
 
-    let mut disabled_by_scim = before.or(returns).is_some_and(|user| user.disabled_by_scim);
-    match active.or(returns.map(|_| true)) {
-        _ if is_new => disabled_by_scim = active == Some(false),
-        _ if !context.has_account_for(&principal) => {}
-        Some(false) => {
+    let mut disabled_by_scim = before.or(returning_user).is_some_and(|user| user.disabled_by_scim);
+    if is_new {
+        disabled_by_scim = active == Some(false);
+    } else if context.has_account_for(&principal) {
+        let wants_enabling = active == Some(true) || returning_user.is_some();
+        if active == Some(false) {
             events = principals::disable(context.state, &principal)?;
             disabled_by_scim |= !events.is_empty();
-        }
-        Some(true) if disabled_by_scim => {
+        } else if wants_enabling && disabled_by_scim {
             events = principals::enable(context.state, &principal)?;
             disabled_by_scim = false;
         }
-        Some(true) | None => {}
     }
     if active == Some(false) {
         events.extend(context.disable_account_owner(&resource, &principal)?);
@@ -80,7 +81,8 @@ pub(super) fn decide(
         resource.attributes.entry("active".to_owned()).or_insert(false.into());
     }
 
-    if !events.is_empty() || before.is_none_or(|it| it.resource.attributes != resource.attributes) {
+    let has_changed = before.is_none_or(|user| user.resource.attributes != resource.attributes);
+    if !events.is_empty() || has_changed {
         let user = ScimUser { resource, principal, disabled_by_scim };
         events.push(Event::ScimUserSet { provider: context.name.clone(), id: id.clone(), user });
     }
@@ -165,20 +167,17 @@ fn deprovision_user(
     if context.has_account_for(user) {
         let disabled = principals::disable(context.state, user)?;
         if !disabled.is_empty() {
-            let user = ScimUser { disabled_by_scim: true, ..known.clone() };
             events.push(Event::ScimUserSet {
                 provider: context.name.clone(),
                 id: id.to_owned(),
-                user,
+                user: ScimUser { disabled_by_scim: true, ..known.clone() },
             });
         }
 
         events.extend(disabled);
-        events.extend(memberships::replace_mappings(
-            context.state,
-            context.at,
-            [(user, BTreeSet::new())],
-        )?);
+        let no_mappings = [(user, BTreeSet::new())];
+        let withdrawn = memberships::replace_mappings(context.state, context.at, no_mappings)?;
+        events.extend(withdrawn);
     }
 
     events.push(Event::ScimResourceDeleted { provider: context.name.clone(), id: id.to_owned() });
