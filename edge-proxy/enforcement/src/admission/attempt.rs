@@ -145,7 +145,7 @@ pub(super) struct AdmissionAttempt<'a, E: Engine> {
 }
 
 impl<E: Engine> AdmissionAttempt<'_, E> {
-    #[inline]
+    #[inline(always)]
     fn advance(&mut self) -> Outcome<E> {
         match self.take_matching_admission() {
             None => self.apply_verdict_and_budgets(),
@@ -170,7 +170,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     }
 
     /// Starts the meter of an admitted statement, and makes the next request count against the rate limit.
-    #[inline]
+    #[inline(always)]
     fn end_request_unless_waiting(&mut self, outcome: &Outcome<E>, meter: MeterPlan<'_>) {
         match outcome {
             AdmissionOutcome::Go(_, run) => {
@@ -229,7 +229,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         self.engine.context().enforcer.recorder.next_statement_number()
     }
 
-    #[inline]
+    #[inline(always)]
     fn apply_verdict_and_budgets(&mut self) -> Outcome<E> {
         let number = self.next_statement_number();
         let decision = self.decision;
@@ -269,7 +269,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
 
     /// Writes the intent, and admits the statement once the record is as durable as its class requires. The record has the
     /// decision `recorded`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn record_intent_and_admit(
         &mut self,
         number: u64,

@@ -78,7 +78,7 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
     }
 
     /// Starts the meter of a statement that is about to be forwarded, if it needs one. Admission calls this.
-    #[inline]
+    #[inline(always)]
     pub fn start_meter(
         &mut self,
         run: &RunningStatement<D>,

@@ -48,7 +48,7 @@ pub enum RequestStart {
 impl<D: EngineDecision, S: Default> Enforcer<D, S> {
     /// Applies the rate limit to the client's current request, and refreshes the gate. Call it before each attempt to decide
     /// and admit the request, which counts only once.
-    #[inline]
+    #[inline(always)]
     pub fn begin_request(
         &mut self,
         gate: &mut impl RefreshInputs,

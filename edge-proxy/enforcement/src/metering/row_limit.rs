@@ -78,7 +78,7 @@ pub struct ApprovedLimits {
 
 impl ApprovedLimits {
     /// Returns the limit of a statement that was held and approved.
-    #[inline]
+    #[inline(always)]
     pub fn row_limit_for(&self, decision: &StatementDecision) -> Option<&Arc<LimitedStatement>> {
         let is_held = matches!(decision.policy.verdict, Verdict::Hold(_));
         is_held.then(|| self.statements.iter().find(|it| it.text == decision.text))?

@@ -282,7 +282,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
             || protocol.has_recorded_binds()
     }
 
-    #[inline]
+    #[inline(always)]
     fn on_admitted(&mut self, decision: &PostgresDecision, kind: AdmissionKind) {
         let Self { session, cx, .. } = self;
         let Session { gate, enforcer, protocol, .. } = session;

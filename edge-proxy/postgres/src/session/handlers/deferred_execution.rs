@@ -103,7 +103,7 @@ pub(crate) fn portal_resolves_names_at_run_time(
 
 /// Refuses SQL that changes names or definitions if a cursor could then run functions before
 /// the edge can decide again.
-#[inline]
+#[inline(always)]
 pub(crate) fn refuse_redefinition_under_cursor(
     gate: &mut impl Gate,
     facts: &StatementFacts,

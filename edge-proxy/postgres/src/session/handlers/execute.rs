@@ -76,6 +76,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             || session.refresh_names_and_catalog(None, cx) == DecisionReadiness::Yes
     }
 
+    #[inline(always)]
     fn decide(
         &self,
         session: &mut Session<G>,
@@ -125,6 +126,7 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         Some(Ok(ExecuteDecision { decision, bind, types, grant, metered: false }))
     }
 
+    #[inline(always)]
     fn check_limits(
         &self,
         session: &mut Session<G>,
@@ -274,6 +276,7 @@ pub(crate) struct ExecuteDecision {
 impl ReplyTracker {
     /// Returns true if an Execute must wait for the pending replies, either because it is metered
     /// and its rows must not mix with others, or because its admission depends on those replies.
+    #[inline(always)]
     fn must_delay_execute(
         &mut self,
         decision: &PostgresDecision,

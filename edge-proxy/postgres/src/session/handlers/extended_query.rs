@@ -104,6 +104,7 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
             || session.refresh_names_and_catalog(Some(self.text), cx) == DecisionReadiness::Yes
     }
 
+    #[inline(always)]
     fn decide(
         &self,
         session: &mut Session<G>,
@@ -126,6 +127,7 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
         Some(Ok(bound_settings::decide_at_parse(&mut session.gate, decision, cx.now)))
     }
 
+    #[inline(always)]
     fn check_limits(
         &self,
         session: &mut Session<G>,
@@ -219,6 +221,7 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         session.refresh_names_and_catalog(text, cx) == DecisionReadiness::Yes
     }
 
+    #[inline(always)]
     fn decide(
         &self,
         session: &mut Session<G>,
@@ -253,6 +256,7 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         Some(Ok(renewed))
     }
 
+    #[inline(always)]
     fn check_limits(
         &self,
         session: &mut Session<G>,
@@ -526,7 +530,7 @@ impl ProtocolState {
 }
 
 /// Refuses another prepared statement or portal if `count` has reached the limit.
-#[inline]
+#[inline(always)]
 fn check_statement_or_portal_limit(gate: &mut impl Gate, count: usize, what: &str) -> LimitCheck {
     if count < PREPARED_MAX {
         return LimitCheck::Kept;

@@ -73,6 +73,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
             || session.refresh_names_and_catalog(Some(self.text()), cx) == DecisionReadiness::Yes
     }
 
+    #[inline(always)]
     fn decide(
         &self,
         session: &mut Session<G>,
@@ -96,6 +97,7 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         Some(Ok(QueryDecision { decision, metered: false }))
     }
 
+    #[inline(always)]
     fn check_limits(
         &self,
         session: &mut Session<G>,

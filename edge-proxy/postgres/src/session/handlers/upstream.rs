@@ -450,6 +450,7 @@ impl<G: Gate> Session<G> {
         }
     }
 
+    #[inline(always)]
     fn on_ready_for_query(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
         let Session { gate, enforcer, protocol, freshness, masking, .. } = self;
         let usage = &mut enforcer.usage;

@@ -205,7 +205,7 @@ impl ReplyTracker {
 
     /// Returns true if the statement must be metered. `portal` is the portal that it executes, if
     /// any.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn needs_meter(
         &self,
         facts: &StatementFacts,

@@ -42,7 +42,7 @@ fn writes_back_redacted_text(
 }
 
 /// Returns a refusal if a statement writes back screened text. `bind` has its formats and values.
-#[inline]
+#[inline(always)]
 pub(in crate::session) fn refuse_redacted_write_back(
     gate: &mut impl Gate,
     decision: &PostgresDecision,

@@ -231,7 +231,7 @@ impl<V> Default for NameMap<V> {
 }
 
 impl<V> NameMap<V> {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn get(&self, name: &[u8]) -> Option<&V> {
         if name.is_empty() { self.unnamed.as_ref() } else { self.named.get(name) }
     }
