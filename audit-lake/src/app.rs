@@ -260,27 +260,31 @@ impl RunningLake {
         supervisor: Option<SessionSupervisors>,
         workers: &Arc<WorkerRegistry>,
     ) {
-        let (rosters, roster) = watch::channel(WorkerRoster::default());
-        let here = supervisor.is_none().then(|| Arc::clone(engine.workers()));
+        let (roster_sender, roster_receiver) = watch::channel(WorkerRoster::default());
+        let in_process_pool =
+            if supervisor.is_none() { Some(Arc::clone(engine.workers())) } else { None };
+
+        let publish_roster = move |roster: WorkerRoster| {
+            // Without workers, the SQL process needs no private key.
+            let roster = roster.or_empty_without_workers();
+            if let Some(pool) = &in_process_pool {
+                pool.set_roster(roster);
+                return;
+            }
+            roster_sender.send_if_modified(|last| {
+                let is_changed = *last != roster;
+                *last = roster;
+                is_changed
+            });
+        };
 
         self.spawn_until_stopped(Arc::clone(workers).expire_periodically());
-        self.spawn_until_stopped(WorkerRoster::watch_updates(
-            workers.watch_pool(),
-            &self.follower,
-            move |roster| {
-                // Without workers, the SQL process needs no private key.
-                let roster = roster.or_empty_without_workers();
-                match &here {
-                    Some(workers) => workers.set_roster(roster),
-                    None => drop(
-                        rosters.send_if_modified(|last| std::mem::replace(last, roster) != *last),
-                    ),
-                }
-            },
-        ));
+        let updates =
+            WorkerRoster::watch_updates(workers.watch_pool(), &self.follower, publish_roster);
+        self.spawn_until_stopped(updates);
 
         if let Some(supervisor) = supervisor {
-            self.tasks.spawn(supervisor.run(roster, self.stop.clone()));
+            self.tasks.spawn(supervisor.run(roster_receiver, self.stop.clone()));
         }
     }
 

@@ -146,23 +146,26 @@ impl Eraser {
         // anything is erased.
         let mut hold = None;
         for listed in opened.table.visible_files() {
-            let before = self.counts.erasable;
+            let erasable_before = self.counts.erasable;
             let file = std::slice::from_ref(&listed.file);
-            for part in data_files::read_batches(opened.table.directory(), file) {
-                for row in decode_rows(&part?) {
+            for batch in data_files::read_batches(opened.table.directory(), file) {
+                let batch = batch?;
+                for row in decode_rows(&batch) {
                     let StoredRecordRow { index, bytes, record, received_at, .. } = row?;
                     if let RecordBody::Retention(rule) = &record.body {
                         hold.clone_from(&rule.legal_hold);
                     }
-                    if !self.filter.matches(&record)
-                        || detachable::strip_detachable_section(bytes).is_none()
-                    {
+                    let is_erasable = self.filter.matches(&record)
+                        && detachable::strip_detachable_section(bytes).is_some();
+                    if !is_erasable {
                         continue;
                     }
 
-                    let waited =
-                        matches!(&record.body, RecordBody::Intent(it) if it.approval.is_some());
-                    self.counts.approvals += u64::from(waited);
+                    if let RecordBody::Intent(intent) = &record.body
+                        && intent.approval.is_some()
+                    {
+                        self.counts.approvals += 1;
+                    }
                     self.counts.erasable += 1;
                     self.indexes.push(index);
                     self.first_derived.get_or_insert(index);
@@ -170,7 +173,9 @@ impl Eraser {
                 }
             }
 
-            self.files.extend((self.counts.erasable > before).then(|| listed.clone()));
+            if self.counts.erasable > erasable_before {
+                self.files.push(listed.clone());
+            }
             progress(listed.file.end_index(), opened.position.frontier.size());
         }
         if let Some(hold) = hold {
@@ -179,8 +184,9 @@ impl Eraser {
 
         // Statements that were running when retention deleted older records exist only in the
         // derived tables.
-        for part in derived::initial_open_records(directory, key.public_key())? {
-            for row in decode_rows(&part) {
+        let open_batches = derived::initial_open_records(directory, key.public_key())?;
+        for batch in open_batches {
+            for row in decode_rows(&batch) {
                 let StoredRecordRow { bytes, record, .. } = row?;
                 if self.filter.matches(&record)
                     && detachable::strip_detachable_section(bytes).is_some()
@@ -231,42 +237,45 @@ impl Eraser {
         let position = opened.position;
         let Some(first_derived) = first_derived else { return Ok(()) };
 
-        let lake = table.id().to_owned();
         let records = position.frontier.size();
-        let erasure = ErasureOrder {
-            lake,
+        let order = ErasureOrder {
+            lake: table.id().to_owned(),
             records,
             filter,
             erasable_count: counts.erasable,
             reason: reason.to_owned(),
             at: now,
-        }
-        .sign(&key);
+        };
+        let erasure = order.sign(&key);
 
         derived::truncate_tables_from_index(&directory, first_derived, &key)?;
-        publisher.map_or(Ok(()), |it| it.publish_after_erasure(now))?;
+        if let Some(publisher) = publisher {
+            publisher.publish_after_erasure(now)?;
+        }
 
-        for CommittedFile { file, sha256: committed } in files {
+        let checkpoint_number = checkpoint.as_ref().map_or(0, |last| last.number);
+        for CommittedFile { file, sha256: committed_hash } in files {
             // Rewriting a tampered file would make it look authentic.
             let path = table.directory().join(&file.path);
-            if sha256_hex(&std::fs::read(&path).map_err(file_error(&path))?) != committed {
+            let actual_hash = sha256_hex(&std::fs::read(&path).map_err(file_error(&path))?);
+            if actual_hash != committed_hash {
                 return Err(damaged_lake_error(&format!("{} was altered", file.path)));
             }
 
-            let parts = data_files::read_batches(table.directory(), std::slice::from_ref(&file));
-            let parts = parts.map(|part| erase_from_batch(&part?, &erasure.order));
-            let added = data_files::write(table.directory(), file.first, file.count, parts)?;
+            let batches = data_files::read_batches(table.directory(), std::slice::from_ref(&file));
+            let erased = batches.map(|batch| erase_from_batch(&batch?, &erasure.order));
+            let added = data_files::write(table.directory(), file.first, file.count, erased)?;
             progress(file.end_index(), records);
 
             let change = TableChange::Erase { erasure: erasure.clone(), added, replaced: file };
-            table.commit(change, checkpoint.as_ref().map_or(0, |last| last.number), now)?;
+            table.commit(change, checkpoint_number, now)?;
             table.remove_all_replaced_files();
         }
 
         let Some(mirror) = mirror else { return Ok(()) };
         let files = table.visible_files().map(|listed| listed.file.clone()).collect();
-        let left = LakeState::new(directory, key.public_key(), files, position, None, checkpoint);
-        mirror.sync_bucket(&left)
+        let state = LakeState::new(directory, key.public_key(), files, position, None, checkpoint);
+        mirror.sync_bucket(&state)
     }
 }
 

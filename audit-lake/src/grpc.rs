@@ -203,20 +203,15 @@ impl IngestService for IngestHandler {
         request: Request<v1::ResumeRequest>,
     ) -> Result<Response<v1::ResumeReply>, Status> {
         let claimed = &request.get_ref().source;
-        check_source_matches_cert(
-            &IngestPeer::from_request(&request, &self.config)?.source,
-            claimed,
-        )?;
+        let peer = IngestPeer::from_request(&request, &self.config)?;
+        check_source_matches_cert(&peer.source, claimed)?;
 
         if let Some(mirror) = self.mirror.clone() {
             // A former writer would answer with an old position, which the source would report as a rollback.
-            let confirmed = tokio::task::spawn_blocking(move || {
-                mirror.confirm_term_and_bucket().map_err(IngestError::from)
-            })
-            .await;
-            confirmed
-                .unwrap_or(Err(IngestError::Stopping))
-                .map_err(|error| to_grpc_status(&error))?;
+            let confirm = move || mirror.confirm_term_and_bucket().map_err(IngestError::from);
+            let joined = tokio::task::spawn_blocking(confirm).await;
+            let confirmed = joined.unwrap_or(Err(IngestError::Stopping));
+            confirmed.map_err(|error| to_grpc_status(&error))?;
         }
 
         let state = self.ingest.resume(claimed).await.map_err(|error| to_grpc_status(&error))?;

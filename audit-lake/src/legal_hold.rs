@@ -36,24 +36,26 @@ pub(crate) async fn resolve_retention_and_holds(
     records: Option<&SqlEngine>,
 ) -> Result<RetentionConfig, LakeError> {
     let file = private.join(LEGAL_HOLD_FILE);
-    let kept = match std::fs::read_to_string(&file) {
+    let stored_holds = match std::fs::read_to_string(&file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         read => Some(read.map_err(file_error(&file))?),
     };
-    let before = match (&kept, records) {
+    let previous_holds = match (&stored_holds, records) {
         (None, Some(records)) => last_recorded_holds(records).await?,
-        _ => kept.clone(),
+        _ => stored_holds.clone(),
     };
 
-    let holds = add_and_lift_holds(before.as_deref(), options)?;
-    if kept.as_ref() != Some(&holds) {
+    let holds = add_and_lift_holds(previous_holds.as_deref(), options)?;
+    if stored_holds.as_ref() != Some(&holds) {
         atomic_file::write(&file, holds.as_bytes(), FileAccess::Shared)
             .map_err(file_error(&file))?;
     }
 
-    let legal_hold = Some(holds).filter(|holds| !holds.is_empty());
-    legal_hold.as_ref().inspect(|holds| tracing::info!("{}", active_holds_message(holds)));
-    Ok(RetentionConfig { legal_hold, ..options.clone() })
+    if holds.is_empty() {
+        return Ok(RetentionConfig { legal_hold: None, ..options.clone() });
+    }
+    tracing::info!("{}", active_holds_message(&holds));
+    Ok(RetentionConfig { legal_hold: Some(holds), ..options.clone() })
 }
 
 async fn last_recorded_holds(records: &SqlEngine) -> Result<Option<String>, LakeError> {

@@ -136,17 +136,13 @@ pub async fn follow_until_promoted(config: &LakeConfig, clock: &Clock) -> Result
         .clone()
         .ok_or_else(|| StoreError::State("a standby needs a `bucket`".to_owned()))?;
     let (directory, directory_lock, key) = storage::lock_and_claim(&config.storage_config())?;
-
-    let name = config.name.clone();
-    let records = AtomicU64::new(0);
-    let copied_at = Mutex::default();
     let copy = Arc::new(BucketCopy {
         bucket,
         directory,
         key,
-        name,
-        records,
-        copied_at,
+        name: config.name.clone(),
+        records: AtomicU64::new(0),
+        copied_at: Mutex::default(),
         _lock: directory_lock,
     });
 
@@ -159,26 +155,28 @@ pub async fn follow_until_promoted(config: &LakeConfig, clock: &Clock) -> Result
     let identity = enroll_or_load(&node).await?;
     let _follower = start_follower(node, identity, app::config_follower_ports(clock))?;
 
-    let mut serving = None;
+    let mut metrics_task = None;
     if let Some(address) = config.metrics_listen {
         // Requests must not keep the directory locked.
-        let counted = Arc::downgrade(&copy);
-        let checked = Arc::downgrade(&copy);
+        let copy_for_metrics = Arc::downgrade(&copy);
+        let copy_for_readiness = Arc::downgrade(&copy);
         let started = Instant::now();
-        let render =
-            move || counted.upgrade().map(|it| it.render_metrics(started)).unwrap_or_default();
-        let server =
-            metrics::serve(listen::bind(address, "metrics_listen").await?, render, move || {
-                checked.upgrade()?.not_ready_reason()
-            });
-        serving = Some(AbortOnDropHandle::new(tokio::spawn(server)));
+        let render = move || match copy_for_metrics.upgrade() {
+            Some(copy) => copy.render_metrics(started),
+            None => String::new(),
+        };
+        let not_ready = move || copy_for_readiness.upgrade()?.not_ready_reason();
+
+        let listener = listen::bind(address, "metrics_listen").await?;
+        let task = tokio::spawn(metrics::serve(listener, render, not_ready));
+        metrics_task = Some(AbortOnDropHandle::new(task));
     }
 
     copy_until_promoted(&copy, &control).await;
-    if let Some(serving) = serving {
+    if let Some(task) = metrics_task {
         // The writer listens on the same port.
-        serving.abort();
-        let _aborted = serving.await;
+        task.abort();
+        let _aborted = task.await;
     }
 
     control.clear_request();

@@ -213,34 +213,36 @@ fn attach_as_writer(
     key: &Arc<SigningKey>,
 ) -> Result<BucketMirror, StoreError> {
     let term_file = directory.join(TERM_FILE);
-    let last = std::fs::read_to_string(&term_file).unwrap_or_default();
-    let store = |text: &str| {
+    let stored_term = std::fs::read_to_string(&term_file).unwrap_or_default();
+    let was_standby = stored_term == STANDBY_TERM;
+    let store_term = |text: &str| {
         atomic_file::write(&term_file, text.as_bytes(), FileAccess::Shared)
             .map_err(file_error(&term_file))
     };
 
     // A standby's copy may lack acknowledged records, so only a promotion gives it an empty bucket.
-    let term = if last == STANDBY_TERM {
+    let bucket_term = if was_standby {
         bucket.current_term(key.public_key())?
     } else {
         Some(bucket.current_or_first_term(&config.name, key)?)
     };
-    let term = match term {
+    let term = match bucket_term {
         Some(term) if term.lake == config.name => term,
         other => {
-            store(STANDBY_TERM)?;
-            return Err(StoreError::NotTheWriter(
-                other.map_or_else(|| "no lake".to_owned(), |it| it.lake),
-            ));
+            store_term(STANDBY_TERM)?;
+            let writer = other.map_or_else(|| "no lake".to_owned(), |term| term.lake);
+            return Err(StoreError::NotTheWriter(writer));
         }
     };
 
-    if last != term.number.to_string() {
+    let term_number = term.number.to_string();
+    if stored_term != term_number {
         copy_from_bucket(bucket, directory, key)?;
-        if last == STANDBY_TERM || term.number > 1 {
-            legal_hold::forget_stored_holds(config.key_file.parent().unwrap_or(directory))?;
+        if was_standby || term.number > 1 {
+            let key_directory = config.key_file.parent().unwrap_or(directory);
+            legal_hold::forget_stored_holds(key_directory)?;
         }
-        store(&term.number.to_string())?;
+        store_term(&term_number)?;
     }
 
     let mirror = BucketMirror::attach(

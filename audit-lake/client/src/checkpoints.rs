@@ -22,29 +22,31 @@ impl LakeReader {
         condition: &str,
     ) -> Result<Option<(SignedCheckpoint, Option<String>)>> {
         let mut found = None;
-        let take = |row: &SimpleQueryRow| {
-            let previous: Option<&str> = row.try_get("previous").ok().flatten();
-            let content = Checkpoint {
-                lake: required_column_text(row, "lake")?.to_owned(),
-                number: parse_u64(row, "number")?,
-                tree_size: parse_u64(row, "tree_size")?,
-                root: MerkleHash(decode_hash(required_column_text(row, "root")?, "root")?),
-                heads: Vec::new(),
-                at: parse_timestamp(row, "time")?,
-                previous: previous
-                    .map(|previous| decode_hash(previous, "previous").map(CheckpointHash))
-                    .transpose()?,
+        let read_row = |row: &SimpleQueryRow| {
+            let lake = required_column_text(row, "lake")?.to_owned();
+            let number = parse_u64(row, "number")?;
+            let tree_size = parse_u64(row, "tree_size")?;
+            let root_hex = required_column_text(row, "root")?;
+            let root = MerkleHash(decode_hash(root_hex, "root")?);
+            let at = parse_timestamp(row, "time")?;
+            let previous = match row.try_get("previous") {
+                Ok(Some(hex)) => Some(CheckpointHash(decode_hash(hex, "previous")?)),
+                _ => None,
             };
+            let content =
+                Checkpoint { lake, number, tree_size, root, heads: Vec::new(), at, previous };
 
             let key = KeyId(required_column_text(row, "key")?.to_owned());
-            let signature = required_column_text(row, "signature")?;
-            let signed =
-                SignedCheckpoint { content, key, signature: decode_hex(signature, "signature")? };
-            found = Some((signed, row.try_get("public_key").ok().flatten().map(str::to_owned)));
+            let signature_hex = required_column_text(row, "signature")?;
+            let signature = decode_hex(signature_hex, "signature")?;
+            let public_key = row.try_get("public_key").ok().flatten().map(str::to_owned);
+
+            found = Some((SignedCheckpoint { content, key, signature }, public_key));
             Ok::<_, LakeError>(())
         };
 
-        self.for_each_row(&format!("{SELECT_CHECKPOINTS_SQL} {condition} LIMIT 1"), take).await?;
+        let query = format!("{SELECT_CHECKPOINTS_SQL} {condition} LIMIT 1");
+        self.for_each_row(&query, read_row).await?;
         Ok(found)
     }
 

@@ -154,28 +154,34 @@ impl LakeReader {
         tags: &[String],
         range: &SearchRange,
     ) -> Result<DisclosedReport> {
-        let in_environment = |(environment, digests): (&String, &Vec<String>)| {
-            let matches = digests
-                .iter()
-                .map(|it| format!("digests LIKE {}", quote_literal(&format!("%{it}%"))));
-            let matches = matches.collect::<Vec<_>>().join(" OR ");
-            format!("(environment = {} AND ({matches}))", quote_literal(environment))
-        };
-        let is_certain = digests.iter().map(in_environment).collect::<Vec<_>>().join(" OR ");
-        let of_tags = match tags {
+        let mut environment_conditions = Vec::new();
+        for (environment, environment_digests) in digests {
+            let mut digest_conditions = Vec::new();
+            for digest in environment_digests {
+                let pattern = quote_literal(&format!("%{digest}%"));
+                digest_conditions.push(format!("digests LIKE {pattern}"));
+            }
+
+            let environment = quote_literal(environment);
+            let has_digest = digest_conditions.join(" OR ");
+            environment_conditions
+                .push(format!("(environment = {environment} AND ({has_digest}))"));
+        }
+        let is_certain = environment_conditions.join(" OR ");
+
+        let has_tag = match tags {
             [] => "true".to_owned(),
             tags => format!("tag IN ({})", sql_list(tags.iter().map(String::as_str))),
         };
 
         // A statement is listed once, also if it returned one column certainly and another possibly.
-        let is_either = format!("(possible IS NOT NULL AND {of_tags}) OR {is_certain}");
+        let is_either = format!("(possible IS NOT NULL AND {has_tag}) OR {is_certain}");
         let is_never_certain = format!("bool_or({is_certain}) IS NOT TRUE");
 
-        Ok(DisclosedReport {
-            certain: self.list_statements(&is_certain, "true", range).await?,
-            possible: self.list_statements(&is_either, &is_never_certain, range).await?,
-            caveats: self.find_caveats("true", range).await?,
-        })
+        let certain = self.list_statements(&is_certain, "true", range).await?;
+        let possible = self.list_statements(&is_either, &is_never_certain, range).await?;
+        let caveats = self.find_caveats("true", range).await?;
+        Ok(DisclosedReport { certain, possible, caveats })
     }
 
     /// Sums up the values that a principal, or an agent that acted for it, has received.
@@ -199,22 +205,22 @@ impl LakeReader {
                    FROM (SELECT environment, tag, unnest(string_to_array(digests, ',')) AS digest FROM {rows}) d GROUP BY 1, 2) v \
              USING (environment, tag) ORDER BY 1, 2"
         );
+        let tag_rows = self.query_rows(&query).await?;
 
-        let exposure = |row: &SimpleQueryRow| {
-            Ok(TagExposure {
+        let mut tags = Vec::new();
+        for row in &tag_rows {
+            tags.push(TagExposure {
                 environment: text(row, "environment").to_owned(),
                 tag: text(row, "tag").to_owned(),
                 distinct_values: columns::parse_u64(row, "distinct_values")?,
                 statements: columns::parse_u64(row, "statements")?,
                 possible_statements: columns::parse_u64(row, "possible")?,
-            })
-        };
+            });
+        }
 
-        Ok(ExposureReport {
-            tags: self.query_rows(&query).await?.iter().map(exposure).collect::<Result<_>>()?,
-            statements: self.list_statements(&has_values, "true", range).await?,
-            caveats: self.find_caveats(&is_theirs, range).await?,
-        })
+        let statements = self.list_statements(&has_values, "true", range).await?;
+        let caveats = self.find_caveats(&is_theirs, range).await?;
+        Ok(ExposureReport { tags, statements, caveats })
     }
 
     async fn find_caveats(
@@ -222,27 +228,28 @@ impl LakeReader {
         condition: &str,
         SearchRange { period, .. }: &SearchRange,
     ) -> Result<Vec<String>> {
-        let erased = format!(
+        let erased_query = format!(
             "SELECT count(DISTINCT statement_id) FROM disclosures WHERE is_erased AND {condition} AND {period}"
         );
-        let gaps = format!("SELECT count(*) FROM gaps WHERE kind = 'gap' AND {period}");
-        let erased = self.query_number(&erased).await?;
-        let gaps = self.query_number(&gaps).await?;
+        let gaps_query = format!("SELECT count(*) FROM gaps WHERE kind = 'gap' AND {period}");
+        let erased_count = self.query_number(&erased_query).await?.unwrap_or(0);
+        let gap_count = self.query_number(&gaps_query).await?.unwrap_or(0);
 
-        let erased = erased.filter(|count| *count > 0).map(|count| {
-            format!(
+        let mut caveats = Vec::new();
+        if erased_count > 0 {
+            caveats.push(format!(
                 "The disclosures of {} were erased, and cannot be searched.",
-                pluralize(count, "statement")
-            )
-        });
-        let gaps = gaps.filter(|count| *count > 0).map(|count| {
-            format!(
+                pluralize(erased_count, "statement")
+            ));
+        }
+        if gap_count > 0 {
+            caveats.push(format!(
                 "The audit log has {} in this period, so disclosures may be missing.",
-                pluralize(count, "gap")
-            )
-        });
+                pluralize(gap_count, "gap")
+            ));
+        }
 
-        Ok(erased.into_iter().chain(gaps).collect())
+        Ok(caveats)
     }
 
     /// `condition` selects disclosures, and `having` selects among their statements.
@@ -290,8 +297,9 @@ impl LakeReader {
 
     /// Names the request behind each group that a principal had only for a time.
     async fn add_temporary_access(&self, statements: &mut [DisclosingStatement]) -> Result<()> {
-        let people =
-            statements.iter().flat_map(|it| it.on_behalf_of.split(',').chain([&*it.principal]));
+        let people = statements
+            .iter()
+            .flat_map(|statement| statement.on_behalf_of.split(',').chain([&*statement.principal]));
         let query = format!(
             "SELECT g.*, a.reason, a.ticket FROM ( \
                SELECT DISTINCT time, payload::jsonb ->> 'id' AS member, payload::jsonb ->> 'group' AS name, \
@@ -300,20 +308,24 @@ impl LakeReader {
              LEFT JOIN approvals a ON a.approval_id = g.request WHERE g.member IN ({}) ORDER BY g.time DESC",
             sql_list(people)
         );
+        let grants = self.query_rows(&query).await?;
 
-        for grant in &self.query_rows(&query).await? {
+        for grant in &grants {
             let start = columns::parse_timestamp(grant, "time")?.0;
-            let period = start..text(grant, "until").parse().unwrap_or(start);
+            let end = text(grant, "until").parse().unwrap_or(start);
             let member = text(grant, "member");
             let group = text(grant, "name");
             let kind = if text(grant, "emergency") == "true" { "break-glass" } else { "temporary" };
 
-            for statement in statements.iter_mut().filter(|it| period.contains(&it.time_micros)) {
-                let is_member = statement.principal == member
-                    || statement.on_behalf_of.split(',').any(|it| it == member);
-                if let Some(access) =
-                    statement.access.iter_mut().find(|it| is_member && *it == group)
-                {
+            for statement in statements.iter_mut() {
+                let is_during_grant = (start..end).contains(&statement.time_micros);
+                let is_by_member = statement.principal == member
+                    || statement.on_behalf_of.split(',').any(|person| person == member);
+                if !is_during_grant || !is_by_member {
+                    continue;
+                }
+
+                if let Some(access) = statement.access.iter_mut().find(|name| *name == group) {
                     *access = format!("{group} ({kind}, {})", text(grant, "request"));
                     statement.why.extend(describe_request(grant));
                 }
@@ -324,26 +336,28 @@ impl LakeReader {
     }
 
     async fn add_sql_and_approvals(&self, statements: &mut [DisclosingStatement]) -> Result<()> {
-        let times = || statements.iter().map(|it| it.time_micros);
-        let [first, last] = [times().min(), times().max()]
-            .map(|it| writ_evidence::Moment::from_micros(it.unwrap_or(0)));
+        let times = || statements.iter().map(|statement| statement.time_micros);
+        let first = writ_evidence::Moment::from_micros(times().min().unwrap_or(0));
+        let last = writ_evidence::Moment::from_micros(times().max().unwrap_or(0));
+        let ids = sql_list(statements.iter().map(|statement| &*statement.statement_id));
+
         // The bounds let the lake skip files. A statement can run for a long time before it returns a row.
         let query = format!(
             "SELECT s.statement_id, s.lake_index, left(s.statement_text, {SQL_CHARS_MAX}) AS sql, s.approval_id, a.reason, a.ticket \
              FROM statements s LEFT JOIN approvals a ON a.approval_id = s.approval_id \
-             WHERE s.time >= timestamptz '{first}' - INTERVAL '1 day' AND s.time <= '{last}' AND s.statement_id IN ({})",
-            sql_list(statements.iter().map(|it| &*it.statement_id))
+             WHERE s.time >= timestamptz '{first}' - INTERVAL '1 day' AND s.time <= '{last}' AND s.statement_id IN ({ids})"
         );
+        let rows = self.query_rows(&query).await?;
 
-        for row in &self.query_rows(&query).await? {
+        for row in &rows {
             let id = text(row, "statement_id");
             let approval = text(row, "approval_id");
-            for statement in statements.iter_mut().filter(|it| it.statement_id == id) {
+            for statement in statements.iter_mut().filter(|listed| listed.statement_id == id) {
                 statement.lake_index = Some(columns::parse_u64(row, "lake_index")?);
                 text(row, "sql").clone_into(&mut statement.sql);
-                statement
-                    .access
-                    .extend((!approval.is_empty()).then(|| format!("approval {approval}")));
+                if !approval.is_empty() {
+                    statement.access.push(format!("approval {approval}"));
+                }
                 statement.why.extend(describe_request(row));
             }
         }

@@ -71,29 +71,27 @@ impl LakeReader {
         cache: &SubtreeCache,
     ) -> Result<Option<RecordProof>> {
         let covering = format!("WHERE tree_size > {index} ORDER BY number");
-        let Some((mut checkpoint, key)) = self.find_checkpoint(&covering).await? else {
+        let Some((mut checkpoint, key_text)) = self.find_checkpoint(&covering).await? else {
             return Ok(None);
         };
-        let key = key
-            .and_then(|key| key.parse().ok())
-            .ok_or_else(|| invalid_column_error("public_key"))?;
+        let Some(key) = key_text.and_then(|text| text.parse().ok()) else {
+            return Err(invalid_column_error("public_key"));
+        };
 
         let size = checkpoint.content.tree_size;
-        let retired = self.fetch_retention_proof().await?;
-        checkpoint.content.heads = self.fetch_source_heads(size, retired.as_ref()).await?;
-        let removed = retired.map(|it| MerkleFrontier::from_bytes(&it.frontier)).transpose();
-        let removed = removed.map_err(|_| invalid_column_error("proof"))?.unwrap_or_default();
+        let retirement = self.fetch_retention_proof().await?;
+        checkpoint.content.heads = self.fetch_source_heads(size, retirement.as_ref()).await?;
+        let removed = match retirement {
+            Some(retirement) => MerkleFrontier::from_bytes(&retirement.frontier)
+                .map_err(|_| invalid_column_error("proof"))?,
+            None => MerkleFrontier::default(),
+        };
 
-        let rows = self
-            .query_rows(&format!("SELECT record FROM records WHERE lake_index = {index}"))
-            .await?;
-        let record = decode_hex(
-            required_column_text(
-                rows.first().ok_or_else(|| invalid_column_error("record"))?,
-                "record",
-            )?,
-            "record",
-        )?;
+        let query = format!("SELECT record FROM records WHERE lake_index = {index}");
+        let rows = self.query_rows(&query).await?;
+        let row = rows.first().ok_or_else(|| invalid_column_error("record"))?;
+        let record_hex = required_column_text(row, "record")?;
+        let record = decode_hex(record_hex, "record")?;
 
         let path = self.compute_inclusion_path(index, size, &removed, cache).await?;
         let mut proof = RecordProof { index, record, path, checkpoint, key };
@@ -120,31 +118,40 @@ impl LakeReader {
             tree.push(level, root).ok_or_else(misaligned)?;
         }
 
-        let is_opaque = |block| block != index / BLOCK_LEAVES && (block + 1) * BLOCK_LEAVES <= size;
-        let cached = |block: u64| {
-            if is_opaque(block) { cache.0.lock().get(&block).copied() } else { None }
+        // A root can stand in for a block only if the block is complete and the path does not enter it.
+        let cached_root = |block: u64| {
+            let is_opaque = block != index / BLOCK_LEAVES && (block + 1) * BLOCK_LEAVES <= size;
+            if is_opaque { cache.0.lock().get(&block).copied() } else { None }
         };
+
         while tree.size() < size {
             let from = tree.size();
-            let block = tree.size() / BLOCK_LEAVES;
+            let first_block = from / BLOCK_LEAVES;
             let is_aligned = from.is_multiple_of(BLOCK_LEAVES);
-            if is_aligned && let Some(root) = cached(block) {
+            if is_aligned && let Some(root) = cached_root(first_block) {
                 tree.push(BLOCK_LEVEL, root).ok_or_else(misaligned)?;
                 continue;
             }
 
-            let last = block + if is_aligned { BLOCKS_PER_QUERY } else { 1 };
-            let end = (block + 1..last).find(|next| cached(*next).is_some()).unwrap_or(last);
-            let leaves = self.fetch_leaf_hashes(from, size.min(end * BLOCK_LEAVES)).await?;
-            for (block, leaves) in (block..).zip(leaves.chunks(BLOCK_LEAVES as usize)) {
-                if leaves.len() as u64 == BLOCK_LEAVES {
-                    cache.0.lock().insert(block, merkle::root(leaves));
+            // Fetch the leaves up to the next cached block.
+            let blocks_max = if is_aligned { BLOCKS_PER_QUERY } else { 1 };
+            let limit = first_block + blocks_max;
+            let next_cached = (first_block + 1..limit).find(|block| cached_root(*block).is_some());
+            let to = size.min(next_cached.unwrap_or(limit) * BLOCK_LEAVES);
+            let leaves = self.fetch_leaf_hashes(from, to).await?;
+
+            for (block, block_leaves) in (first_block..).zip(leaves.chunks(BLOCK_LEAVES as usize)) {
+                if block_leaves.len() as u64 == BLOCK_LEAVES {
+                    cache.0.lock().insert(block, merkle::root(block_leaves));
                 }
-                leaves.iter().try_for_each(|leaf| tree.push(0, *leaf)).ok_or_else(misaligned)?;
+                for leaf in block_leaves {
+                    tree.push(0, *leaf).ok_or_else(misaligned)?;
+                }
             }
         }
 
-        Ok(tree.into_proofs().pop().ok_or_else(misaligned)?.path)
+        let proof = tree.into_proofs().pop().ok_or_else(misaligned)?;
+        Ok(proof.path)
     }
 
     async fn fetch_leaf_hashes(&self, from: u64, to: u64) -> Result<Vec<MerkleHash>> {

@@ -69,28 +69,36 @@ impl LakeReader {
         more_keys: &[&str],
     ) -> Result<RecordedTraffic> {
         let keys = [&GROUP_BY_COLUMNS, more_keys].concat();
-        let positions: Vec<String> = (1..=keys.len()).map(|it| it.to_string()).collect();
-        let query = format!(
+        let positions: Vec<String> =
+            (1..=keys.len()).map(|position| position.to_string()).collect();
+        let groups_query = format!(
             "SELECT {}, {AGGREGATES} FROM statements WHERE {} AND effect <> 'dry_run' AND rules NOT LIKE 'deployment.%' AND {} GROUP BY {}",
             keys.join(", "),
             since_sql("time", since.0),
             scope.to_sql(),
             positions.join(", "),
         );
-        let groups: Vec<_> = self.query_rows(&query).await?.iter().map(parse_group).collect();
+        let groups: Vec<_> =
+            self.query_rows(&groups_query).await?.iter().map(parse_group).collect();
 
-        let wanted: BTreeSet<&str> = groups.iter().map(|it| it.inputs.facts.as_str()).collect();
-        let query = format!(
-            "SELECT facts, content FROM facts WHERE {}",
-            since_sql("last_at", since.0.saturating_sub(FACTS_AGE_MAX_MICROS))
-        );
+        let wanted_keys: BTreeSet<&str> =
+            groups.iter().map(|group| group.inputs.facts.as_str()).collect();
+        let facts_since = since.0.saturating_sub(FACTS_AGE_MAX_MICROS);
+        let facts_query =
+            format!("SELECT facts, content FROM facts WHERE {}", since_sql("last_at", facts_since));
+
         let mut facts = BTreeMap::new();
-        self.for_each_row(&query, |row| {
-            let key = row.get(0).filter(|key| wanted.contains(key));
-            facts.extend(key.and_then(|key| Some((key.to_owned(), parse_facts(row.get(1)?)?))));
+        let keep_if_wanted = |row: &SimpleQueryRow| {
+            if let Some(key) = row.get(0)
+                && wanted_keys.contains(key)
+                && let Some(content) = row.get(1)
+                && let Some(parsed) = parse_facts(content)
+            {
+                facts.insert(key.to_owned(), parsed);
+            }
             Ok::<_, LakeError>(())
-        })
-        .await?;
+        };
+        self.for_each_row(&facts_query, keep_if_wanted).await?;
 
         Ok(RecordedTraffic { groups, facts })
     }

@@ -65,19 +65,18 @@ impl RecordVerifier {
         let index = self.tree.size();
         let mut report =
             |problem: String| self.report.findings.push(format!("record {index}: {problem}"));
+
         match Record::decode(bytes) {
             Err(error) => report(error.to_string()),
             Ok(record) => {
-                if detachable::is_detachable_stripped(bytes)
-                    && !self.erasures.iter().any(|it| it.covers(index, &record))
-                {
+                let is_stripped = detachable::is_detachable_stripped(bytes);
+                if is_stripped && !self.erasures.iter().any(|order| order.covers(index, &record)) {
                     report("its text and values were removed without an erasure order".to_owned());
                 }
 
                 let head = self.heads.entry(record.source.clone()).or_default();
-                if let Err(error) =
-                    head.verify_and_advance(ChainedRecordRef { seq: record.seq, bytes, chain })
-                {
+                let chained = ChainedRecordRef { seq: record.seq, bytes, chain };
+                if let Err(error) = head.verify_and_advance(chained) {
                     report(format!("source {}: {error}", record.source.escape_debug()));
                     // One altered record must not make all later ones findings.
                     *head = ChainState { seq: record.seq, chain };
@@ -136,27 +135,30 @@ impl RecordVerifier {
         let sealed = signed.content.tree_size;
         let found = self.tree.size();
 
-        let head = |(source, it): (&String, &ChainState)| SourceHead {
-            source: source.clone(),
-            seq: it.seq,
-            chain: it.chain,
-        };
-        signed.content.heads = self.heads.iter().map(head).collect();
+        signed.content.heads = self
+            .heads
+            .iter()
+            .map(|(source, head)| SourceHead {
+                source: source.clone(),
+                seq: head.seq,
+                chain: head.chain,
+            })
+            .collect();
 
-        let problem = if found != sealed {
-            Some(format!(
+        let findings = &mut self.report.findings;
+        if found != sealed {
+            findings.push(format!(
                 "checkpoint {number} seals {sealed} records, but the lake's answers end at {found}"
-            ))
+            ));
         } else if signed.content.root != self.tree.root() {
-            Some(format!(
-                "the records are not what checkpoint {number} sealed: one of them was edited, removed, inserted or moved"
-            ))
-        } else {
-            signed.verify(&[key]).err().map(|error| format!("checkpoint {number}: {error}"))
-        };
-        self.report.findings.extend(problem);
+            findings.push(format!(
+            "the records are not what checkpoint {number} sealed: one of them was edited, removed, inserted or moved"
+        ));
+        } else if let Err(error) = signed.verify(&[key]) {
+            findings.push(format!("checkpoint {number}: {error}"));
+        }
 
-        let sources = self.heads.into_iter().map(|(source, it)| (source, it.seq)).collect();
+        let sources = self.heads.into_iter().map(|(source, head)| (source, head.seq)).collect();
         RemoteReport { checkpoint: number, sealed, sources, ..self.report }
     }
 }
@@ -214,29 +216,34 @@ impl LakeReader {
         key: PublicKey,
     ) -> Result<()> {
         if let Some(signed) = self.fetch_signed_retention_proof().await? {
-            verifier.tree = MerkleFrontier::from_bytes(&signed.content.frontier)
+            let retirement = &signed.content;
+            verifier.tree = MerkleFrontier::from_bytes(&retirement.frontier)
                 .map_err(|_| invalid_column_error("proof"))?;
-            verifier.heads = signed
-                .content
+            verifier.heads = retirement
                 .heads
                 .iter()
-                .map(|it| (it.source.clone(), ChainState { seq: it.seq, chain: it.chain }))
+                .map(|head| (head.source.clone(), ChainState { seq: head.seq, chain: head.chain }))
                 .collect();
             verifier.keep_root_if_requested();
 
             let report = &mut verifier.report;
             let removed = verifier.tree.size();
-            match signed.verify(&[key]).is_ok_and(|it| it.lake == report.lake) {
-                true => report.removed = removed,
-                false => report.findings.push(format!(
+            let is_valid = signed.verify(&[key]).is_ok_and(|verified| verified.lake == report.lake);
+            if is_valid {
+                report.removed = removed;
+            } else {
+                report.findings.push(format!(
                     "the first {removed} records were removed without a valid retention proof"
-                )),
+                ));
             }
         }
 
-        for row in self.query_rows("SELECT proof FROM erasures").await? {
-            let signed: SignedErasure = serde_json::from_str(required_column_text(&row, "proof")?)
-                .map_err(|_| invalid_column_error("proof"))?;
+        let erasure_rows = self.query_rows("SELECT proof FROM erasures").await?;
+        for row in erasure_rows {
+            let json = required_column_text(&row, "proof")?;
+            let signed: SignedErasure =
+                serde_json::from_str(json).map_err(|_| invalid_column_error("proof"))?;
+
             if signed.is_signed_by(&[key]) && signed.order.lake == verifier.report.lake {
                 verifier.report.erased.push(signed.order.to_string());
                 verifier.erasures.push(signed.order);

@@ -80,32 +80,28 @@ impl PgError {
     pub fn from_datafusion(error: &DataFusionError) -> Self {
         let root = error.find_root();
         if let DataFusionError::External(cause) = root
-            && let Some(own) = cause.downcast_ref::<Self>()
+            && let Some(wrapped) = cause.downcast_ref::<Self>()
         {
-            return own.clone();
+            return wrapped.clone();
         }
 
-        let text = super::strip_internal_name_suffixes(&root.message());
+        let mut text = super::strip_internal_name_suffixes(&root.message());
         if text.contains("used disk space during the spilling") {
             let text = "your statements and cursors exceed their temporary disk space limit; query a shorter period or fewer columns";
             return Self { state: DISK_FULL, text: text.to_owned() };
         }
         // DataFusion keeps only the message of a spill error.
-        if [DISK_NEARLY_FULL_MESSAGE, "No space left on device"]
-            .iter()
-            .any(|phrase| text.contains(phrase))
-        {
+        if text.contains(DISK_NEARLY_FULL_MESSAGE) || text.contains("No space left on device") {
             return Self { state: DISK_FULL, text: DISK_NEARLY_FULL_MESSAGE.to_owned() };
         }
 
         let is_about_names =
             matches!(root, DataFusionError::Plan(_) | DataFusionError::SchemaError(..));
-        let text = if is_about_names {
-            let noise = ["writ.public.", "public.", "While expanding wildcard, "];
-            noise.into_iter().fold(text, |text, noise| text.replace(noise, ""))
-        } else {
-            text
-        };
+        if is_about_names {
+            for noise in ["writ.public.", "public.", "While expanding wildcard, "] {
+                text = text.replace(noise, "");
+            }
+        }
 
         match infer_sqlstate(root, &text) {
             NOT_SUPPORTED if text.contains("Physical plan does not support") => {

@@ -160,21 +160,17 @@ pub fn plan_read_only_query(
     Box::pin(async move {
         syntax::rewrite_for_datafusion(&mut query)?;
 
-        let typing = Arc::new(TypeResolver::new(state.clone(), scene, parameters));
+        let resolver = Arc::new(TypeResolver::new(state.clone(), scene, parameters));
         let builder = SessionStateBuilder::new_from_existing(state)
-            .with_expr_planners(vec![Arc::<TypeResolver>::clone(&typing)])
-            .with_relation_planners(vec![Arc::<TypeResolver>::clone(&typing)]);
+            .with_expr_planners(vec![Arc::<TypeResolver>::clone(&resolver)])
+            .with_relation_planners(vec![Arc::<TypeResolver>::clone(&resolver)]);
         let mut state = builder.build();
-        datafusion::execution::FunctionRegistry::register_udf(
-            &mut state,
-            typing::unresolved_call_udf(),
-        )?;
+        let unresolved_call = typing::unresolved_call_udf();
+        datafusion::execution::FunctionRegistry::register_udf(&mut state, unresolved_call)?;
 
         let statement = parser::Statement::Statement(Box::new(Statement::Query(Box::new(query))));
-        let plan = subqueries::rewrite_subqueries_as_joins(
-            state.statement_to_plan(statement).await?,
-            &typing,
-        )?;
+        let plan = state.statement_to_plan(statement).await?;
+        let plan = subqueries::rewrite_subqueries_as_joins(plan, &resolver)?;
 
         // The syntax tree was already checked for writes. This is DataFusion's own check of the
         // plan.
@@ -184,7 +180,7 @@ pub fn plan_read_only_query(
             .with_allow_statements(false)
             .verify_plan(&plan)?;
 
-        Ok(typing.build_planned_query(plan))
+        Ok(resolver.build_planned_query(plan))
     })
 }
 

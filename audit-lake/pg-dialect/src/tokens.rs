@@ -39,41 +39,45 @@ pub fn syntax_error(error: ParserError) -> DataFusionError {
 
 /// Splits a query string into statements. If there is only one, its `text` is the whole string.
 pub fn split_statements(text: &str) -> Result<Vec<StatementTokens<'_>>> {
-    let all = Tokenizer::new(&PostgreSqlDialect {}, text)
+    let input_tokens = Tokenizer::new(&PostgreSqlDialect {}, text)
         .tokenize_with_location()
         .map_err(|error| syntax_error(error.into()))?;
+    // An added semicolon ends the last statement.
+    let terminated = input_tokens.into_iter().chain([TokenWithSpan::wrap(Token::SemiColon)]);
 
-    let mut pieces = Vec::new();
+    let mut statements = Vec::new();
     let mut tokens = Vec::new();
-    let mut begin = 0;
+    let mut start = 0;
     let mut is_new_line = false;
-    let mut places = char_offsets_and_locations(text);
-    for TokenWithSpan { token, span } in
-        all.into_iter().chain([TokenWithSpan::wrap(Token::SemiColon)])
-    {
+    let mut locations = char_offsets_and_locations(text);
+    for TokenWithSpan { token, span } in terminated {
         match token {
-            Token::Whitespace(blank) => {
-                is_new_line |=
-                    matches!(blank, Whitespace::Newline | Whitespace::SingleLineComment { .. })
+            Token::Whitespace(Whitespace::Newline | Whitespace::SingleLineComment { .. }) => {
+                is_new_line = true;
             }
+            Token::Whitespace(_) => {}
             Token::SemiColon => {
-                let end = places
-                    .find(|(_, place)| *place == span.start)
-                    .map_or(text.len(), |(at, _)| at + 1);
-                let piece = StatementTokens {
-                    text: text[std::mem::replace(&mut begin, end)..end].trim_ascii(),
-                    tokens: std::mem::take(&mut tokens),
-                };
-                pieces.extend(Some(piece).filter(|piece| !piece.tokens.is_empty()));
+                let semicolon = locations.find(|(_, location)| *location == span.start);
+                let end = semicolon.map_or(text.len(), |(offset, _)| offset + 1);
+                if !tokens.is_empty() {
+                    statements.push(StatementTokens {
+                        text: text[start..end].trim_ascii(),
+                        tokens: std::mem::take(&mut tokens),
+                    });
+                }
+                start = end;
             }
-            token => push_normalized_token(token, &mut tokens, std::mem::take(&mut is_new_line)),
+            token => {
+                push_normalized_token(token, &mut tokens, is_new_line);
+                is_new_line = false;
+            }
         }
     }
 
-    if let [alone] = &mut pieces[..] {
-        alone.text = text;
+    if let [only_statement] = &mut statements[..] {
+        only_statement.text = text;
     }
-    Ok(pieces)
+    Ok(statements)
 }
 
 /// Yields the byte offset and the tokenizer's line and column for each character.
@@ -89,17 +93,14 @@ fn char_offsets_and_locations(text: &str) -> impl Iterator<Item = (usize, Locati
 }
 
 fn push_normalized_token(token: Token, tokens: &mut Vec<Token>, is_new_line: bool) {
-    let is = |token: Option<&Token>, words: &[Keyword]| matches!(token, Some(Token::Word(word)) if words.contains(&word.keyword));
-    let words = |words: &'static str| {
-        words
-            .split(' ')
-            .map(|word| if word == "*" { Token::Mul } else { Token::make_keyword(word) })
+    let begins_query = match tokens.last() {
+        None | Some(Token::LParen) => true,
+        Some(Token::Word(previous)) => matches!(
+            previous.keyword,
+            Keyword::UNION | Keyword::INTERSECT | Keyword::EXCEPT | Keyword::ALL | Keyword::FOR
+        ),
+        Some(_) => false,
     };
-    let begins_query = matches!(tokens.last(), None | Some(Token::LParen))
-        || is(
-            tokens.last(),
-            &[Keyword::UNION, Keyword::INTERSECT, Keyword::EXCEPT, Keyword::ALL, Keyword::FOR],
-        );
 
     match (token, tokens.last_mut()) {
         // A string literal continues on the next line.
@@ -116,14 +117,14 @@ fn push_normalized_token(token: Token, tokens: &mut Vec<Token>, is_new_line: boo
         }
         (Token::DollarQuotedString(text), _) => tokens.push(Token::SingleQuotedString(text.value)),
         (Token::Word(word), _) if word.keyword == Keyword::TABLE && begins_query => {
-            tokens.extend(words("SELECT * FROM"))
+            tokens.extend([Token::make_keyword("SELECT"), Token::Mul, Token::make_keyword("FROM")])
         }
-        (Token::Word(word), last)
+        (Token::Word(word), previous)
             if word.quote_style.is_none()
                 && word.value.eq_ignore_ascii_case("isnull")
-                && !matches!(last, Some(Token::Period)) =>
+                && !matches!(previous, Some(Token::Period)) =>
         {
-            tokens.extend(words("IS NULL"));
+            tokens.extend([Token::make_keyword("IS"), Token::make_keyword("NULL")]);
         }
         // The parser does not support `trim(LEADING FROM x)`.
         (Token::Word(word), Some(Token::Word(side)))
@@ -134,15 +135,10 @@ fn push_normalized_token(token: Token, tokens: &mut Vec<Token>, is_new_line: boo
         }
         // `1>-1`: an operator can end in `+` or `-` only if it contains a character that no
         // SQL-standard operator has.
-        (Token::CustomBinaryOperator(all), _) if all.bytes().all(|it| b"<>=*/+-".contains(&it)) => {
-            let (operator, signs) = all.split_at(all.trim_end_matches(['+', '-']).len());
-            let operator = Tokenizer::new(&PostgreSqlDialect {}, operator).tokenize();
-            tokens.extend(
-                operator.unwrap_or_else(|_| vec![Token::CustomBinaryOperator(all.clone())]),
-            );
-            tokens.extend(
-                signs.bytes().map(|sign| if sign == b'+' { Token::Plus } else { Token::Minus }),
-            );
+        (Token::CustomBinaryOperator(text), _)
+            if text.bytes().all(|byte| b"<>=*/+-".contains(&byte)) =>
+        {
+            push_operator_and_signs(&text, tokens);
         }
         (token, _) => tokens.push(token),
     }
@@ -157,4 +153,17 @@ pub fn parse_query(text: &str) -> Result<Query> {
     let mut parser = grammar.parser_with_step_budget(one.tokens);
     let query = parser.parse_query().map_err(syntax_error)?;
     parser.expect_token(&Token::EOF).map(|_| *query).map_err(syntax_error)
+}
+
+/// Pushes an operator, and then each `+` or `-` at its end as a token of its own.
+fn push_operator_and_signs(text: &str, tokens: &mut Vec<Token>) {
+    let operator = text.trim_end_matches(['+', '-']);
+    match Tokenizer::new(&PostgreSqlDialect {}, operator).tokenize() {
+        Ok(operator_tokens) => tokens.extend(operator_tokens),
+        Err(_) => tokens.push(Token::CustomBinaryOperator(text.to_owned())),
+    }
+
+    for sign in text.bytes().skip(operator.len()) {
+        tokens.push(if sign == b'+' { Token::Plus } else { Token::Minus });
+    }
 }

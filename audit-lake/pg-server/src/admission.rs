@@ -107,27 +107,30 @@ impl SessionAdmission {
         audits: bool,
     ) -> Result<SqlSessionSlot, FatalError> {
         let mut sessions = self.sessions.lock();
-        let whose = (audits, person.clone());
-        let alike = sessions.iter().filter(|((is_auditor, _), _)| *is_auditor == audits);
-        let all: usize = alike.map(|(_, count)| count).sum();
-        let theirs = sessions.get(&whose).copied().unwrap_or(0);
+        let key = (audits, person.clone());
+        // Auditors and other people are counted separately.
+        let same_role = sessions.iter().filter(|((is_auditor, _), _)| *is_auditor == audits);
+        let open_count: usize = same_role.map(|(_, count)| count).sum();
+        let person_count = sessions.get(&key).copied().unwrap_or(0);
 
-        let is_crowded = all + SESSIONS_RESERVED >= SESSIONS_MAX;
-        if theirs >= if is_crowded { SESSIONS_PER_CLIENT_TOOL } else { SESSIONS_PER_PERSON_MAX } {
+        let is_crowded = open_count + SESSIONS_RESERVED >= SESSIONS_MAX;
+        let person_max =
+            if is_crowded { SESSIONS_PER_CLIENT_TOOL } else { SESSIONS_PER_PERSON_MAX };
+        if person_count >= person_max {
             let text = format!(
-                "{person} has {theirs} sessions with the lake already, and {all} of {SESSIONS_MAX} are open; close some of them first"
+                "{person} has {person_count} sessions with the lake already, and {open_count} of {SESSIONS_MAX} are open; close some of them first"
             );
             return Err(FatalError::new(TOO_MANY_CONNECTIONS, text));
         }
-        if all >= SESSIONS_MAX {
+        if open_count >= SESSIONS_MAX {
             let text = format!(
-                "{all} sessions with the lake are open already; try again when some have ended"
+                "{open_count} sessions with the lake are open already; try again when some have ended"
             );
             return Err(FatalError::new(TOO_MANY_CONNECTIONS, text));
         }
 
-        sessions.insert(whose.clone(), theirs + 1);
-        Ok(SqlSessionSlot { admission: Arc::clone(self), person: whose })
+        sessions.insert(key.clone(), person_count + 1);
+        Ok(SqlSessionSlot { admission: Arc::clone(self), person: key })
     }
 }
 

@@ -69,18 +69,15 @@ pub(super) async fn run_login_handshake(
             SSL_REQUEST => {
                 socket.write_all(b"S").await?;
                 let acceptor = TlsAcceptor::from(Arc::clone(&ports.tls.borrow()));
-                return log_in_over_tls(acceptor.accept(socket).await?, peer, ports).await;
+                let client = acceptor.accept(socket).await?;
+                return log_in_over_tls(client, peer, ports).await;
             }
             GSS_REQUEST => socket.write_all(b"N").await?,
             CANCEL_REQUEST => return Ok(LoginResult::Cancel(packet.bytes, None)),
             _ => {
                 let text = "the lake accepts tokens only over TLS; connect with sslmode=require or stricter";
-                return Err(send_refusal_and_close(
-                    &mut socket,
-                    &FatalError::new(AUTHENTICATION, text),
-                    ports,
-                )
-                .await);
+                let refusal = FatalError::new(AUTHENTICATION, text);
+                return Err(send_refusal_and_close(&mut socket, &refusal, ports).await);
             }
         }
     }

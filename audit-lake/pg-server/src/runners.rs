@@ -149,32 +149,29 @@ impl RunnerPool {
     /// Leases a runner. In order of preference: the one that this person already uses, a free one,
     /// a new one, or the one with the fewest people.
     pub(crate) fn lease_runner(self: &Arc<Self>, person: &str) -> io::Result<RunnerLease> {
-        let mut places = self.slots.lock();
-        let first = |holds: &dyn Fn(&RunnerSlot) -> bool| {
-            places.iter().position(|place| place.as_ref().is_some_and(holds))
-        };
-        let known = first(&|place| place.is_alive() && place.people.contains_key(person))
-            .or_else(|| {
-                first(&|place| place.is_alive_and_unleased() && place.runner.started.is_cancelled())
-            })
-            .or_else(|| first(&RunnerSlot::is_alive_and_unleased));
-
-        let at = known.map(Ok).or_else(|| self.spawn_runner(&mut *places)).transpose()?;
-        let place = match at {
-            Some(at) => places[at].as_mut(),
-            None => places.iter_mut().flatten().min_by_key(|it| (!it.is_alive(), it.people.len())),
-        };
-        let place = place.ok_or(io::ErrorKind::NotFound)?;
-
-        if place.people.is_empty() {
-            place.changed_at = Instant::now();
+        let mut slots = self.slots.lock();
+        let mut index = find_reusable_slot(&slots[..], person);
+        if index.is_none() {
+            index = self.spawn_runner(&mut *slots).transpose()?;
         }
-        *place.people.entry(person.to_owned()).or_default() += 1;
+
+        let slot = match index {
+            Some(index) => slots[index].as_mut(),
+            None => {
+                slots.iter_mut().flatten().min_by_key(|slot| (!slot.is_alive(), slot.people.len()))
+            }
+        };
+        let slot = slot.ok_or(io::ErrorKind::NotFound)?;
+
+        if slot.people.is_empty() {
+            slot.changed_at = Instant::now();
+        }
+        *slot.people.entry(person.to_owned()).or_default() += 1;
         self.lease_signal.notify_one();
 
         Ok(RunnerLease {
             pool: Arc::clone(self),
-            runner: Arc::clone(&place.runner),
+            runner: Arc::clone(&slot.runner),
             person: person.into(),
         })
     }
@@ -282,56 +279,52 @@ impl RunnerPool {
     /// Enforces the memory limit by stopping free runners first, and then the largest one. Returns
     /// the number of bytes that count against the limit.
     fn enforce_memory_limit(&self, account: &LedgerSlot, had_room: &mut Instant) -> u64 {
-        let places = self.slots.lock();
-        let alive = places.iter().flatten().filter(|place| place.is_alive());
-        let mut sizes: Vec<_> = alive
-            .map(|it| (resident_memory::resident_bytes(it.runner.id).unwrap_or_default(), it))
-            .collect();
-        sizes.sort_by_key(|(bytes, _)| *bytes);
+        let slots = self.slots.lock();
+        let mut runners_by_size = Vec::new();
+        for slot in slots.iter().flatten().filter(|slot| slot.is_alive()) {
+            let bytes = resident_memory::resident_bytes(slot.runner.id).unwrap_or_default();
+            runners_by_size.push((bytes, slot));
+        }
+        runners_by_size.sort_by_key(|(bytes, _)| *bytes);
 
-        let here = resident_memory::resident_bytes(std::process::id()).unwrap_or_default()
-            + sizes.iter().map(|it| it.0).sum::<u64>();
-        account.set_usage(SharedResource::Resident, here);
-
-        let mut all = match account.index() {
-            AUDITOR_PROCESS_SLOT => here,
-            _ => {
-                here + account
-                    .usage_of_other_slots(SharedResource::Resident)
-                    .saturating_sub(NON_AUDITOR_EXTRA_BYTES)
-            }
-        };
-
-        while all > RESIDENT_BYTES_MAX
-            && let Some(at) = sizes.iter().rposition(|(_, place)| place.is_alive_and_unleased())
-        {
-            let (bytes, free) = sizes.remove(at);
-            free.runner.kill.cancel();
-            all -= bytes;
+        let process_bytes = resident_memory::resident_bytes(std::process::id()).unwrap_or_default();
+        let runner_bytes: u64 = runners_by_size.iter().map(|(bytes, _)| *bytes).sum();
+        let mut total = process_bytes + runner_bytes;
+        account.set_usage(SharedResource::Resident, total);
+        if account.index() != AUDITOR_PROCESS_SLOT {
+            let other_bytes = account.usage_of_other_slots(SharedResource::Resident);
+            total += other_bytes.saturating_sub(NON_AUDITOR_EXTRA_BYTES);
         }
 
-        for (at, (own, place)) in sizes.iter().enumerate() {
-            let is_largest = at + 1 == sizes.len();
-            *place.runner.sizes.lock() =
-                ResidentSizes { runner: *own, total: if is_largest { all } else { 0 } };
+        while total > RESIDENT_BYTES_MAX
+            && let Some(index) =
+                runners_by_size.iter().rposition(|(_, slot)| slot.is_alive_and_unleased())
+        {
+            let (bytes, free_slot) = runners_by_size.remove(index);
+            free_slot.runner.kill.cancel();
+            total -= bytes;
         }
 
-        match sizes
-            .last()
-            .filter(|(bytes, _)| all > RESIDENT_BYTES_MAX && *bytes > ABORT_GROWTH_BYTES_MIN)
+        for (index, (bytes, slot)) in runners_by_size.iter().enumerate() {
+            let is_largest = index + 1 == runners_by_size.len();
+            let reported_total = if is_largest { total } else { 0 };
+            *slot.runner.sizes.lock() = ResidentSizes { runner: *bytes, total: reported_total };
+        }
+
+        if total > RESIDENT_BYTES_MAX
+            && let Some((bytes, largest)) = runners_by_size.last()
+            && *bytes > ABORT_GROWTH_BYTES_MIN
         {
-            Some(_)
-                if all <= HARD_RESIDENT_BYTES_MAX
-                    && had_room.elapsed() <= TIME_OVER_SOFT_LIMIT_MAX =>
-            {
-                return all;
+            let is_in_grace_period =
+                total <= HARD_RESIDENT_BYTES_MAX && had_room.elapsed() <= TIME_OVER_SOFT_LIMIT_MAX;
+            if is_in_grace_period {
+                return total;
             }
-            Some((_, largest)) => largest.kill(KillReason::TooLarge),
-            None => {}
+            largest.kill(KillReason::TooLarge);
         }
 
         *had_room = Instant::now();
-        all
+        total
     }
 
     /// Stops idle runners, and starts a spare if needed. Returns true if any runner is leased.
@@ -420,4 +413,16 @@ impl Drop for RunnerLease {
             }
         });
     }
+}
+
+/// Finds the runner that `person` already uses, or else a free one, preferably one that is ready.
+fn find_reusable_slot(slots: &[Option<RunnerSlot>], person: &str) -> Option<usize> {
+    let first = |holds: &dyn Fn(&RunnerSlot) -> bool| {
+        slots.iter().position(|slot| slot.as_ref().is_some_and(holds))
+    };
+    first(&|slot| slot.is_alive() && slot.people.contains_key(person))
+        .or_else(|| {
+            first(&|slot| slot.is_alive_and_unleased() && slot.runner.started.is_cancelled())
+        })
+        .or_else(|| first(&RunnerSlot::is_alive_and_unleased))
 }

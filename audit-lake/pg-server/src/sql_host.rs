@@ -121,38 +121,39 @@ impl SqlHost {
     ) -> Result<(SessionConnector, Option<SessionSupervisors>), LakeError> {
         let others_connected = CancellationToken::new();
         let Self::Process(program) = self else {
-            let here = || {
-                SessionEndpoint::Here(SqlSessions::new(RunnerLocation::Here(QueryExecutor::new(
-                    engine.clone(),
-                ))))
+            let in_process = || {
+                let runners = RunnerLocation::Here(QueryExecutor::new(engine.clone()));
+                SessionEndpoint::Here(SqlSessions::new(runners))
             };
-            return Ok((
-                SessionConnector { auditors: here(), others: here(), others_connected },
-                None,
-            ));
+            let connector =
+                SessionConnector { auditors: in_process(), others: in_process(), others_connected };
+            return Ok((connector, None));
         };
 
         let ledger = Arc::new(ResourceLedger::new().map_err(LakeError::SqlProcess)?);
-        let [auditors, others] = [AUDITOR_PROCESS_SLOT, AUDITOR_PROCESS_SLOT + 1].map(|place| {
+        let prepare_process = |slot: usize| {
             let (socket, listener) =
                 UnlinkedSocket::bind(data_dir).map_err(LakeError::SqlProcess)?;
-            let program = program.clone();
-            let tables = tables.to_owned();
-            let launcher = ProcessLauncher { program, tables, key: engine.checkpoint_public_key() };
-            let spill = data_dir.join(SPILL_DIRECTORIES[place]);
-            let ledger = (Arc::clone(&ledger), place);
+            let launcher = ProcessLauncher {
+                program: program.clone(),
+                tables: tables.to_owned(),
+                key: engine.checkpoint_public_key(),
+            };
+            let spill = data_dir.join(SPILL_DIRECTORIES[slot]);
+            let ledger = (Arc::clone(&ledger), slot);
             let supervisor = ProcessSupervisor { launcher, spill, ledger, listener };
             Ok::<_, LakeError>((SessionEndpoint::There(socket), supervisor))
-        });
+        };
+        let (auditors, auditors_supervisor) = prepare_process(AUDITOR_PROCESS_SLOT)?;
+        let (others, others_supervisor) = prepare_process(AUDITOR_PROCESS_SLOT + 1)?;
 
-        let (auditors, of_auditors) = auditors?;
-        let (others, of_others) = others?;
         let supervisors = SessionSupervisors {
-            auditors: of_auditors,
-            others: of_others,
+            auditors: auditors_supervisor,
+            others: others_supervisor,
             others_connected: others_connected.clone(),
         };
-        Ok((SessionConnector { auditors, others, others_connected }, Some(supervisors)))
+        let connector = SessionConnector { auditors, others, others_connected };
+        Ok((connector, Some(supervisors)))
     }
 }
 

@@ -95,25 +95,25 @@ async fn serve_sessions_or_queries(tables: &Path) -> Result<(), LakeError> {
 
 async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -> io::Result<()> {
     set_process_name("writ-sessions");
-    let pulse = RuntimeHeartbeat::default();
-    let (tell, roster) = watch::channel(WorkerRoster::default());
-    let looked_at = pulse.clone();
+    let heartbeat = RuntimeHeartbeat::default();
+    let watched_heartbeat = heartbeat.clone();
+    let (roster_sender, roster) = watch::channel(WorkerRoster::default());
     start_watchdog(
-        move |roster| drop(tell.send_replace(roster)),
-        move || looked_at.exit_if_unhealthy(),
+        move |roster| drop(roster_sender.send_replace(roster)),
+        move || watched_heartbeat.exit_if_unhealthy(),
     )?;
 
     // Run this same executable, even if it was upgraded on disk. The last argument is the tables
     // directory.
     let mut arguments: Vec<_> =
-        std::env::args_os().skip(1).map(|it| it.to_string_lossy().into()).collect();
+        std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into()).collect();
     arguments.pop();
     let program = SqlProgram { program: "/proc/self/exe".into(), arguments, nice: 0 };
-    let launch = ProcessLauncher { program, tables: tables.to_owned(), key };
+    let launcher = ProcessLauncher { program, tables: tables.to_owned(), key };
 
-    let account =
-        LedgerSlot::open(&std::env::var(SESSION_SLOT_ENV_VAR).map_err(io::Error::other)?)?;
-    let runners = RunnerPool::start(launch, std::env::temp_dir(), roster)?;
+    let slot_name = std::env::var(SESSION_SLOT_ENV_VAR).map_err(io::Error::other)?;
+    let account = LedgerSlot::open(&slot_name)?;
+    let runners = RunnerPool::start(launcher, std::env::temp_dir(), roster)?;
     let sessions = SqlSessions::new(RunnerLocation::Apart(Arc::clone(&runners)));
     let serve = |stream| {
         let sessions = sessions.clone();
@@ -121,7 +121,7 @@ async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -
     };
 
     tokio::select! {
-        () = pulse.run_heartbeat() => Ok(()),
+        () = heartbeat.run_heartbeat() => Ok(()),
         () = runners.run_limits_and_resize_loop(&account) => Ok(()),
         failed = accept_connections(listener, serve) => failed,
     }

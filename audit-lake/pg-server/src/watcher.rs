@@ -96,22 +96,19 @@ impl RelayHooks for SessionWatcher<'_> {
             FatalError::new(UNAVAILABLE, text)
         };
 
-        let report = QueryReport::decode(question)
-            .ok_or_else(|| refusal("the query could not be decoded"))?;
+        let Some(report) = QueryReport::decode(question) else {
+            return Err(refusal("the query could not be decoded"));
+        };
 
         let recorder = &self.ports.recorder;
-        if !recorder.try_charge_quota(
-            &self.identity.token.actor().principal.id,
-            question.len() + QUERY_RECORD_OVERHEAD_BYTES,
-        ) {
+        let record_bytes = question.len() + QUERY_RECORD_OVERHEAD_BYTES;
+        if !recorder.try_charge_quota(&self.identity.token.actor().principal.id, record_bytes) {
             let text = "your queries in the last hour exceed the size limit for the audit log; send shorter queries, or try again in an hour";
             return Err(FatalError::new(LIMIT_REACHED, text.to_owned()));
         }
 
-        recorder
-            .record_query(self.build_query_audit_record(&report))
-            .await
-            .map_err(|error| refusal(&error.to_string()))?;
+        let record = self.build_query_audit_record(&report);
+        recorder.record_query(record).await.map_err(|error| refusal(&error.to_string()))?;
         self.ports.usage.queries.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }

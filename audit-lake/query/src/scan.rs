@@ -129,30 +129,33 @@ pub(crate) fn estimate_statistics(
 /// Returns the low-cardinality columns that `filter` only compares with constants.
 fn dictionary_filterable_columns(filter: &Expr) -> Result<BTreeSet<&str>> {
     use Operator::{Eq, NotEq, RegexMatch, RegexNotMatch};
-    let mut columns: BTreeSet<&str> = filter.column_refs().iter().map(|it| &*it.name).collect();
+    let mut columns: BTreeSet<&str> =
+        filter.column_refs().iter().map(|column| &*column.name).collect();
     columns.retain(|name| LOW_CARDINALITY_COLUMNS.contains(name));
 
+    let is_column = |expr: &Expr| expr.try_as_col().is_some();
+    let is_text_literal =
+        |expr: &Expr| expr.as_literal().is_some_and(|value| value.data_type() == DataType::Utf8);
+
     filter.apply(|expr| {
-        let compared = match expr {
-            Expr::BinaryExpr(BinaryExpr {
-                left,
-                op: Eq | NotEq | RegexMatch | RegexNotMatch,
-                right,
-            }) => right
-                .as_literal()
-                .is_some_and(|it| it.data_type() == DataType::Utf8)
-                .then_some(left),
-            Expr::IsNull(column) | Expr::IsNotNull(column) => Some(column),
-            Expr::Column(column) => {
-                columns.remove(column.name.as_str());
-                None
+        let is_simple_test = match expr {
+            Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
+                matches!(op, Eq | NotEq | RegexMatch | RegexNotMatch)
+                    && is_column(left)
+                    && is_text_literal(right)
             }
-            _ => None,
+            Expr::IsNull(operand) | Expr::IsNotNull(operand) => is_column(operand),
+            _ => false,
         };
-        Ok(match compared.and_then(|it| it.try_as_col()) {
-            Some(_) => TreeNodeRecursion::Jump,
-            None => TreeNodeRecursion::Continue,
-        })
+        if is_simple_test {
+            return Ok(TreeNodeRecursion::Jump);
+        }
+
+        // Any other use of a column rules it out.
+        if let Expr::Column(column) = expr {
+            columns.remove(column.name.as_str());
+        }
+        Ok(TreeNodeRecursion::Continue)
     })?;
 
     Ok(columns)
@@ -182,41 +185,44 @@ impl ScanRequest<'_> {
             return self.parquet_source_plan(state, self.schema, files);
         };
 
-        let packed = dictionary_filterable_columns(filter)?;
-        let fields =
-            self.schema.fields().iter().map(|field| match packed.contains(field.name().as_str()) {
-                true => Arc::new(Field::new_dictionary(
-                    field.name(),
-                    DataType::Int32,
-                    DataType::Utf8,
-                    true,
-                )),
-                false => Arc::clone(field),
-            });
-        let all = self.parquet_source_plan(
-            state,
-            &Arc::new(Schema::new(fields.collect::<Vec<_>>())),
-            files,
-        )?;
+        let dictionary_columns = dictionary_filterable_columns(filter)?;
+        let mut fields = Vec::new();
+        for field in self.schema.fields() {
+            if dictionary_columns.contains(field.name().as_str()) {
+                let encoded =
+                    Field::new_dictionary(field.name(), DataType::Int32, DataType::Utf8, true);
+                fields.push(Arc::new(encoded));
+            } else {
+                fields.push(Arc::clone(field));
+            }
+        }
+        let read_schema = Arc::new(Schema::new(fields));
+        let source = self.parquet_source_plan(state, &read_schema, files)?;
 
         // Bypass the session, which would decode the dictionaries first.
-        let schema = DFSchema::try_from(all.schema())?;
+        let schema = DFSchema::try_from(source.schema())?;
         let planning = PhysicalPlanningContext::default();
-        let physical =
+        let to_physical =
             |expr: &Expr| create_physical_expr(expr, &schema, state.execution_props(), &planning);
-        let gathered = state.config().batch_size().min(FILTER_BUFFER_ROWS_MAX);
-        let kept = FilterExecBuilder::new(physical(filter)?, all).with_batch_size(gathered);
-        let kept = kept.apply_projection(Some((0..self.columns.len()).collect()))?.build()?;
 
-        let wanted =
-            self.columns.iter().map(|column| self.schema.field(*column).name()).map(|name| {
-                let column = match packed.contains(name.as_str()) {
-                    true => cast(ident(name), DataType::Utf8),
-                    false => ident(name),
-                };
-                Ok((physical(&column)?, name.clone()))
-            });
-        Ok(Arc::new(ProjectionExec::try_new(wanted.collect::<Result<Vec<_>>>()?, Arc::new(kept))?))
+        let predicate = to_physical(filter)?;
+        let buffer_rows = state.config().batch_size().min(FILTER_BUFFER_ROWS_MAX);
+        let filtered = FilterExecBuilder::new(predicate, source)
+            .with_batch_size(buffer_rows)
+            .apply_projection(Some((0..self.columns.len()).collect()))?
+            .build()?;
+
+        let mut outputs = Vec::new();
+        for index in self.columns {
+            let name = self.schema.field(*index).name();
+            let mut column = ident(name);
+            if dictionary_columns.contains(name.as_str()) {
+                column = cast(column, DataType::Utf8);
+            }
+            outputs.push((to_physical(&column)?, name.clone()));
+        }
+        let projection = ProjectionExec::try_new(outputs, Arc::new(filtered))?;
+        Ok(Arc::new(projection))
     }
 
     fn parquet_source_plan(

@@ -142,25 +142,30 @@ impl ReadScope {
         }
 
         let schema = table.schema().clone();
-        let of_all = |is: fn(&PrincipalReach, &DFSchema) -> Expr| {
-            self.0.iter().map(|reach| is(reach, &schema)).fold(lit(true), Expr::and)
+        let for_every_reach = |build_filter: fn(&PrincipalReach, &DFSchema) -> Expr| {
+            self.0.iter().map(|reach| build_filter(reach, &schema)).fold(lit(true), Expr::and)
         };
-        let is_of_requests = schema.has_column_with_unqualified_name(APPROVERS_COLUMN);
+        let is_request_table = schema.has_column_with_unqualified_name(APPROVERS_COLUMN);
 
-        let shown = |name: &str| {
-            let is_shown = match name {
-                _ if AUDITOR_ONLY_COLUMNS.contains(&name) => of_all(audited_environments_filter),
-                REASON_COLUMN if is_of_requests => of_all(audited_or_own_rows_filter),
-                _ if STATEMENT_CONTENT_COLUMNS.contains(&name) => {
-                    of_all(audited_or_own_rows_filter)
-                }
-                _ => return Ok(ident(name)),
+        // A restricted column is NULL in rows where the reader may not see it.
+        let mut columns = Vec::new();
+        for field in schema.fields() {
+            let name = field.name().as_str();
+            let is_content = STATEMENT_CONTENT_COLUMNS.contains(&name)
+                || (is_request_table && name == REASON_COLUMN);
+            let is_visible = if AUDITOR_ONLY_COLUMNS.contains(&name) {
+                for_every_reach(audited_environments_filter)
+            } else if is_content {
+                for_every_reach(audited_or_own_rows_filter)
+            } else {
+                columns.push(ident(name));
+                continue;
             };
-            Ok(when(is_shown, ident(name)).end()?.alias(name))
-        };
+            columns.push(when(is_visible, ident(name)).end()?.alias(name));
+        }
 
-        let columns: Result<Vec<_>> = schema.fields().iter().map(|it| shown(it.name())).collect();
-        let theirs = table.filter(of_all(readable_rows_filter))?.select(columns?)?;
-        Ok(Arc::new(SecurityBarrier::new(theirs.into_unoptimized_plan())))
+        let readable_rows = table.filter(for_every_reach(readable_rows_filter))?;
+        let restricted = readable_rows.select(columns)?;
+        Ok(Arc::new(SecurityBarrier::new(restricted.into_unoptimized_plan())))
     }
 }

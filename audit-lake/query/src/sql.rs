@@ -173,49 +173,42 @@ impl SqlEngine {
         // is missing.
         let leaf = internal_udfs::leaf_hash_udf().call(vec![ident(columns::RECORD_COLUMN)]);
         let records = records.with_column("leaf", leaf)?;
-        context.register_table(
-            "records",
-            scope.restrict_table(redact_addresses_and_credentials(records)?)?,
-        )?;
+        let records = redact_addresses_and_credentials(records)?;
+        context.register_table("records", scope.restrict_table(records)?)?;
 
-        let checkpoints = context.read_table(checkpoints_table(Arc::clone(&self.lake))?)?;
+        let checkpoints = checkpoints_table(Arc::clone(&self.lake))?;
+        let checkpoints = context.read_table(checkpoints)?;
         context.register_table("checkpoints", scope.restrict_table(checkpoints)?)?;
-        for (name, proofs) in proof_tables::build_table_providers(&self.lake)? {
-            context.register_table(name, scope.restrict_table(context.read_table(proofs)?)?)?;
+        for (name, provider) in proof_tables::build_table_providers(&self.lake)? {
+            let proofs = context.read_table(provider)?;
+            context.register_table(name, scope.restrict_table(proofs)?)?;
         }
 
-        context.register_table(EVENTS_TABLE, self.events_table().await?)?;
+        let events = self.events_table().await?;
+        context.register_table(EVENTS_TABLE, events)?;
         for (name, definition) in VIEWS {
-            let view = match *name {
-                "statements" => {
-                    self.union_derived_with_newer_records(DerivedTable::Statements, definition)
-                        .await?
-                }
-                "access" => {
-                    self.union_derived_with_newer_records(DerivedTable::Access, definition).await?
-                }
-                "disclosures" => {
-                    self.union_derived_with_newer_records(DerivedTable::Disclosures, definition)
-                        .await?
-                }
-                "sessions" => {
-                    self.union_derived_with_newer_records(DerivedTable::Sessions, definition)
-                        .await?
-                }
-                "ocsf_datastore_activity" => context
-                    .sql(definition)
-                    .await?
-                    .with_column("event", internal_udfs::ocsf_event_expr())?,
-                _ => context.sql(definition).await?,
+            let derived_table = match *name {
+                "statements" => Some(DerivedTable::Statements),
+                "access" => Some(DerivedTable::Access),
+                "disclosures" => Some(DerivedTable::Disclosures),
+                "sessions" => Some(DerivedTable::Sessions),
+                _ => None,
             };
+            let mut view = match derived_table {
+                Some(table) => self.union_derived_with_newer_records(table, definition).await?,
+                None => context.sql(definition).await?,
+            };
+            if *name == "ocsf_datastore_activity" {
+                view = view.with_column("event", internal_udfs::ocsf_event_expr())?;
+            }
 
-            let is_of_others = definition.contains("FROM statements");
-            let table = if is_of_others {
-                ReadScope::ALL.restrict_table(view)
+            // A view over `statements` already has that table's restrictions.
+            let table = if definition.contains("FROM statements") {
+                ReadScope::ALL.restrict_table(view)?
             } else {
-                scope.restrict_table(view)
+                scope.restrict_table(view)?
             };
-            context.register_table(*name, table?)?;
+            context.register_table(*name, table)?;
         }
         context.deregister_table(EVENTS_TABLE)?;
 
@@ -227,11 +220,10 @@ impl SqlEngine {
             analyzer.rules.insert(0, Arc::new(PinSnapshot));
             analyzer.rules.push(Arc::new(LimitResultSizes));
         }
+        let physical_rules = writ_lake_pg_dialect::optimizer::physical::physical_optimizer_rules();
         let builder = builder
             .with_optimizer_rules(writ_lake_pg_dialect::optimizer::logical_optimizer_rules())
-            .with_physical_optimizer_rules(
-                writ_lake_pg_dialect::optimizer::physical::physical_optimizer_rules(),
-            )
+            .with_physical_optimizer_rules(physical_rules)
             .with_physical_optimizer_rule(Arc::new(ReserveWindowMemory))
             .with_physical_optimizer_rule(Arc::new(CooperativeJoins))
             .with_query_planner(Arc::new(DistributingPlanner(Arc::clone(&self.workers))));
@@ -287,29 +279,29 @@ impl SqlEngine {
     pub async fn query(&self, sql: &str) -> Result<Vec<RecordBatch>> {
         let session = self.unrestricted_session().await?;
         let now = writ_lake_pg_dialect::now_micros();
-        let scene = StatementContext {
+        let context = StatementContext {
             zone: PgTimeZone::UTC,
             start_times: (now, now),
             settings: Vec::new(),
             identity: SessionIdentity::default(),
         };
 
-        let planned = writ_lake_pg_dialect::plan_read_only_query(
-            tokens::parse_query(sql)?,
-            session.state(),
-            scene,
-            Vec::new(),
-        )
-        .await?;
+        let query = tokens::parse_query(sql)?;
+        let planned =
+            writ_lake_pg_dialect::plan_read_only_query(query, session.state(), context, Vec::new())
+                .await?;
+        let frame = session.execute_logical_plan(planned.plan.clone()).await?;
+        let batches = frame.collect().await?;
 
-        let rows = session.execute_logical_plan(planned.plan.clone()).await?.collect().await?;
-        let named = |batch: RecordBatch| {
+        // Give the columns the names that a client would see.
+        let mut renamed = Vec::new();
+        for batch in batches {
             let columns = planned.result_columns().into_iter().zip(batch.columns());
-            RecordBatch::try_from_iter_with_nullable(
-                columns.map(|((name, _), column)| (name, Arc::clone(column), true)),
-            )
-        };
-        Ok(rows.into_iter().map(named).collect::<Result<_, _>>()?)
+            let nullable_columns =
+                columns.map(|((name, _), column)| (name, Arc::clone(column), true));
+            renamed.push(RecordBatch::try_from_iter_with_nullable(nullable_columns)?);
+        }
+        Ok(renamed)
     }
 }
 

@@ -112,66 +112,53 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
 
     // A killed worker leaves its spill files behind.
     let spill = node.data_dir.join(SPILL_DIRECTORY);
-    let _none = std::fs::remove_dir_all(&spill);
+    let _removed = std::fs::remove_dir_all(&spill);
     ensure_private_directory(&spill).map_err(file_error(&spill))?;
 
     let listener = listen::bind(listen, "listen").await?;
     let address = app::bound_address(&listener, "listen")?;
     let host = node.host_names.first().map_or("localhost", String::as_str);
-    let advertised = advertised_address.unwrap_or_else(|| {
-        host.parse().map_or(format!("{host}:{}", address.port()), |ip| {
-            SocketAddr::new(ip, address.port()).to_string()
-        })
-    });
+    let advertised = advertised_address.unwrap_or_else(|| join_host_and_port(host, address.port()));
 
     let identity = enroll_or_load(&node).await?;
     let configs = tls::build_configs(&identity)?;
     let followed = start_follower(node, identity, app::config_follower_ports(&clock))?;
     let stop = CancellationToken::new();
 
-    let others = Arc::new(WorkerPool::default());
-    let pool = Arc::clone(&others);
-    let roster = WorkerRoster::watch_updates(
-        watch::channel(WorkerPoolConfig::default()).1,
-        &followed,
-        move |roster| pool.set_roster(roster),
-    );
-    tokio::spawn(stop.clone().run_until_cancelled_owned(roster));
+    let other_workers = Arc::new(WorkerPool::default());
+    let pool = Arc::clone(&other_workers);
+    let (_, empty_team) = watch::channel(WorkerPoolConfig::default());
+    let roster_updates =
+        WorkerRoster::watch_updates(empty_team, &followed, move |roster| pool.set_roster(roster));
+    tokio::spawn(stop.clone().run_until_cancelled_owned(roster_updates));
 
-    let (own_tls, tls) = watch::channel(configs.ingest);
-    let unused = watch::channel(configs.sql).0;
-    tokio::spawn(tls::apply_certificate_renewals(
-        followed.identity.clone(),
-        own_tls,
-        unused,
-        stop.clone(),
-    ));
+    let (tls_sender, tls) = watch::channel(configs.ingest);
+    let (unused_sql_tls, _) = watch::channel(configs.sql);
+    let identity = followed.identity.clone();
+    let renewals =
+        tls::apply_certificate_renewals(identity, tls_sender, unused_sql_tls, stop.clone());
+    tokio::spawn(renewals);
 
-    let known = Arc::new(TokenAuthenticator::from_follower(&followed, None));
-    let admit = move |request| admit_enrolled_lake(request, &known, &clock);
-    let worker = build_worker(&files, spill, others)?;
+    let authenticator = Arc::new(TokenAuthenticator::from_follower(&followed, None));
+    let admit = move |request| admit_enrolled_lake(request, &authenticator, &clock);
+    let worker = build_worker(&files, spill, other_workers)?;
     let stuck_work = StuckWorkDetector::default();
     tokio::spawn(serve(listener, tls, worker, admit, stuck_work.clone(), stop.clone()));
 
     let (accepted_at, last_accepted) = watch::channel(None);
     if let Some(address) = metrics_listen {
-        let serving = serve_metrics(
-            listen::bind(address, "metrics_listen").await?,
-            Arc::clone(&files),
-            last_accepted,
-        );
+        let metrics_listener = listen::bind(address, "metrics_listen").await?;
+        let serving = serve_metrics(metrics_listener, Arc::clone(&files), last_accepted);
         tokio::spawn(stop.clone().run_until_cancelled_owned(serving));
     }
 
-    let identity = followed.identity.clone();
-    let config = followed.config.clone();
     let announcer = WorkerAnnouncer {
         lakes: lake_ingest,
         address: advertised,
         key,
         files,
-        identity,
-        config,
+        identity: followed.identity.clone(),
+        config: followed.config.clone(),
         accepted_at,
     };
     tokio::spawn(stop.clone().run_until_cancelled_owned(announcer.run()));
@@ -264,5 +251,13 @@ async fn serve(
 
     if let (Err(error), ()) = tokio::join!(serving, accepting) {
         tracing::error!(%error, "the worker's server ended");
+    }
+}
+
+/// Returns `host:port`, with an IPv6 address in brackets.
+fn join_host_and_port(host: &str, port: u16) -> String {
+    match host.parse() {
+        Ok(ip) => SocketAddr::new(ip, port).to_string(),
+        Err(_) => format!("{host}:{port}"),
     }
 }

@@ -138,8 +138,8 @@ impl LakeState {
     /// Atomically publishes a committed change (L3).
     pub(crate) fn publish_change(&self, change: &TableChange) {
         self.is_failing.store(false, Ordering::Relaxed);
-        self.written
-            .fetch_add(change.added_file().map_or(0, |added| added.file.count), Ordering::Relaxed);
+        let written_records = change.added_file().map_or(0, |added| added.file.count);
+        self.written.fetch_add(written_records, Ordering::Relaxed);
 
         let mut files = self.files.write();
         let files = Arc::make_mut(&mut files);
@@ -154,10 +154,8 @@ impl LakeState {
             }
             TableChange::Retire { retirement, remainder, replaced } => {
                 *self.retirement.write() = Some(retirement.clone());
-                files.splice(
-                    ..replaced.len(),
-                    remainder.iter().map(|remainder| remainder.file.clone()),
-                );
+                let remainder_file = remainder.as_ref().map(|remainder| remainder.file.clone());
+                files.splice(..replaced.len(), remainder_file);
             }
             TableChange::Erase { .. } => {}
         }

@@ -32,12 +32,18 @@ const SQL_TYPE_NAMES: [(&str, &str); 14] = [
 
 /// Splits a qualified name such as `schema."Table"` into its identifiers.
 pub(crate) fn split_qualified_name(name: &str) -> Result<Vec<String>> {
+    let invalid_name = || {
+        let message = format!("string is not a valid identifier: {}", quote_for_error(name));
+        pg_error(INVALID_VALUE, message)
+    };
+
     let mut parts = Vec::new();
     let mut part = String::new();
     let mut is_quoted = false;
     let mut letters = name.trim().chars().peekable();
     while let Some(letter) = letters.next() {
         match letter {
+            // Inside quotes, a doubled quote stands for one.
             '"' if is_quoted && letters.next_if_eq(&'"').is_some() => part.push('"'),
             '"' => is_quoted = !is_quoted,
             _ if is_quoted => part.push(letter),
@@ -45,20 +51,16 @@ pub(crate) fn split_qualified_name(name: &str) -> Result<Vec<String>> {
             _ if letter.is_alphanumeric() || "_$".contains(letter) => {
                 part.push(letter.to_ascii_lowercase())
             }
-            _ => is_quoted |= !letter.is_whitespace() && letters.all(|_| true),
+            _ if letter.is_whitespace() => {}
+            _ => return Err(invalid_name()),
         }
     }
-
     parts.push(part);
-    let is_one = !is_quoted && !parts.iter().any(String::is_empty);
-    if is_one {
-        Ok(parts)
-    } else {
-        Err(pg_error(
-            INVALID_VALUE,
-            format!("string is not a valid identifier: {}", quote_for_error(name)),
-        ))
+
+    if is_quoted || parts.iter().any(String::is_empty) {
+        return Err(invalid_name());
     }
+    Ok(parts)
 }
 
 impl PgCatalog {
@@ -109,30 +111,34 @@ impl PgCatalog {
 
     /// Returns the name that `::regclass` and the other OID alias types print for an OID.
     pub(crate) fn oid_to_name(&self, kind: &str, number: i64) -> Option<String> {
-        let of =
-            |table, column| self.row_by_oid(table, number).map(|row| quote_ident(row.text(column)));
+        if number == 0 {
+            return Some("-".to_owned());
+        }
+
         match kind {
-            _ if number == 0 => Some("-".to_owned()),
-            "regclass" if self.is_on_search_path("pg_class", number) == Some(false) => {
-                Some(format!(
-                    "{}.{}",
-                    self.oid_to_name(
-                        "regnamespace",
-                        self.row_by_oid("pg_class", number)?.int("relnamespace")
-                    )?,
-                    of("pg_class", "relname")?
-                ))
+            "regclass" => {
+                let relation = self.row_by_oid("pg_class", number)?;
+                let name = quote_ident(relation.text("relname"));
+                if self.is_on_search_path("pg_class", number) == Some(false) {
+                    let schema = self.oid_to_name("regnamespace", relation.int("relnamespace"))?;
+                    return Some(format!("{schema}.{name}"));
+                }
+                Some(name)
             }
-            "regclass" => of("pg_class", "relname"),
             "regtype" => {
                 self.row_by_oid("pg_type", number).map(|_| self.format_type_name(number, None))
             }
-            "regnamespace" => of("pg_namespace", "nspname"),
+            "regnamespace" => {
+                let schema = self.row_by_oid("pg_namespace", number)?;
+                Some(quote_ident(schema.text("nspname")))
+            }
             "regproc" | "regprocedure" => self.functions.get(&number).cloned(),
             "regoper" | "regoperator" => {
-                self.row_by_oid("pg_operator", number).map(|row| row.text("oprname").to_owned())
+                let operator = self.row_by_oid("pg_operator", number)?;
+                Some(operator.text("oprname").to_owned())
             }
-            _ => (number == OWNER_ROLE.0).then(|| OWNER_ROLE.1.to_owned()),
+            _ if number == OWNER_ROLE.0 => Some(OWNER_ROLE.1.to_owned()),
+            _ => None,
         }
     }
 
@@ -142,51 +148,43 @@ impl PgCatalog {
             return Ok(number);
         }
 
-        let named = |table, column, name: &str| {
-            self.rows(table).find(|row| row.text(column) == name).map(|row| row.int("oid"))
+        let not_found = |noun: &str, state: SqlState| {
+            pg_error(state, format!("{noun} {} does not exist", quote_for_error(input)))
         };
-        let (found, what, state): (_, _, SqlState) = match kind {
-            "regtype" => (self.type_oid(input), "type", UNDEFINED_OBJECT),
+        let find_schema_oid = |name: &str| {
+            let schema = self.rows("pg_namespace").find(|row| row.text("nspname") == name);
+            schema.map(|row| row.int("oid"))
+        };
+
+        match kind {
+            "regtype" => self.type_oid(input).ok_or_else(|| not_found("type", UNDEFINED_OBJECT)),
             "regclass" => {
                 let mut parts = split_qualified_name(input)?;
                 let name = parts.pop().unwrap_or_default();
-                let schema = parts.pop().map(|schema| named("pg_namespace", "nspname", &schema));
-                let is_there = |row: &CatalogRow<'_>| {
-                    schema.map_or(
-                        [PG_CATALOG_OID, PUBLIC_SCHEMA_OID].contains(&row.int("relnamespace")),
-                        |it| it == Some(row.int("relnamespace")),
-                    )
+                let schema_oids = match parts.pop() {
+                    Some(schema) => find_schema_oid(&schema).into_iter().collect(),
+                    None => vec![PG_CATALOG_OID, PUBLIC_SCHEMA_OID],
                 };
-                (
-                    self.rows("pg_class")
-                        .find(|row| row.text("relname") == name && is_there(row))
-                        .map(|row| row.int("oid")),
-                    "relation",
-                    UNDEFINED_TABLE,
-                )
-            }
-            "regnamespace" => (
-                named("pg_namespace", "nspname", &split_qualified_name(input)?.concat()),
-                "schema",
-                SqlState("3F000"),
-            ),
-            "regproc" => {
-                let name = split_qualified_name(input)?.pop();
-                (
-                    self.functions
-                        .iter()
-                        .find(|(_, its)| Some(*its) == name.as_ref())
-                        .map(|(number, _)| *number),
-                    "function",
-                    UNDEFINED_FUNCTION,
-                )
-            }
-            other => return Err(unsupported(format!("names as {other}"))),
-        };
 
-        found.ok_or_else(|| {
-            pg_error(state, format!("{what} {} does not exist", quote_for_error(input)))
-        })
+                let is_match = |row: &CatalogRow<'_>| {
+                    row.text("relname") == name && schema_oids.contains(&row.int("relnamespace"))
+                };
+                let oid = self.rows("pg_class").find(is_match).map(|row| row.int("oid"));
+                oid.ok_or_else(|| not_found("relation", UNDEFINED_TABLE))
+            }
+            "regnamespace" => {
+                let name = split_qualified_name(input)?.concat();
+                find_schema_oid(&name).ok_or_else(|| not_found("schema", SqlState("3F000")))
+            }
+            "regproc" => {
+                let wanted = split_qualified_name(input)?.pop();
+                match self.functions.iter().find(|(_, name)| Some(*name) == wanted.as_ref()) {
+                    Some((oid, _)) => Ok(*oid),
+                    None => Err(not_found("function", UNDEFINED_FUNCTION)),
+                }
+            }
+            other => Err(unsupported(format!("names as {other}"))),
+        }
     }
 
     fn type_oid(&self, input: &str) -> Option<i64> {

@@ -56,28 +56,30 @@ impl PgCatalog {
 
     /// Converts array columns from strings to arrays, and function columns from names to OIDs.
     pub(super) fn convert_array_and_regproc_columns(&mut self) {
-        let numbers: HashMap<&str, i64> =
-            self.functions.iter().map(|(number, name)| (name.as_str(), *number)).collect();
-        let number = |name: &PgValue<'static>| {
-            numbers.get(name.text().trim_start_matches("pg_catalog.")).copied().unwrap_or(0).into()
+        let oids_by_name: HashMap<&str, i64> =
+            self.functions.iter().map(|(oid, name)| (name.as_str(), *oid)).collect();
+        let to_function_oid = |value: &PgValue<'static>| {
+            let oid = oids_by_name.get(value.text().trim_start_matches("pg_catalog."));
+            oid.copied().unwrap_or(0).into()
         };
 
         for table in self.tables.values_mut() {
             for (column, _) in table.columns().to_vec() {
                 let is_among = |names: &str| names.split_whitespace().any(|name| name == column);
+                let is_text_array = is_among(TEXT_ARRAY_COLUMNS)
+                    || column.ends_with("acl")
+                    || column.ends_with("options");
+
                 if is_among(INT_ARRAY_COLUMNS) {
                     table.map_or_add_column(&column, PgType::Int4.array_type(), |value| {
                         parse_array_from_string(value, true)
                     });
-                } else if is_among(TEXT_ARRAY_COLUMNS)
-                    || column.ends_with("acl")
-                    || column.ends_with("options")
-                {
+                } else if is_text_array {
                     table.map_or_add_column(&column, PgType::Text.array_type(), |value| {
                         parse_array_from_string(value, false)
                     });
                 } else if is_among(REGPROC_COLUMNS) {
-                    table.map_or_add_column(&column, PgType::Oid, number);
+                    table.map_or_add_column(&column, PgType::Oid, to_function_oid);
                 }
             }
         }
@@ -86,54 +88,52 @@ impl PgCatalog {
     /// Adds the schemas and the catalog's own tables under PostgreSQL's OIDs, and removes rows for
     /// objects that the lake does not have.
     pub(super) fn add_system_objects(&mut self) -> Result<()> {
-        for (number, name) in [
+        let (owner_oid, owner_name) = OWNER_ROLE;
+        let schemas = [
             (PG_CATALOG_OID, "pg_catalog"),
             (PUBLIC_SCHEMA_OID, "public"),
             (FIRST_USER_OID - 2, "information_schema"),
-        ] {
-            self.table_mut("pg_namespace")?.add_row_from_pairs(&format!(
-                "oid={number} nspname={name} nspowner={} nspacl={{=U/{}}}",
-                OWNER_ROLE.0, OWNER_ROLE.1
-            ))?;
+        ];
+        for (oid, name) in schemas {
+            let pairs =
+                format!("oid={oid} nspname={name} nspowner={owner_oid} nspacl={{=U/{owner_name}}}");
+            self.table_mut("pg_namespace")?.add_row_from_pairs(&pairs)?;
         }
 
-        let numbers: HashMap<String, i64> = self
+        let relation_oids: HashMap<String, i64> = self
             .rows("pg_type")
             .map(|row| (row.text("typname").to_owned(), row.int("typrelid")))
             .collect();
-        for (name, number) in
-            super::relation_names().filter_map(|name| Some((name, *numbers.get(name)?)))
-        {
+        for name in super::relation_names() {
+            let Some(&oid) = relation_oids.get(name) else { continue };
             let columns = self.table_mut(name)?.columns().to_vec();
-            self.add_relation(
-                number,
-                &format!("relname={name} relnamespace={PG_CATALOG_OID} relkind=r"),
-                &columns,
-            )?;
+            let pairs = format!("relname={name} relnamespace={PG_CATALOG_OID} relkind=r");
+            self.add_relation(oid, &pairs, &columns)?;
+
             if columns.first().is_some_and(|(first, _)| first == "oid") {
                 // Tools join descriptions by it.
-                self.table_mut(name)?.map_or_add_column("tableoid", PgType::Oid, |_| number.into());
+                self.table_mut(name)?.map_or_add_column("tableoid", PgType::Oid, |_| oid.into());
             }
         }
 
-        let is_of_relation = |kind: &str| {
-            numbers.get(kind.trim_start_matches('_')).is_some_and(|relation| *relation != 0)
+        let is_row_type = |type_name: &str| {
+            relation_oids.get(type_name.trim_start_matches('_')).is_some_and(|oid| *oid != 0)
         };
         self.table_mut("pg_type")?.retain(|row| {
-            row.int("typnamespace") == PG_CATALOG_OID && !is_of_relation(row.text("typname"))
+            row.int("typnamespace") == PG_CATALOG_OID && !is_row_type(row.text("typname"))
         });
 
         // `\df` should list only functions that can be called.
         self.table_mut("pg_proc")?.retain(|row| {
-            functions::has_function(row.text("proname"))
-                || typing::is_special_cased_function(row.text("proname"))
+            let name = row.text("proname");
+            functions::has_function(name) || typing::is_special_cased_function(name)
         });
         self.table_mut("pg_language")?.retain(|row| row.int("lanispl") == 0);
 
+        let collations = self.table_mut("pg_collation")?;
         // psql 15 and 16 expect this locale column.
-        self.table_mut("pg_collation")?
-            .map_or_add_column("colliculocale", PgType::Text, |_| PgValue::Null);
-        self.table_mut("pg_collation")?
+        collations.map_or_add_column("colliculocale", PgType::Text, |_| PgValue::Null);
+        collations
             .retain(|row| ["default", "C", "POSIX", "ucs_basic"].contains(&row.text("collname")));
 
         Ok(())
@@ -145,25 +145,31 @@ impl PgCatalog {
         pairs: &str,
         columns: &[(String, PgType)],
     ) -> Result<()> {
-        let all = format!(
-            "relowner={} relpersistence=p relispopulated=t relreplident=d reltuples=-1 relacl={{=r/{}}}",
-            OWNER_ROLE.0, OWNER_ROLE.1
+        let (owner_oid, owner_name) = OWNER_ROLE;
+        let class_defaults = format!(
+            "relowner={owner_oid} relpersistence=p relispopulated=t relreplident=d reltuples=-1 relacl={{=r/{owner_name}}}"
         );
-        self.table_mut("pg_class")?.add_row_from_pairs(&format!(
-            "oid={number} relnatts={} {all} {pairs}",
-            columns.len()
-        ))?;
+        let class_row = format!("oid={number} relnatts={} {class_defaults} {pairs}", columns.len());
+        self.table_mut("pg_class")?.add_row_from_pairs(&class_row)?;
 
-        for ((name, kind), place) in columns.iter().zip(1..) {
-            let of_type = self.row_by_oid("pg_type", kind.to_wire().oid().into()).map(|it| {
-                let [number, length, collation] = ["oid", "typlen", "typcollation"].map(|column| it.int(column));
-                format!("atttypid={number} attlen={length} attcollation={collation} attstorage={} attalign={}", it.text("typstorage"), it.text("typalign"))
-            });
-            let all = "atttypmod=-1 attcacheoff=-1 attstattarget=-1 attislocal=t attidentity= attgenerated= attcompression=";
-            self.table_mut("pg_attribute")?.add_row_from_pairs(&format!(
-                "attrelid={number} attname={name} attnum={place} {all} {}",
-                of_type.unwrap_or_default()
-            ))?;
+        let attribute_defaults = "atttypmod=-1 attcacheoff=-1 attstattarget=-1 attislocal=t attidentity= attgenerated= attcompression=";
+        for ((name, kind), position) in columns.iter().zip(1..) {
+            let type_pairs = match self.row_by_oid("pg_type", kind.to_wire().oid().into()) {
+                Some(type_row) => format!(
+                    "atttypid={} attlen={} attcollation={} attstorage={} attalign={}",
+                    type_row.int("oid"),
+                    type_row.int("typlen"),
+                    type_row.int("typcollation"),
+                    type_row.text("typstorage"),
+                    type_row.text("typalign")
+                ),
+                None => String::new(),
+            };
+
+            let attribute_row = format!(
+                "attrelid={number} attname={name} attnum={position} {attribute_defaults} {type_pairs}"
+            );
+            self.table_mut("pg_attribute")?.add_row_from_pairs(&attribute_row)?;
         }
 
         Ok(())
@@ -173,11 +179,12 @@ impl PgCatalog {
         &mut self,
         tables: impl Iterator<Item = (&'t String, &'t SchemaRef)>,
     ) -> Result<()> {
-        let mut numbers = FIRST_USER_OID..;
-        let mut known = HashMap::new();
-        let mut next = || numbers.next().unwrap_or_default();
+        let mut free_oids = FIRST_USER_OID..;
+        let mut next_oid = || free_oids.next().unwrap_or_default();
+
+        let mut added_tables = HashMap::new();
         for (name, schema) in tables {
-            let number = next();
+            let oid = next_oid();
             let has_key = PRIMARY_KEYS.iter().any(|(table, _)| table == name);
             // psql looks for references only where a table has triggers.
             let is_related = FOREIGN_KEYS.iter().any(|(from, to)| from == name || to == name);
@@ -186,42 +193,48 @@ impl PgCatalog {
                 .iter()
                 .map(|field| (field.name().clone(), PgType::from_arrow(field.data_type())))
                 .collect();
-            self.add_relation(number, &format!("relname={name} relnamespace={PUBLIC_SCHEMA_OID} relkind=r relhasindex={has_key} relhastriggers={is_related}"), &columns)?;
-            known.insert(name.as_str(), (number, schema));
+
+            let pairs = format!(
+                "relname={name} relnamespace={PUBLIC_SCHEMA_OID} relkind=r relhasindex={has_key} relhastriggers={is_related}"
+            );
+            self.add_relation(oid, &pairs, &columns)?;
+            added_tables.insert(name.as_str(), (oid, schema));
         }
 
-        let place = |table: &str, column: &str| {
-            known
-                .get(table)
-                .and_then(|(number, schema)| Some((*number, schema.index_of(column).ok()? + 1)))
+        let locate_column = |table: &str, column: &str| {
+            let (table_oid, schema) = added_tables.get(table)?;
+            let position = schema.index_of(column).ok()? + 1;
+            Some((*table_oid, position))
         };
         for (table, column) in PRIMARY_KEYS {
-            let (Some((number, at)), index) = (place(table, column), next()) else { continue };
+            let index_oid = next_oid();
+            let Some((table_oid, position)) = locate_column(table, column) else { continue };
 
             // A B-tree of one text, in the default collation.
-            self.add_relation(
-                index,
-                &format!(
-                    "relname={table}_pkey relnamespace={PUBLIC_SCHEMA_OID} relkind=i relam=403"
-                ),
-                &[(column.to_owned(), PgType::Text)],
-            )?;
+            let pairs = format!(
+                "relname={table}_pkey relnamespace={PUBLIC_SCHEMA_OID} relkind=i relam=403"
+            );
+            self.add_relation(index_oid, &pairs, &[(column.to_owned(), PgType::Text)])?;
             self.table_mut("pg_index")?.add_row_from_pairs(&format!(
-                "indexrelid={index} indrelid={number} indkey={{{at}}} indnatts=1 indnkeyatts=1 indcollation={{100}} indclass={{3126}} indoption={{0}} \
+                "indexrelid={index_oid} indrelid={table_oid} indkey={{{position}}} indnatts=1 indnkeyatts=1 indcollation={{100}} indclass={{3126}} indoption={{0}} \
                  indisunique=t indisprimary=t indimmediate=t indisvalid=t indisready=t indislive=t"
             ))?;
 
-            let all = format!(
-                "connamespace={PUBLIC_SCHEMA_OID} conindid={index} conislocal=t connoinherit=t"
+            let shared_pairs = format!(
+                "connamespace={PUBLIC_SCHEMA_OID} conindid={index_oid} conislocal=t connoinherit=t"
             );
             let constraints = self.table_mut("pg_constraint")?;
-            constraints.add_row_from_pairs(&format!("{all} oid={} conname={table}_pkey contype=p conrelid={number} conkey={{{at}}} convalidated=t", next()))?;
+            let primary_key_oid = next_oid();
+            constraints.add_row_from_pairs(&format!(
+                "{shared_pairs} oid={primary_key_oid} conname={table}_pkey contype=p conrelid={table_oid} conkey={{{position}}} convalidated=t"
+            ))?;
+
             for (from, _) in FOREIGN_KEYS.into_iter().filter(|(_, to)| *to == table) {
-                let Some((relation, its)) = place(from, column) else { continue };
+                let Some((from_oid, from_position)) = locate_column(from, column) else { continue };
+                let foreign_key_oid = next_oid();
                 constraints.add_row_from_pairs(&format!(
-                    "{all} oid={} conname={from}_{column}_fkey contype=f conrelid={relation} conkey={{{its}}} confrelid={number} confkey={{{at}}} \
-                     confupdtype=a confdeltype=a confmatchtype=s",
-                    next()
+                    "{shared_pairs} oid={foreign_key_oid} conname={from}_{column}_fkey contype=f conrelid={from_oid} conkey={{{from_position}}} confrelid={table_oid} confkey={{{position}}} \
+                     confupdtype=a confdeltype=a confmatchtype=s"
                 ))?;
             }
         }

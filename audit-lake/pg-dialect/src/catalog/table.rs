@@ -61,12 +61,15 @@ impl CatalogTable {
     }
 
     pub(super) fn from_batches(schema: &Schema, batches: &[RecordBatch]) -> Result<Self> {
-        let kind = |field: &Field| match PgType::from_arrow(field.data_type()) {
+        let column_type = |field: &Field| match PgType::from_arrow(field.data_type()) {
             PgType::Int4 if field.metadata().contains_key(OID_ALIAS_KEY) => PgType::Oid,
             other => other,
         };
-        let columns =
-            schema.fields().iter().map(|field| (field.name().clone(), kind(field))).collect();
+        let columns = schema
+            .fields()
+            .iter()
+            .map(|field| (field.name().clone(), column_type(field)))
+            .collect();
         let mut table = Self { columns, ..Self::new("") };
 
         for batch in batches {
@@ -75,13 +78,13 @@ impl CatalogTable {
                 .iter()
                 .map(|column| ValueReader::from_array(column, PgTimeZone::UTC))
                 .collect::<Result<Vec<_>>>()?;
+
             for row in 0..batch.num_rows() {
-                table.push(
-                    readers
-                        .iter()
-                        .map(|column| Ok(column.get(row)?.into_owned()))
-                        .collect::<Result<_>>()?,
-                );
+                let mut values = Vec::new();
+                for reader in &readers {
+                    values.push(reader.get(row)?.into_owned());
+                }
+                table.push(values);
             }
         }
 

@@ -124,69 +124,71 @@ pub fn evaluate_call_on_batch(
     bytes_max: usize,
 ) -> Result<ColumnarValue> {
     let unknown = || internal_datafusion_err!("the plan calls a function from a different version");
-    let Some((ColumnarValue::Scalar(descriptor), given)) = call.args.split_first() else {
+    let Some((ColumnarValue::Scalar(encoded), arguments)) = call.args.split_first() else {
         return Err(unknown());
     };
-    let described = CallDescriptor::decode(descriptor).ok_or_else(unknown)?;
-    let FunctionImpl::Rows(body) = described.function.entry.body else { return Err(unknown()) };
+    let descriptor = CallDescriptor::decode(encoded).ok_or_else(unknown)?;
+    let FunctionImpl::Rows(body) = descriptor.function.entry.body else { return Err(unknown()) };
 
-    if let [ColumnarValue::Scalar(first), ColumnarValue::Array(times)] = given
-        && let Some(all) = first.try_as_str().flatten().and_then(|first_text| {
-            time_parts::try_vectorized_fast_path(&described, first_text, times)
-        })
+    if let [ColumnarValue::Scalar(first), ColumnarValue::Array(times)] = arguments
+        && let Some(first_text) = first.try_as_str().flatten()
+        && let Some(results) = time_parts::try_vectorized_fast_path(&descriptor, first_text, times)
     {
-        return Ok(ColumnarValue::Array(all));
+        return Ok(ColumnarValue::Array(results));
     }
 
     let is_constant = |value: &ColumnarValue| matches!(value, ColumnarValue::Scalar(_));
-    let reader = |value: &ColumnarValue| match value {
-        ColumnarValue::Scalar(value) => ValueReader::from_array(&value.to_array()?, described.zone),
-        ColumnarValue::Array(array) => ValueReader::from_array(array, described.zone),
+    let zone = descriptor.zone;
+    let open_reader = |value: &ColumnarValue| match value {
+        ColumnarValue::Scalar(value) => ValueReader::from_array(&value.to_array()?, zone),
+        ColumnarValue::Array(array) => ValueReader::from_array(array, zone),
     };
-    let readers = given.iter().map(reader).collect::<Result<Vec<_>>>()?;
+    let readers = arguments.iter().map(open_reader).collect::<Result<Vec<_>>>()?;
     let kinds: Vec<PgType> =
-        given.iter().map(|value| PgType::from_arrow(&value.data_type())).collect();
+        arguments.iter().map(|value| PgType::from_arrow(&value.data_type())).collect();
 
-    let is_one = given.iter().all(is_constant);
-    let rows = if is_one { 1 } else { call.number_rows };
-    let mut values = vec![PgValue::Null; given.len()];
-    let mut written = ValueWriter::new(&described.return_type, rows);
-    let mut room = bytes_max;
+    // If all arguments are constant, one row gives the result for the whole batch.
+    let is_scalar_call = arguments.iter().all(is_constant);
+    let rows = if is_scalar_call { 1 } else { call.number_rows };
+    let mut values = vec![PgValue::Null; arguments.len()];
+    let mut writer = ValueWriter::new(&descriptor.return_type, rows);
+    let mut bytes_left = bytes_max;
     let pattern = RefCell::default();
-    let stop = CancelFlag::from_options(&call.config_options);
+    let cancel = CancelFlag::from_options(&call.config_options);
 
     for row in 0..rows {
-        for ((value, reader), given) in values.iter_mut().zip(&readers).zip(given) {
-            if row == 0 || !is_constant(given) {
+        // A constant is read once, and stays in `values`.
+        for ((value, reader), argument) in values.iter_mut().zip(&readers).zip(arguments) {
+            if row == 0 || !is_constant(argument) {
                 *value = reader.get(row)?;
             }
         }
 
-        let call = CallArgs {
+        let row_call = CallArgs {
             values: &values,
             kinds: &kinds,
-            descriptor: &described,
-            bytes_max: room,
+            descriptor: &descriptor,
+            bytes_max: bytes_left,
             pattern: &pattern,
-            cancel: &stop,
+            cancel: &cancel,
         };
-        let is_null = described.function.entry.is_strict && values.iter().any(PgValue::is_null);
-        let value = if is_null { PgValue::Null } else { body(&call)? };
-        if value.bytes().len() > VALUE_BYTES_MAX {
-            return Err(call.result_too_long_error());
+        let is_null = descriptor.function.entry.is_strict && values.iter().any(PgValue::is_null);
+        let result = if is_null { PgValue::Null } else { body(&row_call)? };
+        if result.bytes().len() > VALUE_BYTES_MAX {
+            return Err(row_call.result_too_long_error());
         }
 
-        let bytes = written.push(&value)?;
-        call.check_size_and_cancel(bytes)?;
-        room -= bytes;
+        let bytes = writer.push(&result)?;
+        row_call.check_size_and_cancel(bytes)?;
+        bytes_left -= bytes;
     }
 
-    let array = written.finish()?;
-    Ok(if is_one {
-        ColumnarValue::Scalar(ScalarValue::try_from_array(&array, 0)?)
-    } else {
-        ColumnarValue::Array(array)
-    })
+    let array = writer.finish()?;
+    if is_scalar_call {
+        let scalar = ScalarValue::try_from_array(&array, 0)?;
+        return Ok(ColumnarValue::Scalar(scalar));
+    }
+    Ok(ColumnarValue::Array(array))
 }
 
 /// The arguments of a call for one row. A missing argument reads as NULL.

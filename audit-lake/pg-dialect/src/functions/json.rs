@@ -310,12 +310,14 @@ fn format_key_value_pair(
         ));
     }
 
-    let name = json::from_pg_value(name, of_name, a.zone())?;
-    Ok(format!(
-        "{}{colon}{}",
-        if name.starts_with('"') { name } else { json::quote_string(&name) },
-        json::from_pg_value(value, kind, a.zone())?
-    ))
+    // A JSON key is always a string.
+    let mut key_json = json::from_pg_value(name, of_name, a.zone())?;
+    if !key_json.starts_with('"') {
+        key_json = json::quote_string(&key_json);
+    }
+
+    let value_json = json::from_pg_value(value, kind, a.zone())?;
+    Ok(format!("{key_json}{colon}{value_json}"))
 }
 
 fn build_object_from_args<'a>(a: &CallArgs<'a>, comma: &str, colon: &str) -> Result<PgValue<'a>> {
@@ -389,41 +391,61 @@ fn jsonb_contains(whole: &str, part: &str, is_top: bool) -> Result<bool> {
     /// The maximum number of element pairs to compare. Every element of one array is compared with
     /// every element of the other.
     const PAIRS_MAX: usize = 1_000_000;
-    let among = |all: &[&str], part| {
-        all.iter().try_fold(false, |is_there, whole| {
-            Result::<_>::Ok(is_there || jsonb_contains(whole, part, false)?)
-        })
-    };
 
-    match (ShallowJson::parse(whole)?, ShallowJson::parse(part)?) {
-        (whole @ ShallowJson::Object(_), ShallowJson::Object(members)) => {
-            members.iter().try_fold(true, |all, (name, part)| {
-                Ok(all
-                    && whole
-                        .member_by_key(name)
-                        .map_or(Ok(false), |whole| jsonb_contains(whole, part, false))?)
-            })
+    let whole = ShallowJson::parse(whole)?;
+    let part = ShallowJson::parse(part)?;
+    match (whole, part) {
+        (object @ ShallowJson::Object(_), ShallowJson::Object(wanted_members)) => {
+            for (name, wanted) in &wanted_members {
+                let Some(member) = object.member_by_key(name) else { return Ok(false) };
+                if !jsonb_contains(member, wanted, false)? {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
         }
-        (ShallowJson::Array(all), ShallowJson::Array(parts))
-            if all.len() * parts.len() > PAIRS_MAX =>
-        {
-            Err(unsupported("@> between two arrays of this length"))
+        (ShallowJson::Array(elements), ShallowJson::Array(wanted_elements)) => {
+            if elements.len() * wanted_elements.len() > PAIRS_MAX {
+                return Err(unsupported("@> between two arrays of this length"));
+            }
+
+            for wanted in &wanted_elements {
+                if !any_element_contains(&elements, wanted)? {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
         }
-        (ShallowJson::Array(all), ShallowJson::Array(parts)) => {
-            parts.iter().try_fold(true, |are_there, part| Ok(are_there && among(&all, part)?))
+        (ShallowJson::Array(elements), ShallowJson::Scalar(wanted)) if is_top => {
+            any_element_contains(&elements, wanted)
         }
-        (ShallowJson::Array(all), ShallowJson::Scalar(part)) if is_top => among(&all, part),
         (ShallowJson::Scalar(one), ShallowJson::Scalar(other)) => {
-            let number = |text: &str| {
-                text.starts_with(|first: char| first.is_ascii_digit() || first == '-')
-                    .then(|| Decimal::parse(text).ok())
-                    .flatten()
-            };
-            Ok(one == other
-                || number(one)
-                    .zip(number(other))
-                    .is_some_and(|(one, other)| one.compare(other).is_eq()))
+            Ok(one == other || are_equal_numbers(one, other))
         }
         _ => Ok(false),
+    }
+}
+
+/// Returns whether one of an array's `elements` contains `part`.
+fn any_element_contains(elements: &[&str], part: &str) -> Result<bool> {
+    for element in elements {
+        if jsonb_contains(element, part, false)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns whether two JSON scalars are numbers of the same value.
+fn are_equal_numbers(one: &str, other: &str) -> bool {
+    let is_number =
+        |text: &str| text.starts_with(|first: char| first.is_ascii_digit() || first == '-');
+    if !is_number(one) || !is_number(other) {
+        return false;
+    }
+
+    match (Decimal::parse(one), Decimal::parse(other)) {
+        (Ok(one), Ok(other)) => one.compare(other).is_eq(),
+        _ => false,
     }
 }

@@ -146,15 +146,15 @@ static OVERLOADS_BY_NAME: LazyLock<HashMap<String, Vec<FunctionOverload>>> = Laz
 impl FunctionEntry {
     /// Expands the entry into its overloads. Returns `None` if the signature is malformed.
     fn expand_overloads(&self) -> Option<Vec<(String, FunctionOverload)>> {
-        let signatures =
-            match TYPE_FAMILIES.iter().find(|(family, _)| self.signature.contains(family)) {
-                Some((family, members)) => {
-                    members.iter().map(|member| self.signature.replace(family, member)).collect()
-                }
-                None => vec![self.signature.to_owned()],
-            };
+        let used_family = TYPE_FAMILIES.iter().find(|(family, _)| self.signature.contains(family));
+        let signatures = match used_family {
+            Some((family, members)) => {
+                members.iter().map(|member| self.signature.replace(family, member)).collect()
+            }
+            None => vec![self.signature.to_owned()],
+        };
 
-        let mut all = Vec::new();
+        let mut overloads = Vec::new();
         for signature in signatures {
             let (names, rest) = signature.split_once('(')?;
             let (types, return_type) = rest.split_once(") ")?;
@@ -165,24 +165,20 @@ impl FunctionEntry {
                 .collect::<Option<Vec<_>>>()?;
 
             let is_operator = !names.starts_with(char::is_alphabetic);
-            for name in names.split(if is_operator { ' ' } else { '|' }) {
-                let param_types = param_types.clone();
-                let is_variadic = types.ends_with("...");
-                let return_type = SignatureType::from_name(return_type)?;
-                all.push((
-                    name.to_owned(),
-                    FunctionOverload {
-                        name: format!("{name}({types})"),
-                        param_types,
-                        is_variadic,
-                        return_type,
-                        entry: *self,
-                    },
-                ));
+            let separator = if is_operator { ' ' } else { '|' };
+            for name in names.split(separator) {
+                let overload = FunctionOverload {
+                    name: format!("{name}({types})"),
+                    param_types: param_types.clone(),
+                    is_variadic: types.ends_with("..."),
+                    return_type: SignatureType::from_name(return_type)?,
+                    entry: *self,
+                };
+                overloads.push((name.to_owned(), overload));
             }
         }
 
-        Some(all)
+        Some(overloads)
     }
 }
 

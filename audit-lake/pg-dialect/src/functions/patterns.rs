@@ -95,34 +95,31 @@ fn invalid_regex_error(pattern: &str) -> datafusion::error::DataFusionError {
 
 impl CompiledRegex {
     fn new(pattern: &str, flags: &str) -> Result<Self> {
-        let written = translate_regex(pattern, flags)?;
-        let build = |kind| {
-            let built = Regex::builder().configure(Config::new().match_kind(kind)).build(&written);
-            let built = built.map_err(|_| invalid_regex_error(pattern))?;
-            match built.memory_usage().saturating_mul(built.captures_len())
-                <= SEARCH_MEMORY_BYTES_MAX
-            {
-                true => Ok(built),
-                false => Err(pg_error(
+        let translated = translate_regex(pattern, flags)?;
+        let compile = |kind| {
+            let regex = Regex::builder()
+                .configure(Config::new().match_kind(kind))
+                .build(&translated)
+                .map_err(|_| invalid_regex_error(pattern))?;
+
+            let search_bytes = regex.memory_usage().saturating_mul(regex.captures_len());
+            if search_bytes > SEARCH_MEMORY_BYTES_MAX {
+                return Err(pg_error(
                     INVALID_REGEX,
                     "regular expression is too complex; write (?:…) for groups that are not needed",
-                )),
+                ));
             }
+            Ok(regex)
         };
 
-        let is_lazy = ["*?", "+?", "??", "}?"].iter().any(|lazy| {
-            pattern.replace("\\\\", "").replace("\\*", "").replace("\\+", "").contains(lazy)
-        });
-        let has_choices = pattern.contains('|')
-            || [")?", ")*", "){"].iter().any(|choice| pattern.contains(choice));
-        let longest_match = (has_choices && !is_lazy).then(|| build(MatchKind::All)).transpose()?;
+        let without_escapes = pattern.replace("\\\\", "").replace("\\*", "").replace("\\+", "");
+        let is_lazy = ["*?", "+?", "??", "}?"].iter().any(|lazy| without_escapes.contains(lazy));
+        let has_choices = ["|", ")?", ")*", "){"].iter().any(|choice| pattern.contains(choice));
 
-        Ok(Self {
-            pattern: pattern.to_owned(),
-            flags: flags.to_owned(),
-            first: build(MatchKind::LeftmostFirst)?,
-            longest_match,
-        })
+        let longest_match =
+            if has_choices && !is_lazy { Some(compile(MatchKind::All)?) } else { None };
+        let first = compile(MatchKind::LeftmostFirst)?;
+        Ok(Self { pattern: pattern.to_owned(), flags: flags.to_owned(), first, longest_match })
     }
 
     fn all_matches(&self, a: &CallArgs<'_>) -> impl Iterator<Item = Captures> {
@@ -138,30 +135,31 @@ impl CompiledRegex {
     ) -> impl Iterator<Item = Captures> {
         let text = a.text(0);
         std::iter::from_fn(move || {
-            a.cancel.check_not_cancelled().ok()?;
-            let mut found = self.first.create_captures();
-            self.first.search_captures(
-                &Input::new(text).range(Some(from).filter(|from| *from <= text.len())?..),
-                &mut found,
-            );
-            let span = found.get_match()?.range();
+            if a.cancel.check_not_cancelled().is_err() || from > text.len() {
+                return None;
+            }
 
-            let here = Input::new(text).range(span.start..).anchored(Anchored::Yes);
+            let mut found = self.first.create_captures();
+            self.first.search_captures(&Input::new(text).range(from..), &mut found);
+            let first_span = found.get_match()?.range();
+
+            // A longer match from the same start wins.
+            let anchored = Input::new(text).range(first_span.start..).anchored(Anchored::Yes);
             if let Some(longest) = &self.longest_match
-                && let Some(end) =
-                    longest.search_half(&here).map(|end| end.offset()).filter(|end| *end > span.end)
+                && let Some(end) = longest.search_half(&anchored)
+                && end.offset() > first_span.end
             {
                 found = longest.create_captures();
-                longest.search_captures(&here.range(span.start..end), &mut found);
+                longest
+                    .search_captures(&anchored.range(first_span.start..end.offset()), &mut found);
             }
 
             let span = found.get_match()?.range();
-            from = span.end
-                + if span.is_empty() {
-                    text[span.end..].chars().next().map_or(1, char::len_utf8)
-                } else {
-                    0
-                };
+            from = span.end;
+            if span.is_empty() {
+                // Skip a character, or the same empty match would be found again.
+                from += text[span.end..].chars().next().map_or(1, char::len_utf8);
+            }
             Some(found)
         })
     }
@@ -180,53 +178,48 @@ fn translate_regex(pattern: &str, flags: &str) -> Result<String> {
         )));
     }
 
-    let own = pattern
-        .strip_prefix("(?")
-        .and_then(|rest| rest.split_once(')'))
-        .filter(|(own, _)| own.chars().all(|flag| flag.is_ascii_lowercase()));
-    let (own, rest) = own
-        .or(pattern.strip_prefix("***=").map(|rest| ("q", rest)))
-        .unwrap_or(("", pattern.trim_start_matches("***:")));
-
-    let mut any_case = false;
+    let (embedded_flags, body) = split_embedded_flags(pattern);
+    let mut ignores_case = false;
     let mut by_lines = false;
-    let mut is_plain = false;
+    let mut is_literal = false;
     let mut is_spaced = false;
-    for flag in flags.chars().chain(own.chars()) {
+    for flag in flags.chars().chain(embedded_flags.chars()) {
         match flag {
-            'i' | 'c' => any_case = flag == 'i',
+            'i' | 'c' => ignores_case = flag == 'i',
             'n' | 'm' | 's' => by_lines = flag != 's',
             'x' | 't' => is_spaced = flag == 'x',
-            'q' => is_plain = true,
+            'q' => is_literal = true,
             'g' => {}
             'b' | 'e' | 'p' | 'w' => {
                 return Err(unsupported(format!("the flag {flag} of regular expressions")));
             }
             _ => {
-                return Err(pg_error(
-                    INVALID_VALUE,
-                    format!("invalid regular expression option: \"{flag}\""),
-                ));
+                let message = format!("invalid regular expression option: \"{flag}\"");
+                return Err(pg_error(INVALID_VALUE, message));
             }
         }
     }
 
-    let mut out =
-        format!("{}{}", if any_case { "(?i)" } else { "" }, if by_lines { "(?m)" } else { "" });
-    let mut letters = rest.chars().peekable();
+    let mut out = String::new();
+    if ignores_case {
+        out.push_str("(?i)");
+    }
+    if by_lines {
+        out.push_str("(?m)");
+    }
+
+    let mut letters = body.chars().peekable();
     while let Some(letter) = letters.next() {
         match letter {
-            _ if is_plain => out.push_str(&escape_regex_char(letter)),
-            '#' if is_spaced => {
-                letters.by_ref().take_while(|letter| *letter != '\n').for_each(drop)
-            }
+            _ if is_literal => out.push_str(&escape_regex_char(letter)),
+            // A comment runs to the end of the line.
+            '#' if is_spaced => while letters.next_if(|next| *next != '\n').is_some() {},
             _ if is_spaced && letter.is_whitespace() => {}
             '.' if !by_lines => out.push_str("(?s:.)"),
-            '\\' => out.push_str(&translate_escape(
-                letters.next().ok_or_else(|| invalid_regex_error(pattern))?,
-                &mut letters,
-                pattern,
-            )?),
+            '\\' => {
+                let escaped = letters.next().ok_or_else(|| invalid_regex_error(pattern))?;
+                out.push_str(&translate_escape(escaped, &mut letters, pattern)?);
+            }
             '[' => out.push_str(&translate_bracket_expr(&mut letters, by_lines, pattern)?),
             '(' if letters.peek() == Some(&'?') && letters.clone().nth(1) != Some(':') => {
                 return Err(unsupported(
@@ -289,44 +282,41 @@ fn translate_bracket_expr(
     pattern: &str,
 ) -> Result<String> {
     let is_negated = letters.next_if_eq(&'^').is_some();
+
     let mut inside = String::new();
     loop {
-        match letters.next().ok_or_else(|| invalid_regex_error(pattern))? {
+        let letter = letters.next().ok_or_else(|| invalid_regex_error(pattern))?;
+        match letter {
             ']' if !inside.is_empty() => break,
             '[' if letters.next_if_eq(&':').is_some() => {
                 let name: String = letters.by_ref().take_while(|letter| *letter != ']').collect();
-                let class = POSIX_CHAR_CLASSES
-                    .iter()
-                    .find(|(known, _)| Some(*known) == name.strip_suffix(':'));
-                inside.push_str(
-                    class
-                        .ok_or_else(|| unsupported(format!("[:{name}] in regular expressions")))?
-                        .1,
-                );
+                let wanted = name.strip_suffix(':');
+                let class = POSIX_CHAR_CLASSES.iter().find(|(class, _)| Some(*class) == wanted);
+                let Some((_, members)) = class else {
+                    return Err(unsupported(format!("[:{name}] in regular expressions")));
+                };
+                inside.push_str(members);
             }
             '[' if letters.peek().is_some_and(|next| ".=".contains(*next)) => {
                 return Err(unsupported("collating elements in regular expressions"));
             }
-            '\\' => inside.push_str(&translate_escape(
-                letters.next().ok_or_else(|| invalid_regex_error(pattern))?,
-                letters,
-                pattern,
-            )?),
+            '\\' => {
+                let escaped = letters.next().ok_or_else(|| invalid_regex_error(pattern))?;
+                inside.push_str(&translate_escape(escaped, letters, pattern)?);
+            }
             '-' if !inside.is_empty() && letters.peek() != Some(&']') => inside.push('-'),
-            letter => inside.push_str(&escape_regex_char(letter)),
+            _ => inside.push_str(&escape_regex_char(letter)),
         }
     }
 
-    Ok(format!(
-        "[{}{inside}]",
-        if !is_negated {
-            ""
-        } else if by_lines {
-            r"^\n"
-        } else {
-            "^"
-        }
-    ))
+    let negation = if !is_negated {
+        ""
+    } else if by_lines {
+        r"^\n"
+    } else {
+        "^"
+    };
+    Ok(format!("[{negation}{inside}]"))
 }
 
 /// Calls `ask` with this row's compiled pattern, reusing the previous row's if it is the same.
@@ -382,32 +372,34 @@ fn regexp_matches<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 
 fn regexp_replace<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let text = a.text(0);
-    let most = if a.text(3).contains('g') { usize::MAX } else { 1 };
-    with_cached_regex(a, a.text(3), |it| {
-        let mut out = String::new();
-        let mut done = 0;
-        for found in it.all_matches(a).take(most) {
-            let span = found.get_match().map_or(done..done, |found| found.range());
-            out.push_str(&text[done..span.start]);
+    let flags = a.text(3);
+    let matches_max = if flags.contains('g') { usize::MAX } else { 1 };
 
-            let mut letters = a.text(2).chars().peekable();
-            while let Some(letter) = letters.next() {
-                match letters
-                    .next_if(|next| letter == '\\' && "123456789&\\".contains(*next))
-                    .filter(|next| *next != '\\')
-                {
-                    Some(number) => out.push_str(
-                        capture_group(a, &found, number.to_digit(10).unwrap_or(0) as usize)
-                            .unwrap_or_default(),
-                    ),
-                    None => out.push(letter),
+    with_cached_regex(a, flags, |regex| {
+        let mut out = String::new();
+        let mut copied_to = 0;
+        for found in regex.all_matches(a).take(matches_max) {
+            let span = found.get_match().map_or(copied_to..copied_to, |whole| whole.range());
+            out.push_str(&text[copied_to..span.start]);
+
+            let mut replacement = a.text(2).chars().peekable();
+            while let Some(letter) = replacement.next() {
+                let escaped =
+                    replacement.next_if(|next| letter == '\\' && "123456789&\\".contains(*next));
+                match escaped {
+                    None | Some('\\') => out.push(letter),
+                    Some(reference) => {
+                        // `\&` stands for group 0, the whole match.
+                        let group = reference.to_digit(10).unwrap_or(0) as usize;
+                        out.push_str(capture_group(a, &found, group).unwrap_or_default());
+                    }
                 }
                 a.check_size_and_cancel(out.len())?;
             }
-            done = span.end;
+            copied_to = span.end;
         }
 
-        ok(out + &text[done..])
+        ok(out + &text[copied_to..])
     })
 }
 
@@ -510,7 +502,8 @@ fn similar_to_regex<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
         match letter {
             _ if Some(letter) == escape => match letters.next() {
                 Some('"') => return Err(unsupported("markers in the pattern of SIMILAR TO")),
-                next => out.extend(next.into_iter().flat_map(|next| ['\\', next])),
+                Some(escaped) => out.extend(['\\', escaped]),
+                None => {}
             },
             '\\' => out.push_str("\\\\"),
             _ if in_brackets || letter == '[' => {
@@ -526,4 +519,19 @@ fn similar_to_regex<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     }
 
     ok(out + ")$")
+}
+
+/// Splits a pattern into the flags that its prefix sets, and the rest.
+fn split_embedded_flags(pattern: &str) -> (&str, &str) {
+    if let Some(group) = pattern.strip_prefix("(?")
+        && let Some((flags, body)) = group.split_once(')')
+        && flags.chars().all(|flag| flag.is_ascii_lowercase())
+    {
+        return (flags, body);
+    }
+
+    match pattern.strip_prefix("***=") {
+        Some(literal) => ("q", literal),
+        None => ("", pattern.trim_start_matches("***:")),
+    }
 }

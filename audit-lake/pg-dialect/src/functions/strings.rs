@@ -288,57 +288,63 @@ fn quote_literal(text: &str) -> String {
 /// or `L`.
 fn format<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let Some(pattern) = a.non_null_value(0) else { return Ok(PgValue::Null) };
-    let wrong = |text: &str| pg_error(INVALID_VALUE, format!("{text} for format()"));
+    let invalid = |problem: &str| pg_error(INVALID_VALUE, format!("{problem} for format()"));
 
     let mut rest = pattern.text();
     let mut out = String::new();
-    let mut place = 0;
-    while let Some((before, after)) = rest.split_once('%') {
-        out.push_str(before);
+    let mut arg_index: usize = 0;
+    while let Some((literal, specifier)) = rest.split_once('%') {
+        out.push_str(literal);
 
-        let end = after
+        let options_len = specifier
             .find(|letter: char| !letter.is_ascii_digit() && !"$-".contains(letter))
-            .ok_or_else(|| wrong("unterminated specifier"))?;
-        let (position, width) = after[..end]
-            .split_once('$')
-            .map_or((None, &after[..end]), |(position, width)| (Some(position), width));
-        let letter = after[end..].chars().next().unwrap_or('%');
-        rest = &after[end + letter.len_utf8()..];
-        if letter == '%' && end == 0 {
+            .ok_or_else(|| invalid("unterminated specifier"))?;
+        let (options, tail) = specifier.split_at(options_len);
+        let type_letter = tail.chars().next().unwrap_or('%');
+        rest = &tail[type_letter.len_utf8()..];
+        if type_letter == '%' && options.is_empty() {
             out.push('%');
             continue;
         }
 
-        place = position
-            .map_or(Ok(place + 1), str::parse)
-            .map_err(|_| wrong("invalid argument position"))?;
-        let value = match a.values.get(place) {
-            Some(value) if place > 0 => value,
-            _ => return Err(wrong("too few arguments")),
+        let mut width = options;
+        if let Some((position, after_position)) = options.split_once('$') {
+            arg_index = position.parse().map_err(|_| invalid("invalid argument position"))?;
+            width = after_position;
+        } else {
+            arg_index += 1;
+        }
+        // Argument 0 is the pattern itself.
+        let value = match a.values.get(arg_index) {
+            Some(value) if arg_index > 0 => value,
+            _ => return Err(invalid("too few arguments")),
         };
 
-        let text = text::format(value, a.arg_type(place), a.zone())?;
-        let text = match (letter, value.is_null()) {
-            ('s', _) => text.into_owned(),
-            ('I', true) => {
-                return Err(pg_error(
-                    SqlState("22004"),
-                    "null values cannot be formatted as an SQL identifier",
-                ));
+        let plain = text::format(value, a.arg_type(arg_index), a.zone())?;
+        let formatted = match type_letter {
+            's' => plain.into_owned(),
+            'I' if value.is_null() => {
+                let message = "null values cannot be formatted as an SQL identifier";
+                return Err(pg_error(SqlState("22004"), message));
             }
-            ('I', false) => quote_ident(&text),
-            ('L', true) => "NULL".to_owned(),
-            ('L', false) => quote_literal(&text),
-            ('*', _) => return Err(unsupported("* in format()")),
-            _ => return Err(wrong("unrecognized type specifier")),
+            'I' => quote_ident(&plain),
+            'L' if value.is_null() => "NULL".to_owned(),
+            'L' => quote_literal(&plain),
+            '*' => return Err(unsupported("* in format()")),
+            _ => return Err(invalid("unrecognized type specifier")),
         };
 
-        let fill = format!("0{}", width.trim_start_matches('-'))
-            .parse::<usize>()
-            .map_err(|_| wrong("invalid width"))?;
-        a.check_size_and_cancel(fill.saturating_add(out.len() + text.len()))?;
-        let fill = " ".repeat(fill.saturating_sub(text.chars().count()));
-        out.extend(if width.starts_with('-') { [text, fill] } else { [fill, text] });
+        // The leading zero makes an absent width parse as 0.
+        let width_digits = format!("0{}", width.trim_start_matches('-'));
+        let chars_min: usize = width_digits.parse().map_err(|_| invalid("invalid width"))?;
+        a.check_size_and_cancel(chars_min.saturating_add(out.len() + formatted.len()))?;
+
+        let padding = " ".repeat(chars_min.saturating_sub(formatted.chars().count()));
+        if width.starts_with('-') {
+            out.extend([formatted, padding]);
+        } else {
+            out.extend([padding, formatted]);
+        }
     }
 
     ok(out + rest)

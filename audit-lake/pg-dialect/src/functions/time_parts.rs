@@ -63,28 +63,31 @@ pub(super) fn try_vectorized_fast_path(
     times: &ArrayRef,
 ) -> Option<ArrayRef> {
     let times = times.as_primitive_opt::<TimestampMicrosecondType>()?;
-    let clocks = if times.timezone().is_some() { call.zone } else { PgTimeZone::UTC };
+    let column_zone = if times.timezone().is_some() { call.zone } else { PgTimeZone::UTC };
+    let function_name = call.function.name.split('(').next()?;
 
-    let local = |zone: PgTimeZone| -> TimestampMicrosecondArray {
-        match zone.utc_offset_if_constant_between(|| min(times).zip(max(times))) {
-            Some(ahead) => times.unary(|moment| moment.saturating_add(ahead)),
+    let local_times = |zone: PgTimeZone| -> TimestampMicrosecondArray {
+        let constant_offset = zone.utc_offset_if_constant_between(|| min(times).zip(max(times)));
+        match constant_offset {
+            Some(offset) => times.unary(|moment| moment.saturating_add(offset)),
             None => times.unary(|moment| zone.to_local(moment)),
         }
     };
-    let numbers = |all: Decimal128Array| Arc::new(all.with_data_type(call.return_type.to_arrow()));
 
-    Some(match (call.function.name.split('(').next()?, first_argument, &call.return_type) {
+    let numbers: Decimal128Array = match (function_name, first_argument, &call.return_type) {
         ("timezone", _, PgType::Timestamp) => {
-            Arc::new(local(PgTimeZone::parse(first_argument).ok()?))
+            let zone = PgTimeZone::parse(first_argument).ok()?;
+            return Some(Arc::new(local_times(zone)));
         }
         ("extract", "hour", PgType::Numeric(0)) => {
-            numbers(local(clocks).unary(|time| (time.rem_euclid(DAY) / HOUR).into()))
+            local_times(column_zone).unary(|time| (time.rem_euclid(DAY) / HOUR).into())
         }
         ("extract", "dow", PgType::Numeric(0)) => {
-            numbers(local(clocks).unary(|time| weekday(time).into()))
+            local_times(column_zone).unary(|time| weekday(time).into())
         }
         _ => return None,
-    })
+    };
+    Some(Arc::new(numbers.with_data_type(call.return_type.to_arrow())))
 }
 
 /// Returns the day of the week, where Sunday is 0.
@@ -98,7 +101,7 @@ fn parse_time_unit_arg(a: &CallArgs<'_>) -> Option<DateTimeUnit> {
 }
 
 fn invalid_unit_error(a: &CallArgs<'_>) -> DataFusionError {
-    let others = [
+    let other_units = [
         "epoch",
         "dow",
         "isodow",
@@ -109,21 +112,14 @@ fn invalid_unit_error(a: &CallArgs<'_>) -> DataFusionError {
         "timezone_hour",
         "timezone_minute",
     ];
+    let is_recognized = parse_time_unit_arg(a).is_some() || other_units.contains(&a.text(0));
 
-    match parse_time_unit_arg(a).is_some() || others.contains(&a.text(0)) {
-        true => unsupported(format!(
-            "the unit {} for type {}",
-            quote_for_error(a.text(0)),
-            a.arg_type(1)
-        )),
-        false => pg_error(
-            INVALID_VALUE,
-            format!(
-                "unit {} not recognized for type {}",
-                quote_for_error(a.text(0)),
-                a.arg_type(1)
-            ),
-        ),
+    let unit = quote_for_error(a.text(0));
+    let kind = a.arg_type(1);
+    if is_recognized {
+        unsupported(format!("the unit {unit} for type {kind}"))
+    } else {
+        pg_error(INVALID_VALUE, format!("unit {unit} not recognized for type {kind}"))
     }
 }
 

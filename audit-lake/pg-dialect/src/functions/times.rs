@@ -212,71 +212,71 @@ const INPUT_TEMPLATE_PATTERNS: [(&str, usize, usize); 10] = [
 /// Implements `to_timestamp` and `to_date`. Input must match the template; much that PostgreSQL
 /// parses leniently is rejected.
 fn parse_datetime_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let text = a.text(0).to_ascii_lowercase();
-    let pattern = a.text(1).to_ascii_lowercase().replace("fm", "").replace("\"t\"", "-");
-    let mut text = text.trim_ascii();
-    let mut rest = pattern.trim_ascii();
+    let input = a.text(0).to_ascii_lowercase();
+    let template = a.text(1).to_ascii_lowercase().replace("fm", "").replace("\"t\"", "-");
+    let mut input = input.trim_ascii();
+    let mut template = template.trim_ascii();
     let invalid = || template_mismatch_error(a);
+    let is_separator =
+        |letter: char| (letter.is_ascii_punctuation() && letter != '"') || letter == ' ';
 
-    let mut parts = [1, 1, 1, 0, 0, 0, 0];
-    let mut is_late = None;
-    while !rest.is_empty() && !text.is_empty() {
-        let word = INPUT_TEMPLATE_PATTERNS.into_iter().chain([("ms", 6, 3)]).find(|(word, ..)| {
-            rest.starts_with(word) && !rest.starts_with("ddd") && !rest.starts_with("ssss")
-        });
-        let (read, taken) = if let Some((word, place, most)) = word {
-            let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-            let digits = if rest[word.len()..].starts_with(char::is_alphabetic) {
-                digits.min(most)
-            } else {
-                digits
-            };
-            if digits > most {
+    // Year, month, day, hour, minute, second and microseconds.
+    let mut fields = [1, 1, 1, 0, 0, 0, 0];
+    let mut is_pm = None;
+    while !template.is_empty() && !input.is_empty() {
+        let mut numeric_patterns = INPUT_TEMPLATE_PATTERNS.into_iter().chain([("ms", 6, 3)]);
+        let numeric = numeric_patterns.find(|(word, ..)| template.starts_with(word));
+        let is_unsupported = template.starts_with("ddd") || template.starts_with("ssss");
+
+        if !is_unsupported && let Some((word, field, digits_max)) = numeric {
+            template = &template[word.len()..];
+            let mut digits = input.bytes().take_while(u8::is_ascii_digit).count();
+            if template.starts_with(char::is_alphabetic) {
+                // No separator follows, so further digits belong to the next field.
+                digits = digits.min(digits_max);
+            }
+            if digits > digits_max {
                 return Err(invalid());
             }
-            let number: i64 = text[..digits].parse().map_err(|_| invalid())?;
-            parts[place] = number_to_datetime_field(word, number, digits)?.ok_or_else(invalid)?;
-            (word.len(), digits)
-        } else if let Some(word) = ["month", "mon"].into_iter().find(|word| rest.starts_with(word))
-        {
-            let name = |name: &'static str| if word == "mon" { &name[..3] } else { name };
-            let (month, place) = MONTHS
-                .into_iter()
-                .map(name)
-                .zip(1..)
-                .find(|(month, _)| text.starts_with(month))
-                .ok_or_else(invalid)?;
-            parts[1] = place;
-            (word.len(), month.len())
-        } else if rest.starts_with("am") || rest.starts_with("pm") {
-            let meridiem = ["am", "pm"].into_iter().find(|word| text.starts_with(word));
-            is_late = Some(meridiem.ok_or_else(invalid)? == "pm");
-            (2, 2)
-        } else if rest.starts_with(|letter: char| {
-            letter.is_ascii_punctuation() && letter != '"' || letter == ' '
-        }) {
-            (
-                1,
-                usize::from(text.starts_with(|letter: char| {
-                    letter.is_ascii_punctuation() || " t".contains(letter)
-                })),
-            )
-        } else {
-            return Err(unsupported(format!(
-                "the pattern {} for parsing dates and times",
-                quote_for_error(a.text(1))
-            )));
-        };
 
-        rest = &rest[read..];
-        text = text[taken..].trim_ascii_start();
+            let number: i64 = input[..digits].parse().map_err(|_| invalid())?;
+            fields[field] = number_to_datetime_field(word, number, digits)?.ok_or_else(invalid)?;
+            input = &input[digits..];
+        } else if template.starts_with("mon") {
+            let is_abbreviated = !template.starts_with("month");
+            let (month, name_len) = match_month_name(input, is_abbreviated).ok_or_else(invalid)?;
+            fields[1] = month;
+            let word = if is_abbreviated { "mon" } else { "month" };
+            template = &template[word.len()..];
+            input = &input[name_len..];
+        } else if template.starts_with("am") || template.starts_with("pm") {
+            if !input.starts_with("am") && !input.starts_with("pm") {
+                return Err(invalid());
+            }
+            is_pm = Some(input.starts_with("pm"));
+            template = &template[2..];
+            input = &input[2..];
+        } else if template.starts_with(is_separator) {
+            template = &template[1..];
+            if input.starts_with(|next: char| next.is_ascii_punctuation() || " t".contains(next)) {
+                input = &input[1..];
+            }
+        } else {
+            let pattern = quote_for_error(a.text(1));
+            return Err(unsupported(format!("the pattern {pattern} for parsing dates and times")));
+        }
+
+        input = input.trim_ascii_start();
     }
 
-    let [year, month, day, hour, minute, second, micros] = parts;
-    let day = time::micros_from_ymd(year, month, day)?;
-    let hour = is_late.map_or(hour, |is_late| hour % 12 + 12 * i64::from(is_late));
+    let [year, month, day, hour, minute, second, micros] = fields;
+    let midnight = time::micros_from_ymd(year, month, day)?;
+    let hour = is_pm.map_or(hour, |is_pm| hour % 12 + 12 * i64::from(is_pm));
     let clock = time::micros_from_hms(hour, minute, second as f64)? + micros;
-    ok(if *a.return_type() == PgType::Date { day / DAY } else { a.zone().to_utc(day + clock) })
+    if *a.return_type() == PgType::Date {
+        return ok(midnight / DAY);
+    }
+    ok(a.zone().to_utc(midnight + clock))
 }
 
 fn template_mismatch_error(a: &CallArgs<'_>) -> DataFusionError {
@@ -289,47 +289,48 @@ fn template_mismatch_error(a: &CallArgs<'_>) -> DataFusionError {
 /// rejected.
 fn interval_to_char<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     let PgInterval { days, micros, .. } = a.interval(0);
-    let mut rest = a.text(1);
-    let mut out = String::new();
-    let words = [
+    // Each pattern, with its value and its number of digits.
+    let patterns = [
         ("HH24", micros / HOUR, 2),
         ("MI", micros % HOUR / MINUTE, 2),
         ("SS", micros % MINUTE / SECOND, 2),
         ("DD", days.into(), 2),
+        ("MS", micros % SECOND / 1_000, 3),
+        ("US", micros % SECOND, 6),
     ];
 
-    while let Some(first) = rest.chars().next() {
-        let known = words
-            .into_iter()
-            .chain([("MS", micros % SECOND / 1_000, 3), ("US", micros % SECOND, 6)])
-            .find(|(word, ..)| rest.starts_with(word));
-        rest = match (known, rest.strip_prefix('"').and_then(|text| text.split_once('"'))) {
-            (Some((word, number, digits)), _)
-                if !rest[word.len()..].starts_with(|next| word.ends_with(next)) =>
-            {
-                out.push_str(&format!(
-                    "{number:00$}",
-                    digits + usize::from(number < 0 && !["DD", "MS", "US"].contains(&word))
-                ));
-                &rest[word.len()..]
-            }
-            (_, Some((text, after))) if !text.contains('\\') => {
-                out.push_str(text);
-                after
-            }
-            _ if first.is_alphabetic() || "\"\\".contains(first) => {
-                return Err(unsupported(
-                    "interval patterns other than DD, HH24, MI, SS, MS and US",
-                ));
-            }
-            _ => {
-                out.push(first);
-                &rest[first.len_utf8()..]
-            }
-        };
+    let mut rest = a.text(1);
+    if rest.is_empty() {
+        return Ok(PgValue::Null);
     }
 
-    if a.text(1).is_empty() { Ok(PgValue::Null) } else { ok(out) }
+    let mut out = String::new();
+    while let Some(first) = rest.chars().next() {
+        let pattern = patterns.into_iter().find(|(word, ..)| rest.starts_with(word));
+
+        // A repeated last letter, as in `DDD`, makes it a different pattern.
+        if let Some((word, number, digits)) = pattern
+            && !rest[word.len()..].starts_with(|next| word.ends_with(next))
+        {
+            let needs_room_for_sign = number < 0 && !["DD", "MS", "US"].contains(&word);
+            let width: usize = digits + usize::from(needs_room_for_sign);
+            out.push_str(&format!("{number:0width$}"));
+            rest = &rest[word.len()..];
+        } else if let Some(after_quote) = rest.strip_prefix('"')
+            && let Some((quoted, after)) = after_quote.split_once('"')
+            && !quoted.contains('\\')
+        {
+            out.push_str(quoted);
+            rest = after;
+        } else if first.is_alphabetic() || "\"\\".contains(first) {
+            return Err(unsupported("interval patterns other than DD, HH24, MI, SS, MS and US"));
+        } else {
+            out.push(first);
+            rest = &rest[first.len_utf8()..];
+        }
+    }
+
+    ok(out)
 }
 
 /// Converts a number of `digits` digits to the field value for the pattern `word`. Returns `None`
@@ -343,4 +344,15 @@ fn number_to_datetime_field(word: &str, number: i64, digits: usize) -> Result<Op
         ("hh24", 24) | ("ss", 60) => return Err(time::out_of_range_error()),
         _ => number,
     }))
+}
+
+/// Returns the number of the month whose name starts `input`, and the length of that name.
+fn match_month_name(input: &str, is_abbreviated: bool) -> Option<(i64, usize)> {
+    for (full_name, number) in MONTHS.into_iter().zip(1..) {
+        let name = if is_abbreviated { &full_name[..3] } else { full_name };
+        if input.starts_with(name) {
+            return Some((number, name.len()));
+        }
+    }
+    None
 }

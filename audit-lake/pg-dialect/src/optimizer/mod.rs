@@ -40,30 +40,35 @@ impl OptimizerRule for RewriteRule<LogicalPlan> {
 
 /// Returns the rules for one optimizer pass.
 pub fn logical_optimizer_rules() -> Vec<LogicalRuleRef> {
-    let own = |name, rewrite| -> LogicalRuleRef { Arc::new(RewriteRule(name, rewrite)) };
-    let spell = || own("spell_out_null_keys", null_safe_keys_to_filters as fn(_) -> _);
+    let custom_rule = |name, rewrite| -> LogicalRuleRef { Arc::new(RewriteRule(name, rewrite)) };
+    let null_keys_rule =
+        || custom_rule("spell_out_null_keys", null_safe_keys_to_filters as fn(_) -> _);
 
-    let mut rules = vec![spell()];
-    for rule in Optimizer::new().rules {
-        match rule.name() {
-            "extract_equijoin_predicate" => rules.extend([rule, spell()]),
-            "push_down_filter" => rules.extend([
-                own("fence", add_pushdown_barrier),
-                Arc::new(NormalizingPushdown(rule)),
-                own("unfence", remove_pushdown_barrier),
-            ]),
+    let mut rules = vec![null_keys_rule()];
+    for builtin in Optimizer::new().rules {
+        match builtin.name() {
+            "extract_equijoin_predicate" => {
+                rules.push(builtin);
+                rules.push(null_keys_rule());
+            }
+            "push_down_filter" => {
+                rules.push(custom_rule("fence", add_pushdown_barrier));
+                rules.push(Arc::new(NormalizingPushdown(builtin)));
+                rules.push(custom_rule("unfence", remove_pushdown_barrier));
+            }
             "replace_distinct_aggregate"
             | "eliminate_join"
             | "eliminate_duplicated_expr"
             | "optimize_projections" => {
-                rules.extend([own("forget_keys", clear_functional_deps), rule])
+                rules.push(custom_rule("forget_keys", clear_functional_deps));
+                rules.push(builtin);
             }
-            _ => rules.push(rule),
+            _ => rules.push(builtin),
         }
     }
 
     rules.push(Arc::new(ExtractEquijoinPredicate::new()));
-    rules.push(own("order_by_each_key_once", dedup_aggregate_order_by));
+    rules.push(custom_rule("order_by_each_key_once", dedup_aggregate_order_by));
     rules
 }
 
@@ -122,43 +127,24 @@ impl OptimizerRule for NormalizingPushdown {
 /// DataFusion keeps only the strictest comparison on each column, and identifies it correctly only
 /// in that form. It would simplify `x = 1 AND 1 = x` to false.
 fn normalize_comparisons(plan: LogicalPlan) -> RewriteResult {
-    use Operator::{And, Eq, Gt, GtEq, Lt, LtEq};
     let LogicalPlan::Filter(mut filter) = plan else { return Ok(Transformed::no(plan)) };
 
-    let turned = |part: &Expr| {
-        let Expr::BinaryExpr(BinaryExpr { left, op: op @ (Eq | Gt | GtEq | Lt | LtEq), right }) =
-            part
-        else {
-            return None;
-        };
-        let (column, op, value) = match (&**left, &**right) {
-            (column @ Expr::Column(_), Expr::Literal(value, _)) => (column, *op, value),
-            (Expr::Literal(value, _), column @ Expr::Column(_)) => (column, op.swap()?, value),
-            _ => return None,
-        };
-        let value = match value {
-            _ if value.is_null() => return Some(lit(false)),
-            // Also -0.
-            ScalarValue::Float64(Some(0.0)) => lit(0_f64),
-            ScalarValue::Float32(Some(0.0)) => lit(0_f32),
-            _ => lit(value.clone()),
-        };
-        Some(binary_expr(column.clone(), op, value))
-    };
-
-    let each = |part: Expr| {
-        if matches!(part, Expr::Alias(_) | Expr::BinaryExpr(BinaryExpr { op: And, .. })) {
+    let normalize_conjunct = |part: Expr| {
+        if matches!(part, Expr::Alias(_) | Expr::BinaryExpr(BinaryExpr { op: Operator::And, .. })) {
             return Ok(Transformed::no(part));
         }
-        let other = turned(&part).filter(|other| *other != part);
-        let is_other = other.is_some();
-        Ok(Transformed::new(other.unwrap_or(part), is_other, TreeNodeRecursion::Jump))
+        match to_normal_comparison(&part) {
+            Some(normal) if normal != part => {
+                Ok(Transformed::new(normal, true, TreeNodeRecursion::Jump))
+            }
+            _ => Ok(Transformed::new(part, false, TreeNodeRecursion::Jump)),
+        }
     };
+    let predicate = filter.predicate.transform_down(normalize_conjunct)?;
+    filter.predicate = predicate.data;
 
-    let Transformed { data, transformed, .. } = filter.predicate.transform_down(each)?;
-    filter.predicate = data;
     // DataFusion merges this filter with those directly below it.
-    Transformed::new_transformed(LogicalPlan::Filter(filter), transformed)
+    Transformed::new_transformed(LogicalPlan::Filter(filter), predicate.transformed)
         .transform_data(|plan| plan.map_children(normalize_comparisons))
 }
 
@@ -225,4 +211,30 @@ fn dedup_aggregate_order_by(plan: LogicalPlan) -> RewriteResult {
         let name = names.save(&expr);
         Ok(expr.transform_down(once)?.update_data(|expr| name.restore(expr)))
     })
+}
+
+/// Returns the normal form of `expr`, if it compares a column with a constant.
+fn to_normal_comparison(expr: &Expr) -> Option<Expr> {
+    use Operator::{Eq, Gt, GtEq, Lt, LtEq};
+    let Expr::BinaryExpr(BinaryExpr { left, op, right }) = expr else { return None };
+    if !matches!(op, Eq | Gt | GtEq | Lt | LtEq) {
+        return None;
+    }
+
+    let (column, op, value) = match (&**left, &**right) {
+        (column @ Expr::Column(_), Expr::Literal(value, _)) => (column, *op, value),
+        (Expr::Literal(value, _), column @ Expr::Column(_)) => (column, op.swap()?, value),
+        _ => return None,
+    };
+    if value.is_null() {
+        return Some(lit(false));
+    }
+
+    let constant = match value {
+        // Also -0.
+        ScalarValue::Float64(Some(0.0)) => lit(0_f64),
+        ScalarValue::Float32(Some(0.0)) => lit(0_f32),
+        _ => lit(value.clone()),
+    };
+    Some(binary_expr(column.clone(), op, constant))
 }

@@ -178,27 +178,21 @@ fn hide_window_orderings(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPl
 fn dedup_semi_join_input(plan: PhysicalPlanRef) -> Result<Transformed<PhysicalPlanRef>> {
     let Some(join) = plan.downcast_ref::<HashJoinExec>() else { return Ok(Transformed::no(plan)) };
 
-    let read = |side, _: &PhysicalPlanRef| {
+    let columns_read = |side, _: &PhysicalPlanRef| {
         let keys =
             join.on().iter().map(|(left, right)| if side == JoinSide::Left { left } else { right });
-        let others = join
-            .filter()
-            .into_iter()
-            .flat_map(|it| it.column_indices())
-            .filter(|it| it.side == side);
-        keys.flat_map(collect_columns)
-            .map(|it| it.index())
-            .chain(others.map(|it| it.index))
-            .collect()
+        let key_indices = keys.flat_map(collect_columns).map(|column| column.index());
+
+        let filter_columns = join.filter().into_iter().flat_map(|filter| filter.column_indices());
+        let filter_indices =
+            filter_columns.filter(|column| column.side == side).map(|column| column.index);
+        key_indices.chain(filter_indices).collect()
     };
 
-    let sides = SemiJoinDedup::dedup_lookup_side(
-        *join.join_type(),
-        [join.left(), join.right()].map(Arc::clone),
-        read,
-    );
-    plan.replace_children(sides.into(), ReplaceChildrenOptions::new(ChildrenPropertiesMode::Keep))
-        .map(Transformed::yes)
+    let inputs = [join.left(), join.right()].map(Arc::clone);
+    let deduped = SemiJoinDedup::dedup_lookup_side(*join.join_type(), inputs, columns_read);
+    let options = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Keep);
+    plan.replace_children(deduped.into(), options).map(Transformed::yes)
 }
 
 /// A barrier to filter pushdown.

@@ -89,36 +89,28 @@ impl Decorrelator<'_> {
         how: JoinType,
         filter: Option<Expr>,
     ) -> Result<LogicalPlan> {
-        let read: Vec<Column> = outer_refs(&plan)?
+        let outer_columns: Vec<Column> = outer_refs(&plan)?
             .into_iter()
             .filter(|column| from.schema().has_column(column))
             .collect();
-        if read.is_empty() {
-            return Builder::from(left).join_on(plan, how, [filter.unwrap_or(lit(true))])?.build();
+        if outer_columns.is_empty() {
+            let condition = filter.unwrap_or(lit(true));
+            return Builder::from(left).join_on(plan, how, [condition])?.build();
         }
 
+        // The domain has one row for each distinct combination of the outer values.
         let columns: Vec<(Column, Column)> =
-            read.into_iter().map(|column| (column, self.new_unique_column())).collect();
+            outer_columns.into_iter().map(|outer| (outer, self.new_unique_column())).collect();
         let values =
-            columns.iter().map(|(outside, own)| Expr::Column(outside.clone()).alias(&own.name));
-        let domain = CorrelationDomain {
-            plan: Builder::from(self.types.clone_plan_within_budget(from)?)
-                .project(values)?
-                .distinct()?
-                .build()?,
-            columns,
-            iteration: None,
-        };
+            columns.iter().map(|(outer, key)| Expr::Column(outer.clone()).alias(&key.name));
+        let outer_rows = self.types.clone_plan_within_budget(from)?;
+        let domain_plan = Builder::from(outer_rows).project(values)?.distinct()?.build()?;
+        let domain = CorrelationDomain { plan: domain_plan, columns, iteration: None };
 
         let keys: (Vec<_>, Vec<_>) = domain.columns.iter().cloned().unzip();
+        let right = self.decorrelate(plan, &domain)?;
         Builder::from(left)
-            .join_detailed(
-                self.decorrelate(plan, &domain)?,
-                how,
-                keys,
-                filter,
-                NullEquality::NullEqualsNull,
-            )?
+            .join_detailed(right, how, keys, filter, NullEquality::NullEqualsNull)?
             .build()
     }
 
@@ -130,64 +122,68 @@ impl Decorrelator<'_> {
         domain: &CorrelationDomain,
     ) -> Result<LogicalPlan> {
         if !domain.is_read_by(&plan)? {
-            return Builder::from(self.types.clone_plan_within_budget(&domain.plan)?)
-                .cross_join(plan)?
-                .build();
+            let domain_rows = self.types.clone_plan_within_budget(&domain.plan)?;
+            return Builder::from(domain_rows).cross_join(plan)?.build();
         }
 
         let plan = optimizer::null_safe_keys_to_filters(plan)?.data;
         let names = NamePreserver::new(&plan);
-        let own = column_exprs(&plan);
-        let exprs = plan
-            .expressions()
-            .into_iter()
-            .map(|expr| Ok(names.save(&expr).restore(domain.replace_outer_refs(expr)?)))
-            .collect::<Result<Vec<_>>>()?;
+        let mut exprs = Vec::new();
+        for expr in plan.expressions() {
+            let name = names.save(&expr);
+            exprs.push(name.restore(domain.replace_outer_refs(expr)?));
+        }
 
-        let mut below = |input: &Arc<LogicalPlan>| {
+        let mut rewrite_input = |input: &Arc<LogicalPlan>| {
             self.decorrelate(LogicalPlan::clone(input), domain).map(Builder::from)
         };
         match &plan {
-            LogicalPlan::Projection(it) => {
-                below(&it.input)?.project(exprs.into_iter().chain(domain.key_exprs()))?.build()
+            LogicalPlan::Projection(projection) => {
+                let rows = rewrite_input(&projection.input)?;
+                rows.project(exprs.into_iter().chain(domain.key_exprs()))?.build()
             }
-            LogicalPlan::Filter(it) => {
-                below(&it.input)?.filter(domain.replace_outer_refs(it.predicate.clone())?)?.build()
+            LogicalPlan::Filter(filter) => {
+                let rows = rewrite_input(&filter.input)?;
+                rows.filter(domain.replace_outer_refs(filter.predicate.clone())?)?.build()
             }
-            LogicalPlan::Window(it) => {
-                let apart =
-                    |expr| Ok(names.save(&expr).restore(domain.partition_windows_by_domain(expr)?));
-                below(&it.input)?
-                    .window(exprs.into_iter().map(apart).collect::<Result<Vec<_>>>()?)?
-                    .build()
+            LogicalPlan::Window(window) => {
+                let rows = rewrite_input(&window.input)?;
+                let mut partitioned = Vec::new();
+                for expr in exprs {
+                    let name = names.save(&expr);
+                    partitioned.push(name.restore(domain.partition_windows_by_domain(expr)?));
+                }
+                rows.window(partitioned)?.build()
             }
-            LogicalPlan::Sort(it) => below(&it.input)?.build(),
-            LogicalPlan::Subquery(it) => below(&it.subquery)?.build(),
-            LogicalPlan::Distinct(Distinct::All(input)) => below(input)?.distinct()?.build(),
-            LogicalPlan::SubqueryAlias(it) => {
-                let named = column_exprs(&it.input).into_iter().zip(it.schema.iter()).map(
-                    |(column, (table, field))| column.alias_qualified(table.cloned(), field.name()),
-                );
-                below(&it.input)?.project(named.chain(domain.key_exprs()))?.build()
+            LogicalPlan::Sort(sort) => rewrite_input(&sort.input)?.build(),
+            LogicalPlan::Subquery(inner) => rewrite_input(&inner.subquery)?.build(),
+            LogicalPlan::Distinct(Distinct::All(rows)) => rewrite_input(rows)?.distinct()?.build(),
+            LogicalPlan::SubqueryAlias(alias) => {
+                let columns = column_exprs(&alias.input).into_iter().zip(alias.schema.iter());
+                let renamed = columns.map(|(column, (table, field))| {
+                    column.alias_qualified(table.cloned(), field.name())
+                });
+                rewrite_input(&alias.input)?.project(renamed.chain(domain.key_exprs()))?.build()
             }
-            LogicalPlan::Unnest(it) => below(&it.input)?
-                .unnest_columns_with_options(it.exec_columns.clone(), it.options.clone())?
+            LogicalPlan::Unnest(unnest) => rewrite_input(&unnest.input)?
+                .unnest_columns_with_options(unnest.exec_columns.clone(), unnest.options.clone())?
                 .build(),
-            LogicalPlan::Union(it) => self.decorrelate_union(it, domain),
-            LogicalPlan::Aggregate(it)
-                if !it.group_expr.iter().any(|key| matches!(key, Expr::GroupingSet(_))) =>
+            LogicalPlan::Union(union) => self.decorrelate_union(union, domain),
+            LogicalPlan::Aggregate(aggregate)
+                if !aggregate.group_expr.iter().any(|key| matches!(key, Expr::GroupingSet(_))) =>
             {
-                self.decorrelate_aggregate(it, exprs, domain)
+                self.decorrelate_aggregate(aggregate, exprs, domain)
             }
-            LogicalPlan::RecursiveQuery(it) => self.decorrelate_recursive(it, domain),
+            LogicalPlan::RecursiveQuery(query) => self.decorrelate_recursive(query, domain),
             LogicalPlan::TableScan(_) if let Some((_, rows)) = &domain.iteration => {
                 Ok(rows.clone())
             }
-            LogicalPlan::Limit(it) => self.decorrelate_limit(it, domain),
-            LogicalPlan::Join(it) if matches!(it.join_type, JoinType::Inner | JoinType::Left) => {
-                self.decorrelate_join(it, domain)?
-                    .project(own.into_iter().chain(domain.key_exprs()))?
-                    .build()
+            LogicalPlan::Limit(limit) => self.decorrelate_limit(limit, domain),
+            LogicalPlan::Join(join)
+                if matches!(join.join_type, JoinType::Inner | JoinType::Left) =>
+            {
+                let rows = self.decorrelate_join(join, domain)?;
+                rows.project(column_exprs(&plan).into_iter().chain(domain.key_exprs()))?.build()
             }
             _ => Err(unsupported("this correlated subquery; write it as a join")),
         }
@@ -206,32 +202,19 @@ impl Decorrelator<'_> {
         Ok(LogicalPlan::Union(Union::try_new_with_loose_types(each.collect::<Result<_>>()?)?))
     }
 
-    fn decorrelate_join(&mut self, it: &Join, domain: &CorrelationDomain) -> Result<Builder> {
-        let filter = it
-            .on
-            .iter()
-            .map(|(left, right)| left.clone().eq(right.clone()))
-            .chain(it.filter.clone())
-            .reduce(Expr::and);
-        let left = Builder::from(self.decorrelate(LogicalPlan::clone(&it.left), domain)?);
-        let filter = filter.map(|filter| domain.replace_outer_refs(filter)).transpose()?;
+    fn decorrelate_join(&mut self, join: &Join, domain: &CorrelationDomain) -> Result<Builder> {
+        let equalities = join.on.iter().map(|(left, right)| left.clone().eq(right.clone()));
+        let condition = equalities.chain(join.filter.clone()).reduce(Expr::and);
 
-        let both = match domain.is_read_by(&it.right)? {
-            true => self.join_on_domain(
-                left,
-                LogicalPlan::clone(&it.right),
-                domain,
-                it.join_type,
-                filter,
-                Self::decorrelate,
-            )?,
-            false => left.join_on(
-                LogicalPlan::clone(&it.right),
-                it.join_type,
-                [filter.unwrap_or(lit(true))],
-            )?,
-        };
-        Ok(both)
+        let left = Builder::from(self.decorrelate(LogicalPlan::clone(&join.left), domain)?);
+        let right = LogicalPlan::clone(&join.right);
+        let condition = condition.map(|expr| domain.replace_outer_refs(expr)).transpose()?;
+
+        if domain.is_read_by(&join.right)? {
+            self.join_on_domain(left, right, domain, join.join_type, condition, Self::decorrelate)
+        } else {
+            left.join_on(right, join.join_type, [condition.unwrap_or(lit(true))])
+        }
     }
 
     /// Joins `left` with `right`, as rewritten by `made`, on the domain's columns. `left` must
@@ -262,123 +245,122 @@ impl Decorrelator<'_> {
     /// have no input rows.
     fn decorrelate_aggregate(
         &mut self,
-        it: &Aggregate,
+        aggregate: &Aggregate,
         mut exprs: Vec<Expr>,
         domain: &CorrelationDomain,
     ) -> Result<LogicalPlan> {
-        let aggregates = exprs.split_off(it.group_expr.len());
-        let rows = Builder::from(self.decorrelate(LogicalPlan::clone(&it.input), domain)?);
-        let groups =
-            rows.aggregate(exprs.into_iter().chain(domain.key_exprs()), aggregates)?.build()?;
-        if !it.group_expr.is_empty() {
+        let calls = exprs.split_off(aggregate.group_expr.len());
+        let rows = self.decorrelate(LogicalPlan::clone(&aggregate.input), domain)?;
+        let group_keys = exprs.into_iter().chain(domain.key_exprs());
+        let groups = Builder::from(rows).aggregate(group_keys, calls)?.build()?;
+        if !aggregate.group_expr.is_empty() {
             return Ok(groups);
         }
 
-        let counted = |(expr, (table, field)): (&Expr, (_, &Arc<_>))| {
+        // The left join gives NULL where there are no input rows, but a count must be 0.
+        let mut outputs = Vec::new();
+        for (expr, (table, field)) in aggregate.aggr_expr.iter().zip(aggregate.schema.iter()) {
             let column = Expr::from((table, field));
-            let is_count = matches!(expr.clone().unalias(), Expr::AggregateFunction(call) if call.func.name().ends_with("count"));
-            Ok(if is_count {
-                when(column.clone().is_null(), lit(ScalarValue::new_zero(Field::data_type(field))?))
-                    .otherwise(column)?
-                    .alias(Field::name(field))
+            if let Expr::AggregateFunction(call) = expr.clone().unalias()
+                && call.func.name().ends_with("count")
+            {
+                let zero = lit(ScalarValue::new_zero(Field::data_type(field))?);
+                let count = when(column.clone().is_null(), zero).otherwise(column)?;
+                outputs.push(count.alias(Field::name(field)));
             } else {
-                column
-            })
-        };
-        let all = it
-            .aggr_expr
-            .iter()
-            .zip(it.schema.iter())
-            .map(counted)
-            .chain(domain.key_exprs().map(Ok))
-            .collect::<Result<Vec<_>>>()?;
+                outputs.push(column);
+            }
+        }
+        outputs.extend(domain.key_exprs());
 
-        let each = Builder::from(self.types.clone_plan_within_budget(&domain.plan)?);
-        self.join_on_domain(each, groups, domain, JoinType::Left, None, |_, groups, _| Ok(groups))?
-            .project(all)?
-            .build()
+        let domain_rows = Builder::from(self.types.clone_plan_within_budget(&domain.plan)?);
+        let joined = self.join_on_domain(
+            domain_rows,
+            groups,
+            domain,
+            JoinType::Left,
+            None,
+            |_, groups, _| Ok(groups),
+        )?;
+        joined.project(outputs)?.build()
     }
 
     fn decorrelate_recursive(
         &mut self,
-        it: &RecursiveQuery,
+        query: &RecursiveQuery,
         domain: &CorrelationDomain,
     ) -> Result<LogicalPlan> {
-        let mut term = |term: &LogicalPlan, domain: &CorrelationDomain| {
-            Builder::from(self.decorrelate(term.clone(), domain)?)
-                .project(column_exprs(term).into_iter().chain(domain.key_exprs()))
+        let mut decorrelate_term = |term: &LogicalPlan, domain: &CorrelationDomain| {
+            let rows = self.decorrelate(term.clone(), domain)?;
+            Builder::from(rows).project(column_exprs(term).into_iter().chain(domain.key_exprs()))
         };
-        let first = term(&it.static_term, domain)?;
+        let static_term = decorrelate_term(&query.static_term, domain)?;
 
-        let last = Builder::scan(
-            &it.name,
-            provider_as_source(Arc::new(CteWorkTable::new(
-                &it.name,
-                Arc::clone(first.schema().inner()),
-            ))),
-            None,
-        )?;
-
-        let is_key =
-            |column: &Column| domain.columns.iter().any(|(_, own)| own.name == column.name);
-        let shown = |column: Column| {
-            if is_key(&column) {
-                Expr::Column(column.clone()).alias(column.name)
+        // The work table holds the previous iteration, which now includes the domain's keys.
+        let work_table = CteWorkTable::new(&query.name, Arc::clone(static_term.schema().inner()));
+        let scan = Builder::scan(&query.name, provider_as_source(Arc::new(work_table)), None)?;
+        let mut outputs = Vec::new();
+        for column in scan.schema().columns() {
+            let is_key = domain.columns.iter().any(|(_, key)| key.name == column.name);
+            if is_key {
+                outputs.push(Expr::Column(column.clone()).alias(column.name));
             } else {
-                Expr::Column(column)
+                outputs.push(Expr::Column(column));
             }
-        };
-        let iteration = Some((
-            it.name.clone(),
-            last.clone().project(last.schema().columns().into_iter().map(shown))?.build()?,
-        ));
+        }
+        let previous_rows = scan.project(outputs)?.build()?;
 
-        let later = term(
-            &it.recursive_term,
-            &CorrelationDomain {
-                plan: domain.plan.clone(),
-                columns: domain.columns.clone(),
-                iteration,
-            },
-        )?;
-        first.to_recursive_query(it.name.clone(), later.build()?, it.is_distinct)?.build()
+        let iteration_domain = CorrelationDomain {
+            plan: domain.plan.clone(),
+            columns: domain.columns.clone(),
+            iteration: Some((query.name.clone(), previous_rows)),
+        };
+        let recursive_term = decorrelate_term(&query.recursive_term, &iteration_domain)?.build()?;
+        static_term
+            .to_recursive_query(query.name.clone(), recursive_term, query.is_distinct)?
+            .build()
     }
 
     /// Decorrelates `LIMIT`, which applies separately to each domain row and follows the sort
     /// directly below it.
-    fn decorrelate_limit(&mut self, it: &Limit, domain: &CorrelationDomain) -> Result<LogicalPlan> {
-        let count = |count: &Option<Box<Expr>>| {
-            count.as_deref().map(|count| {
-                if let Expr::Cast(cast) = count {
-                    cast.expr.clone()
-                } else {
-                    Box::new(count.clone())
-                }
-            })
+    fn decorrelate_limit(
+        &mut self,
+        limit: &Limit,
+        domain: &CorrelationDomain,
+    ) -> Result<LogicalPlan> {
+        let strip_cast = |count: &Expr| match count {
+            Expr::Cast(cast) => cast.expr.clone(),
+            other => Box::new(other.clone()),
         };
-        let plain =
-            Limit { skip: count(&it.skip), fetch: count(&it.fetch), input: Arc::clone(&it.input) };
-        let (SkipType::Literal(skip), FetchType::Literal(fetch)) =
-            (plain.get_skip_type()?, plain.get_fetch_type()?)
-        else {
+        let uncast = Limit {
+            skip: limit.skip.as_deref().map(strip_cast),
+            fetch: limit.fetch.as_deref().map(strip_cast),
+            input: Arc::clone(&limit.input),
+        };
+        let skip = uncast.get_skip_type()?;
+        let fetch = uncast.get_fetch_type()?;
+        let (SkipType::Literal(skip), FetchType::Literal(fetch)) = (skip, fetch) else {
             return Err(unsupported("a non-constant LIMIT in a correlated subquery"));
         };
 
-        let (sorted, keys) = self
-            .append_sort_key_columns(&it.input)?
-            .unwrap_or_else(|| (LogicalPlan::clone(&it.input), Vec::new()));
-        let name = self.new_unique_column();
-        let number = row_number().partition_by(domain.key_exprs().collect());
-        let number = if keys.is_empty() { number } else { number.order_by(keys) }.build()?;
-        let rows =
-            Builder::from(self.decorrelate(sorted, domain)?).window([number.alias(&name.name)])?;
+        let (input, sort_keys) = self
+            .append_sort_key_columns(&limit.input)?
+            .unwrap_or_else(|| (LogicalPlan::clone(&limit.input), Vec::new()));
 
+        // Number the rows of each domain row, and keep those in the limit's range.
+        let number_column = self.new_unique_column();
+        let mut numbering = row_number().partition_by(domain.key_exprs().collect());
+        if !sort_keys.is_empty() {
+            numbering = numbering.order_by(sort_keys);
+        }
+        let numbering = numbering.build()?.alias(&number_column.name);
+        let rows = self.decorrelate(input, domain)?;
+        let numbered_rows = Builder::from(rows).window([numbering])?;
+
+        let number = Expr::Column(number_column);
         let last = fetch.map_or(u64::MAX, |fetch| skip.saturating_add(fetch) as u64);
-        let within = Expr::Column(name.clone())
-            .gt(lit(skip as u64))
-            .and(Expr::Column(name).lt_eq(lit(last)));
-        rows.filter(within)?
-            .project(column_exprs(&it.input).into_iter().chain(domain.key_exprs()))?
-            .build()
+        let is_in_range = number.clone().gt(lit(skip as u64)).and(number.lt_eq(lit(last)));
+        let outputs = column_exprs(&limit.input).into_iter().chain(domain.key_exprs());
+        numbered_rows.filter(is_in_range)?.project(outputs)?.build()
     }
 }

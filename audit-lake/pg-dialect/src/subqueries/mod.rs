@@ -45,19 +45,22 @@ pub(super) fn rewrite_subqueries_as_joins(
     plan: LogicalPlan,
     types: &TypeResolver,
 ) -> Result<LogicalPlan> {
-    let mut joiner = Decorrelator { types, name_count: 0, cte_uses: HashMap::new() };
-    let mut later = vec![(plan.clone(), true)];
-    while let Some((part, is_all)) = later.pop() {
+    let mut decorrelator = Decorrelator { types, name_count: 0, cte_uses: HashMap::new() };
+    let cte_marker = format!("{SUFFIX_MARKER}with");
+
+    // Count how often each CTE is read.
+    let mut pending = vec![(plan.clone(), true)];
+    while let Some((part, is_whole_plan)) = pending.pop() {
         part.apply_with_subqueries(|node| {
             match node {
-                LogicalPlan::SubqueryAlias(it)
-                    if it.alias.table().contains(&format!("{SUFFIX_MARKER}with")) =>
-                {
-                    joiner.cte_uses.entry(it.alias.table().to_owned()).or_default().0 += 1;
+                LogicalPlan::SubqueryAlias(cte) if cte.alias.table().contains(&cte_marker) => {
+                    let name = cte.alias.table().to_owned();
+                    let (use_count, _) = decorrelator.cte_uses.entry(name).or_default();
+                    *use_count += 1;
                 }
                 // Count the recursive term twice, because every iteration reads it again.
-                LogicalPlan::RecursiveQuery(it) if is_all => {
-                    later.push((LogicalPlan::clone(&it.recursive_term), false))
+                LogicalPlan::RecursiveQuery(query) if is_whole_plan => {
+                    pending.push((LogicalPlan::clone(&query.recursive_term), false))
                 }
                 _ => {}
             }
@@ -65,11 +68,10 @@ pub(super) fn rewrite_subqueries_as_joins(
         })?;
     }
 
-    Ok(plan
-        .transform_up_with_subqueries(|node| {
-            joiner.rewrite_subqueries_in_node(node).map(Transformed::yes)
-        })?
-        .data)
+    let rewritten = plan.transform_up_with_subqueries(|node| {
+        decorrelator.rewrite_subqueries_in_node(node).map(Transformed::yes)
+    })?;
+    Ok(rewritten.data)
 }
 
 struct Decorrelator<'t> {
@@ -166,12 +168,12 @@ impl Decorrelator<'_> {
     }
 
     fn rewrite_subqueries_in_node(&mut self, node: LogicalPlan) -> Result<LogicalPlan> {
-        let node = match node {
-            LogicalPlan::Join(join) => return self.rewrite_subqueries_in_join(join),
-            other => self.apply_datafusion_workarounds(other)?,
-        };
+        if let LogicalPlan::Join(join) = node {
+            return self.rewrite_subqueries_in_join(join);
+        }
+        let node = self.apply_datafusion_workarounds(node)?;
 
-        let is_host = matches!(
+        let can_have_subqueries = matches!(
             node,
             LogicalPlan::Projection(_)
                 | LogicalPlan::Filter(_)
@@ -179,18 +181,14 @@ impl Decorrelator<'_> {
                 | LogicalPlan::Aggregate(_)
                 | LogicalPlan::Window(_)
         );
-        if !is_host {
+        if !can_have_subqueries {
             return Ok(node);
         }
 
         let Some(rows) = node.inputs().first().map(|rows| LogicalPlan::clone(rows)) else {
             return Ok(node);
         };
-        if !node
-            .expressions()
-            .iter()
-            .any(|expr| any_subexpr(expr, |part| as_subquery(part).is_some()))
-        {
+        if !node.expressions().iter().any(contains_subquery) {
             return Ok(node);
         }
 
@@ -198,25 +196,25 @@ impl Decorrelator<'_> {
         let mut wider = rows.clone();
         let names = NamePreserver::new(&node);
         let is_filter = matches!(node, LogicalPlan::Filter(_));
+        let position =
+            if is_filter { SubqueryPosition::Condition } else { SubqueryPosition::Value };
+
         let mut exprs = Vec::new();
         for expr in node.expressions() {
             let name = names.save(&expr);
-            exprs.push(name.restore(self.replace_subqueries_with_columns(
-                expr,
-                &rows,
-                &mut wider,
-                if is_filter { SubqueryPosition::Condition } else { SubqueryPosition::Value },
-            )?));
+            let replaced =
+                self.replace_subqueries_with_columns(expr, &rows, &mut wider, position)?;
+            exprs.push(name.restore(replaced));
         }
 
         if wider.schema().fields().len() == rows.schema().fields().len() {
             // No join was added, so the input is read only once.
-            let rows = node.inputs().into_iter().cloned().collect();
-            return if is_filter { node.with_new_exprs(exprs, rows) } else { Ok(node) };
+            let inputs = node.inputs().into_iter().cloned().collect();
+            return if is_filter { node.with_new_exprs(exprs, inputs) } else { Ok(node) };
         }
-        Builder::from(node.with_new_exprs(exprs, vec![wider])?)
-            .project(column_exprs(&node))?
-            .build()
+
+        let rewritten = node.with_new_exprs(exprs, vec![wider])?;
+        Builder::from(rewritten).project(column_exprs(&node))?.build()
     }
 
     /// Replaces the subqueries in `expr` with columns, which it joins onto `wider`.
@@ -225,46 +223,45 @@ impl Decorrelator<'_> {
         expr: Expr,
         rows: &LogicalPlan,
         wider: &mut LogicalPlan,
-        place: SubqueryPosition,
+        position: SubqueryPosition,
     ) -> Result<Expr> {
-        if !any_subexpr(&expr, |part| as_subquery(part).is_some()) {
+        if !contains_subquery(&expr) {
             return Ok(expr);
         }
 
-        let inner = match &expr {
-            Expr::BinaryExpr(both) if matches!(both.op, Operator::And | Operator::Or) => place,
+        let child_position = match &expr {
+            Expr::BinaryExpr(binary) if matches!(binary.op, Operator::And | Operator::Or) => {
+                position
+            }
             _ => SubqueryPosition::Value,
         };
-        let expr = expr
-            .map_children(|part| {
-                self.replace_subqueries_with_columns(part, rows, wider, inner).map(Transformed::yes)
-            })?
-            .data;
+        let replace_in_child = |child: Expr| {
+            self.replace_subqueries_with_columns(child, rows, wider, child_position)
+                .map(Transformed::yes)
+        };
+        let expr = expr.map_children(replace_in_child)?.data;
 
         let Some(subquery) = as_subquery(&expr) else { return Ok(expr) };
-        if can_datafusion_run_subquery(&expr, subquery, rows.schema(), place)? {
+        if can_datafusion_run_subquery(&expr, subquery, rows.schema(), position)? {
             // DataFusion considers two row values equal even if they contain a NULL.
-            let row = if let Expr::InSubquery(it) = &expr {
-                row_constructor_fields(&it.expr).unwrap_or_default()
-            } else {
-                &[]
-            };
-            return Ok(row
-                .iter()
-                .map(|field| field.clone().is_not_null())
-                .fold(expr.clone(), Expr::and));
+            let mut guarded = expr.clone();
+            if let Expr::InSubquery(test) = &expr {
+                for field in row_constructor_fields(&test.expr).unwrap_or_default() {
+                    guarded = guarded.and(field.clone().is_not_null());
+                }
+            }
+            return Ok(guarded);
         }
 
         let plan = LogicalPlan::clone(&subquery.subquery);
-        match &expr {
-            Expr::InSubquery(it)
-                if can_be_join_key(&it.expr) && is_small_and_uncorrelated(&plan)? =>
-            {
-                let is_in = self.in_subquery_as_join(Expr::clone(&it.expr), plan, wider)?;
-                Ok(if it.negated { not(is_in) } else { is_in })
-            }
-            _ => self.subquery_as_aggregate(&expr, plan, rows, wider),
+        if let Expr::InSubquery(test) = &expr
+            && can_be_join_key(&test.expr)
+            && is_small_and_uncorrelated(&plan)?
+        {
+            let is_in = self.in_subquery_as_join(Expr::clone(&test.expr), plan, wider)?;
+            return Ok(if test.negated { not(is_in) } else { is_in });
         }
+        self.subquery_as_aggregate(&expr, plan, rows, wider)
     }
 
     /// Evaluates `value IN (plan)` with an equijoin. Without a match, the result is NULL if the
@@ -275,29 +272,34 @@ impl Decorrelator<'_> {
         plan: LogicalPlan,
         wider: &mut LogicalPlan,
     ) -> Result<Expr> {
-        let own = self.new_unique_column();
-        let found = self.new_unique_column();
-        let any_null = self.new_unique_column();
+        let value_column = self.new_unique_column();
+        let match_column = self.new_unique_column();
+        let has_null_column = self.new_unique_column();
 
-        let rows = Builder::from(plan_fixups::materialize_if_nondeterministic(
-            plan,
-            MaterializedRows::default(),
-        )?);
+        let plan = plan_fixups::materialize_if_nondeterministic(plan, MaterializedRows::default())?;
+        let rows = Builder::from(plan);
         let item = column_exprs(rows.plan()).into_iter().next().unwrap_or_default();
-        let any_null = [bool_or(item.clone().is_null()).alias(any_null.name)];
+
+        let has_null_call = bool_or(item.clone().is_null()).alias(has_null_column.name);
+        let has_null_plan = rows.clone().aggregate(Vec::<Expr>::new(), [has_null_call])?.build()?;
         // NULL where there is no row.
-        let any_null =
-            scalar_subquery(rows.clone().aggregate(Vec::<Expr>::new(), any_null)?.build()?.into());
+        let has_null = scalar_subquery(has_null_plan.into());
 
-        let items = rows.project([item.alias(&found.name)])?.distinct()?.build()?;
-        let with_value = column_exprs(wider).into_iter().chain([value.alias(&own.name)]);
-        let own = Expr::Column(own);
-        let found = Expr::Column(found);
-        let around = Builder::from(wider.clone()).project(with_value)?;
-        *wider = around.join_on(items, JoinType::Left, [own.clone().eq(found.clone())])?.build()?;
+        let items = rows.project([item.alias(&match_column.name)])?.distinct()?.build()?;
+        let outer_columns =
+            column_exprs(wider).into_iter().chain([value.alias(&value_column.name)]);
+        let outer_rows = Builder::from(wider.clone()).project(outer_columns)?;
 
-        let may_be = any_null.clone().is_not_null().and(any_null.or(own.is_null()));
-        when(found.is_not_null(), lit(true)).when(may_be, Expr::default()).otherwise(lit(false))
+        let value = Expr::Column(value_column);
+        let matched_item = Expr::Column(match_column);
+        let condition = value.clone().eq(matched_item.clone());
+        *wider = outer_rows.join_on(items, JoinType::Left, [condition])?.build()?;
+
+        let has_rows = has_null.clone().is_not_null();
+        let is_unknown = has_rows.and(has_null.or(value.is_null()));
+        when(matched_item.is_not_null(), lit(true))
+            .when(is_unknown, Expr::default())
+            .otherwise(lit(false))
     }
 
     /// Evaluates a subquery as one row of aggregates for each row of its domain.
@@ -308,72 +310,57 @@ impl Decorrelator<'_> {
         rows: &LogicalPlan,
         wider: &mut LogicalPlan,
     ) -> Result<Expr> {
-        let first = self.new_unique_column();
-        let second = self.new_unique_column();
-        let one = Expr::Column(first.clone());
-        let other = Expr::Column(second.clone());
-        let own = column_exprs(&plan);
+        let result_column = self.new_unique_column();
+        let check_column = self.new_unique_column();
+        let outputs = column_exprs(&plan);
 
-        let decided = |is_any: bool| {
-            when(one.clone(), lit(is_any))
-                .when(other.clone(), Expr::default())
-                .otherwise(lit(!is_any))
-        };
-
+        // `IN` means `= ANY`, and `NOT IN` means `<> ALL`.
         let (compared, operator, is_any) = match expr {
-            Expr::InSubquery(it) => (
-                Some(&it.expr),
-                if it.negated { Operator::NotEq } else { Operator::Eq },
-                !it.negated,
-            ),
-            Expr::SetComparison(it) => (Some(&it.expr), it.op, it.quantifier == SetQuantifier::Any),
+            Expr::InSubquery(test) if test.negated => (Some(&test.expr), Operator::NotEq, false),
+            Expr::InSubquery(test) => (Some(&test.expr), Operator::Eq, true),
+            Expr::SetComparison(test) => {
+                (Some(&test.expr), test.op, test.quantifier == SetQuantifier::Any)
+            }
             _ => (None, Operator::Eq, true),
         };
 
-        let [aggregate, counted] = match compared {
-            Some(value) => {
-                let holds =
-                    self.build_subquery_row_comparison(value, operator, own, wider.schema())?;
-                [
-                    bool_or(if is_any { holds.clone() } else { not(holds.clone()) }),
-                    bool_or(holds.is_null()),
-                ]
-            }
-            None => {
-                let is_scalar = matches!(expr, Expr::ScalarSubquery(_));
-                let value = if is_scalar { own.into_iter().next() } else { None };
-                [first_value(value.unwrap_or(lit(true)), Vec::new()), count(lit(1_i64))]
-            }
+        // For a comparison: whether a row decides it, and whether it is NULL for a row.
+        // Otherwise: the first value, and the number of rows.
+        let (result_call, check_call) = if let Some(value) = compared {
+            let holds =
+                self.build_subquery_row_comparison(value, operator, outputs, wider.schema())?;
+            let decides = if is_any { holds.clone() } else { not(holds.clone()) };
+            (bool_or(decides), bool_or(holds.is_null()))
+        } else {
+            let is_scalar = matches!(expr, Expr::ScalarSubquery(_));
+            let value = if is_scalar { outputs.into_iter().next() } else { None };
+            (first_value(value.unwrap_or(lit(true)), Vec::new()), count(lit(1_i64)))
         };
-        let plan = Builder::from(plan)
-            .aggregate(
-                Vec::<Expr>::new(),
-                [aggregate.alias(&first.name), counted.alias(&second.name)],
-            )?
-            .build()?;
+        let calls = [result_call.alias(&result_column.name), check_call.alias(&check_column.name)];
+        let plan = Builder::from(plan).aggregate(Vec::<Expr>::new(), calls)?.build()?;
 
         // The compared value may contain the result of another subquery.
-        let from = if outer_refs(&plan)?.iter().any(|column| column.name.starts_with(SUFFIX_MARKER))
-        {
-            *wider = plan_fixups::materialize_if_nondeterministic(
-                wider.clone(),
-                MaterializedRows::default(),
-            )?;
-            wider.clone()
-        } else {
-            rows.clone()
-        };
+        let reads_joined_column =
+            outer_refs(&plan)?.iter().any(|column| column.name.starts_with(SUFFIX_MARKER));
+        if reads_joined_column {
+            let once = MaterializedRows::default();
+            *wider = plan_fixups::materialize_if_nondeterministic(wider.clone(), once)?;
+        }
+        let from = if reads_joined_column { wider.clone() } else { rows.clone() };
         *wider =
             self.join_with_correlated_plan(wider.clone(), &from, plan, JoinType::Left, None)?;
 
+        let result = Expr::Column(result_column);
+        let check = Expr::Column(check_column);
         match expr {
             Expr::ScalarSubquery(_) => {
                 let context = self.types.expr_context_for(wider.schema());
-                let is_one_row = context.resolve_call("one row", vec![other])?;
-                context.resolve_call("case when", vec![is_one_row, one, Expr::default()])
+                let is_one_row = context.resolve_call("one row", vec![check])?;
+                context.resolve_call("case when", vec![is_one_row, result, Expr::default()])
             }
-            Expr::Exists(it) => Ok(if it.negated { not(one.is_true()) } else { one.is_true() }),
-            _ => decided(is_any),
+            Expr::Exists(test) if test.negated => Ok(not(result.is_true())),
+            Expr::Exists(_) => Ok(result.is_true()),
+            _ => when(result, lit(is_any)).when(check, Expr::default()).otherwise(lit(!is_any)),
         }
     }
 
@@ -385,127 +372,112 @@ impl Decorrelator<'_> {
         row: Vec<Expr>,
         around: &DFSchema,
     ) -> Result<Expr> {
-        let outside = |part| match part {
-            Expr::Column(column) => Ok(Transformed::yes(Expr::OuterReferenceColumn(
-                Arc::clone(around.qualified_field_from_column(&column)?.1),
-                column,
-            ))),
-            other => Ok(Transformed::no(other)),
+        let to_outer_reference = |part: Expr| {
+            let Expr::Column(column) = part else { return Ok(Transformed::no(part)) };
+            let field = Arc::clone(around.qualified_field_from_column(&column)?.1);
+            Ok(Transformed::yes(Expr::OuterReferenceColumn(field, column)))
         };
-        let value = value.clone().transform_up(outside)?.data;
+        let outer_value = value.clone().transform_up(to_outer_reference)?.data;
 
-        let row = row.into_iter().next().unwrap_or_default();
-        let Some(values) = row_constructor_fields(&value) else {
-            return Ok(binary_expr(value, operator, row));
+        let inner_value = row.into_iter().next().unwrap_or_default();
+        let Some(outer_fields) = row_constructor_fields(&outer_value) else {
+            return Ok(binary_expr(outer_value, operator, inner_value));
         };
         if !matches!(operator, Operator::Eq | Operator::NotEq) {
             return Err(unsupported(format!("{operator} between a row and a subquery")));
         }
 
-        let each = values.iter().enumerate().map(|(at, value)| {
-            binary_expr(value.clone(), operator, get_field(row.clone(), format!("c{at}")))
+        // Rows are equal if all their fields are, and differ if any field does.
+        let combine = if operator == Operator::Eq { Expr::and } else { Expr::or };
+        let comparisons = outer_fields.iter().enumerate().map(|(index, outer_field)| {
+            let inner_field = get_field(inner_value.clone(), format!("c{index}"));
+            binary_expr(outer_field.clone(), operator, inner_field)
         });
-        Ok(each
-            .reduce(if operator == Operator::Eq { Expr::and } else { Expr::or })
-            .unwrap_or_default())
+        Ok(comparisons.reduce(combine).unwrap_or_default())
     }
 
     /// Rewrites a join. Each subquery in its condition is evaluated on the side whose columns it
     /// references.
     fn rewrite_subqueries_in_join(&mut self, join: Join) -> Result<LogicalPlan> {
-        let unwrapped = |node| {
-            Ok(if let LogicalPlan::Subquery(it) = node {
-                Transformed::yes(Arc::unwrap_or_clone(it.subquery))
-            } else {
-                Transformed::no(node)
-            })
+        let unwrap_subquery = |node: LogicalPlan| match node {
+            LogicalPlan::Subquery(wrapper) => {
+                Ok(Transformed::yes(Arc::unwrap_or_clone(wrapper.subquery)))
+            }
+            other => Ok(Transformed::no(other)),
         };
-        let right = LogicalPlan::clone(&join.right).transform_up(unwrapped)?.data;
+        let right = LogicalPlan::clone(&join.right).transform_up(unwrap_subquery)?.data;
 
-        let Some(filter) =
-            join.filter.clone().filter(|it| any_subexpr(it, |part| as_subquery(part).is_some()))
-        else {
+        let Some(filter) = join.filter.clone().filter(contains_subquery) else {
             return self.rewrite_lateral_join(Join { right: Arc::new(right), ..join });
         };
 
         let mut sides = [LogicalPlan::clone(&join.left), right];
-        let mut is_left_over = false;
-        let answered = |part: Expr| {
+        let mut reads_both_sides = false;
+        let evaluate_on_one_side = |part: Expr| {
             let Some(subquery) = as_subquery(&part) else { return Ok(Transformed::no(part)) };
-            let mut read = outer_refs(&subquery.subquery)?;
-            read.extend(part.column_refs().into_iter().cloned());
-            read.retain(|column| {
+            let mut columns_read = outer_refs(&subquery.subquery)?;
+            columns_read.extend(part.column_refs().into_iter().cloned());
+            columns_read.retain(|column| {
                 join.schema.has_column(column) || column.name.starts_with(SUFFIX_MARKER)
             });
-            let has_all = |side: &&mut LogicalPlan| {
-                read.iter().all(|column| side.schema().has_column(column))
+
+            let has_all_columns = |side: &&mut LogicalPlan| {
+                columns_read.iter().all(|column| side.schema().has_column(column))
             };
-            let Some(side) = sides.iter_mut().find(has_all) else {
-                is_left_over = true;
+            let Some(side) = sides.iter_mut().find(has_all_columns) else {
+                reads_both_sides = true;
                 return Ok(Transformed::no(part));
             };
-            *side = plan_fixups::materialize_if_nondeterministic(
-                side.clone(),
-                MaterializedRows::default(),
-            )?;
-            self.replace_subqueries_with_columns(part, &side.clone(), side, SubqueryPosition::Value)
+
+            let once = MaterializedRows::default();
+            let rows = plan_fixups::materialize_if_nondeterministic(side.clone(), once)?;
+            *side = rows.clone();
+            self.replace_subqueries_with_columns(part, &rows, side, SubqueryPosition::Value)
                 .map(Transformed::yes)
         };
-
-        let filter = filter.transform_up(answered)?.data;
-        if is_left_over && join.join_type != JoinType::Inner {
+        let filter = filter.transform_up(evaluate_on_one_side)?.data;
+        if reads_both_sides && join.join_type != JoinType::Inner {
             return Err(unsupported("a subquery that reads both sides in the ON of an outer join"));
         }
 
-        let (later, now): (Vec<_>, Vec<_>) = split_conjunction_owned(filter)
+        // A subquery that reads both sides moves to a filter above the join.
+        let (after_join, in_join): (Vec<_>, Vec<_>) = split_conjunction_owned(filter)
             .into_iter()
-            .partition(|it| is_left_over && any_subexpr(it, |part| as_subquery(part).is_some()));
+            .partition(|condition| reads_both_sides && contains_subquery(condition));
         let [left, right] = sides.map(Arc::new);
         let schema = Arc::new(build_join_schema(left.schema(), right.schema(), &join.join_type)?);
-        let all: Vec<Expr> = join.schema.iter().map(Expr::from).collect();
-        let mut plan = self.rewrite_lateral_join(Join {
-            left,
-            right,
-            filter: conjunction(now),
-            schema,
-            ..join
-        })?;
+        let outputs: Vec<Expr> = join.schema.iter().map(Expr::from).collect();
+        let wider_join = Join { left, right, filter: conjunction(in_join), schema, ..join };
+        let mut plan = self.rewrite_lateral_join(wider_join)?;
 
-        if let Some(later) = conjunction(later) {
-            plan = self.rewrite_subqueries_in_node(Builder::from(plan).filter(later)?.build()?)?;
+        if let Some(condition) = conjunction(after_join) {
+            let filtered = Builder::from(plan).filter(condition)?.build()?;
+            plan = self.rewrite_subqueries_in_node(filtered)?;
         }
-        Builder::from(plan).project(all)?.build()
+        Builder::from(plan).project(outputs)?.build()
     }
 
     fn rewrite_lateral_join(&mut self, join: Join) -> Result<LogicalPlan> {
-        if !outer_refs(&join.right)?.iter().any(|column| join.left.schema().has_column(column)) {
+        let outer_columns = outer_refs(&join.right)?;
+        let is_lateral = outer_columns.iter().any(|column| join.left.schema().has_column(column));
+        if !is_lateral {
             return Ok(LogicalPlan::Join(join));
         }
 
-        let left = plan_fixups::materialize_if_nondeterministic(
-            LogicalPlan::clone(&join.left),
-            MaterializedRows::default(),
-        )?;
+        let left = LogicalPlan::clone(&join.left);
+        let left = plan_fixups::materialize_if_nondeterministic(left, MaterializedRows::default())?;
         if !matches!(join.join_type, JoinType::Inner | JoinType::Left) {
             return Err(unsupported(format!("LATERAL in a {} join", join.join_type)));
         }
 
-        let all: Vec<Expr> = join.schema.iter().map(Expr::from).collect();
-        let filter = join
-            .on
-            .into_iter()
-            .map(|(left, right)| left.eq(right))
-            .chain(join.filter)
-            .reduce(Expr::and);
-        Builder::from(self.join_with_correlated_plan(
-            left.clone(),
-            &left,
-            LogicalPlan::clone(&join.right),
-            join.join_type,
-            filter,
-        )?)
-        .project(all)?
-        .build()
+        let outputs: Vec<Expr> = join.schema.iter().map(Expr::from).collect();
+        let equalities = join.on.into_iter().map(|(left, right)| left.eq(right));
+        let condition = equalities.chain(join.filter).reduce(Expr::and);
+
+        let right = LogicalPlan::clone(&join.right);
+        let joined =
+            self.join_with_correlated_plan(left.clone(), &left, right, join.join_type, condition)?;
+        Builder::from(joined).project(outputs)?.build()
     }
 }
 
@@ -515,4 +487,9 @@ enum SubqueryPosition {
     /// In a filter predicate, nested only in `AND` and `OR`.
     Condition,
     Value,
+}
+
+/// Returns whether `expr` is a subquery or has one among its parts.
+fn contains_subquery(expr: &Expr) -> bool {
+    any_subexpr(expr, |part| as_subquery(part).is_some())
 }

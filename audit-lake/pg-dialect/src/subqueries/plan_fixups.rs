@@ -81,36 +81,41 @@ impl Decorrelator<'_> {
         match node {
             LogicalPlan::Sort(mut sort) => {
                 for key in &mut sort.expr {
+                    let expr = std::mem::take(&mut key.expr);
                     key.expr = self
                         .types
                         .expr_context_for(sort.input.schema())
-                        .sort_key_with_jsonb(std::mem::take(&mut key.expr))?;
+                        .sort_key_with_jsonb(expr)?;
                 }
                 if !sort.expr.iter().any(|key| key.expr.is_volatile()) {
                     return self.add_sort_subquery_columns(sort);
                 }
+
                 // Compute `random()` as a column. Otherwise each phase of the sort would evaluate
                 // it again.
-                let all = column_exprs(&sort.input);
-                let plan = LogicalPlan::Sort(sort);
-                Builder::from(self.append_sort_key_columns(&plan)?.map_or(plan, |(plan, _)| plan))
-                    .project(all)?
-                    .build()
-            }
-            LogicalPlan::SubqueryAlias(mut it) => {
-                if let Some((2.., once)) = self.cte_uses.get(it.alias.table()) {
-                    it.input = Arc::new(materialize_if_nondeterministic(
-                        Arc::unwrap_or_clone(it.input),
-                        once.clone(),
-                    )?);
+                let outputs = column_exprs(&sort.input);
+                let mut plan = LogicalPlan::Sort(sort);
+                if let Some((with_key_columns, _)) = self.append_sort_key_columns(&plan)? {
+                    plan = with_key_columns;
                 }
-                Ok(LogicalPlan::SubqueryAlias(it))
+                Builder::from(plan).project(outputs)?.build()
             }
-            LogicalPlan::Distinct(Distinct::On(it)) => self.precompute_distinct_on(it),
-            LogicalPlan::Aggregate(it) => self.keep_input_order_in_aggregate(it),
-            LogicalPlan::Window(it) => self.keep_input_order_in_window(it),
-            LogicalPlan::RecursiveQuery(it) => {
-                reject_recursive_precision_loss(&it).map(|()| LogicalPlan::RecursiveQuery(it))
+            LogicalPlan::SubqueryAlias(mut cte) => {
+                if let Some((use_count, shared_rows)) = self.cte_uses.get(cte.alias.table())
+                    && *use_count >= 2
+                {
+                    let input = Arc::unwrap_or_clone(cte.input);
+                    let input = materialize_if_nondeterministic(input, shared_rows.clone())?;
+                    cte.input = Arc::new(input);
+                }
+                Ok(LogicalPlan::SubqueryAlias(cte))
+            }
+            LogicalPlan::Distinct(Distinct::On(distinct)) => self.precompute_distinct_on(distinct),
+            LogicalPlan::Aggregate(aggregate) => self.keep_input_order_in_aggregate(aggregate),
+            LogicalPlan::Window(window) => self.keep_input_order_in_window(window),
+            LogicalPlan::RecursiveQuery(query) => {
+                reject_recursive_precision_loss(&query)?;
+                Ok(LogicalPlan::RecursiveQuery(query))
             }
             other => Ok(other),
         }
@@ -119,77 +124,74 @@ impl Decorrelator<'_> {
     /// Adds the columns that subqueries in sort keys refer to. DataFusion keeps only the columns
     /// that the keys refer to directly.
     fn add_sort_subquery_columns(&mut self, sort: Sort) -> Result<LogicalPlan> {
-        let (LogicalPlan::Projection(shown), mut read) = (sort.input.as_ref(), Vec::new()) else {
+        let LogicalPlan::Projection(projection) = sort.input.as_ref() else {
             return Ok(LogicalPlan::Sort(sort));
         };
+
+        let mut columns_read: Vec<Column> = Vec::new();
         for key in &sort.expr {
             key.expr.apply(|part| {
-                read.extend(
-                    as_subquery(part)
-                        .map(|it| outer_refs(&it.subquery))
-                        .transpose()?
-                        .into_iter()
-                        .flatten(),
-                );
+                if let Some(subquery) = as_subquery(part) {
+                    columns_read.extend(outer_refs(&subquery.subquery)?);
+                }
                 Ok(TreeNodeRecursion::Continue)
             })?;
         }
 
-        let is_missing =
-            |column: &Column| read.contains(column) && !shown.schema.has_column(column);
-        let missing: Vec<_> = shown
-            .input
-            .schema()
-            .columns()
-            .into_iter()
-            .filter(is_missing)
-            .map(Expr::Column)
-            .collect();
+        let mut missing = Vec::new();
+        for column in projection.input.schema().columns() {
+            if columns_read.contains(&column) && !projection.schema.has_column(&column) {
+                missing.push(Expr::Column(column));
+            }
+        }
         if missing.is_empty() {
             return Ok(LogicalPlan::Sort(sort));
         }
 
-        let input = Builder::from(LogicalPlan::clone(&shown.input))
-            .project(shown.expr.iter().cloned().chain(missing))?
+        let wider_input = Builder::from(LogicalPlan::clone(&projection.input))
+            .project(projection.expr.iter().cloned().chain(missing))?
             .build()?;
-        let sorted = self.rewrite_subqueries_in_node(LogicalPlan::Sort(Sort {
-            input: Arc::new(input),
-            ..sort.clone()
-        }))?;
+        let wider_sort = Sort { input: Arc::new(wider_input), ..sort.clone() };
+        let sorted = self.rewrite_subqueries_in_node(LogicalPlan::Sort(wider_sort))?;
         Builder::from(sorted).project(column_exprs(&sort.input))?.build()
     }
 
     /// Moves subqueries and volatile keys of `DISTINCT ON` into columns of its input. DataFusion
     /// does not support subqueries there, and would evaluate a volatile key again for the select
     /// list.
-    fn precompute_distinct_on(&mut self, it: DistinctOn) -> Result<LogicalPlan> {
-        let mut answers: Vec<(Expr, Column)> = Vec::new();
-        let drawn: Vec<Expr> = it.on_expr.iter().filter(|key| key.is_volatile()).cloned().collect();
+    fn precompute_distinct_on(&mut self, distinct: DistinctOn) -> Result<LogicalPlan> {
+        let volatile_keys: Vec<Expr> =
+            distinct.on_expr.iter().filter(|key| key.is_volatile()).cloned().collect();
 
-        let mut below = |part: Expr| {
-            if as_subquery(&part).is_none() && !drawn.contains(&part) {
+        let mut precomputed: Vec<(Expr, Column)> = Vec::new();
+        let mut replace_with_column = |part: Expr| {
+            if as_subquery(&part).is_none() && !volatile_keys.contains(&part) {
                 return Ok(Transformed::no(part));
             }
-            let at = answers.iter().position(|(known, _)| *known == part).unwrap_or_else(|| {
-                answers.push((part, self.new_unique_column()));
-                answers.len() - 1
-            });
-            Ok(Transformed::yes(Expr::Column(answers[at].1.clone())))
+            if let Some((_, column)) = precomputed.iter().find(|(expr, _)| *expr == part) {
+                return Ok(Transformed::yes(Expr::Column(column.clone())));
+            }
+
+            let column = self.new_unique_column();
+            precomputed.push((part, column.clone()));
+            Ok(Transformed::yes(Expr::Column(column)))
         };
 
-        let node = LogicalPlan::Distinct(Distinct::On(it));
-        let node = node.map_expressions(|expr| expr.transform_down(&mut below))?;
-        if !node.transformed {
-            return Ok(node.data);
+        let node = LogicalPlan::Distinct(Distinct::On(distinct));
+        let replaced =
+            node.map_expressions(|expr| expr.transform_down(&mut replace_with_column))?;
+        if !replaced.transformed {
+            return Ok(replaced.data);
         }
 
-        let wider = |rows: LogicalPlan| {
-            let answers = answers.iter().map(|(answer, name)| answer.clone().alias(&name.name));
-            let all: Vec<Expr> = column_exprs(&rows).into_iter().chain(answers).collect();
-            self.rewrite_subqueries_in_node(Builder::from(rows).project(all)?.build()?)
-                .map(Transformed::yes)
+        let add_columns = |input: LogicalPlan| {
+            let added = precomputed.iter().map(|(expr, column)| expr.clone().alias(&column.name));
+            let outputs: Vec<Expr> = column_exprs(&input).into_iter().chain(added).collect();
+            let wider_input = Builder::from(input).project(outputs)?.build()?;
+            self.rewrite_subqueries_in_node(wider_input).map(Transformed::yes)
         };
-        node.data.map_children(wider)?.data.recompute_schema()
+        let rewritten = replaced.data.map_children(add_columns)?.data;
+        rewritten.recompute_schema()
     }
 
     /// Returns aliased expressions that compute `keys`, and sort keys that refer to those columns.
@@ -207,62 +209,73 @@ impl Decorrelator<'_> {
         &mut self,
         plan: &LogicalPlan,
     ) -> Result<Option<(LogicalPlan, Vec<SortExpr>)>> {
+        // A node either sets the order itself, or passes on the order of one input.
         let input = match plan {
             LogicalPlan::Sort(sort) => {
-                let (named, keys) = self.sort_keys_as_columns(&sort.expr);
-                let rows = Builder::from(LogicalPlan::clone(&sort.input))
-                    .project(column_exprs(&sort.input).into_iter().chain(named))?;
-                return Ok(Some((rows.sort_with_limit(keys.clone(), sort.fetch)?.build()?, keys)));
+                let (key_columns, keys) = self.sort_keys_as_columns(&sort.expr);
+                let outputs = column_exprs(&sort.input).into_iter().chain(key_columns);
+                let rows = Builder::from(LogicalPlan::clone(&sort.input)).project(outputs)?;
+                let sorted = rows.sort_with_limit(keys.clone(), sort.fetch)?.build()?;
+                return Ok(Some((sorted, keys)));
             }
-            LogicalPlan::Distinct(Distinct::On(it)) if let Some(own) = &it.sort_expr => {
-                let (named, keys) = self.sort_keys_as_columns(own);
-                let all = it.select_expr.iter().cloned().chain(named).collect();
+            LogicalPlan::Distinct(Distinct::On(distinct))
+                if let Some(order) = &distinct.sort_expr =>
+            {
+                let (key_columns, keys) = self.sort_keys_as_columns(order);
+                let outputs = distinct.select_expr.iter().cloned().chain(key_columns).collect();
                 let wider = DistinctOn::try_new(
-                    it.on_expr.clone(),
-                    all,
-                    it.sort_expr.clone(),
-                    Arc::clone(&it.input),
+                    distinct.on_expr.clone(),
+                    outputs,
+                    distinct.sort_expr.clone(),
+                    Arc::clone(&distinct.input),
                 )?;
                 return Ok(Some((LogicalPlan::Distinct(Distinct::On(wider)), keys)));
             }
             // All readers of a materialized plan see the same columns, so number the rows above it.
-            LogicalPlan::Extension(it)
-                if self.append_sort_key_columns(it.node.inputs()[0])?.is_some() =>
-            {
-                let name = self.new_unique_column();
-                let counted =
-                    Builder::from(plan.clone()).window([row_number().alias(&name.name)])?;
-                return Ok(Some((counted.build()?, vec![Expr::Column(name).sort(true, false)])));
+            LogicalPlan::Extension(materialized) => {
+                if self.append_sort_key_columns(materialized.node.inputs()[0])?.is_none() {
+                    return Ok(None);
+                }
+
+                let number_column = self.new_unique_column();
+                let numbering = row_number().alias(&number_column.name);
+                let numbered = Builder::from(plan.clone()).window([numbering])?.build()?;
+                let key = Expr::Column(number_column).sort(true, false);
+                return Ok(Some((numbered, vec![key])));
             }
-            LogicalPlan::Join(it) if it.join_type == JoinType::Left => &it.left,
-            LogicalPlan::SubqueryAlias(it) if it.alias.schema().is_none() => &it.input,
-            LogicalPlan::Projection(it) => &it.input,
-            LogicalPlan::Filter(it) => &it.input,
-            LogicalPlan::Limit(it) => &it.input,
+            LogicalPlan::Join(join) if join.join_type == JoinType::Left => &join.left,
+            LogicalPlan::SubqueryAlias(named) if named.alias.schema().is_none() => &named.input,
+            LogicalPlan::Projection(projection) => &projection.input,
+            LogicalPlan::Filter(filter) => &filter.input,
+            LogicalPlan::Limit(limit) => &limit.input,
             _ => return Ok(None),
         };
 
-        let Some((input, keys)) = self.append_sort_key_columns(input)? else { return Ok(None) };
-        let plan = match plan {
-            LogicalPlan::Projection(it) => Builder::from(input)
-                .project(it.expr.iter().chain(keys.iter().map(|key| &key.expr)).cloned())?
-                .build()?,
-            LogicalPlan::Join(it) => {
+        let Some((input, input_keys)) = self.append_sort_key_columns(input)? else {
+            return Ok(None);
+        };
+        let wider = match plan {
+            LogicalPlan::Projection(projection) => {
+                let key_columns = input_keys.iter().map(|key| &key.expr);
+                let outputs = projection.expr.iter().chain(key_columns).cloned();
+                Builder::from(input).project(outputs)?.build()?
+            }
+            LogicalPlan::Join(join) => {
                 let schema =
-                    Arc::new(build_join_schema(input.schema(), it.right.schema(), &it.join_type)?);
-                LogicalPlan::Join(Join { left: Arc::new(input), schema, ..it.clone() })
+                    build_join_schema(input.schema(), join.right.schema(), &join.join_type)?;
+                let left = Arc::new(input);
+                LogicalPlan::Join(Join { left, schema: Arc::new(schema), ..join.clone() })
             }
             other => other.with_new_exprs(other.expressions(), vec![input])?,
         };
 
-        let here = |key: SortExpr| {
-            let column = plan
-                .schema()
-                .qualified_field_with_unqualified_name(&key.expr.qualified_name().1)?;
-            Ok(key.with_expr(Expr::from(column)))
-        };
-        let keys = keys.into_iter().map(here).collect::<Result<_>>()?;
-        Ok(Some((plan, keys)))
+        let mut keys = Vec::new();
+        for key in input_keys {
+            let (_, name) = key.expr.qualified_name();
+            let column = wider.schema().qualified_field_with_unqualified_name(&name)?;
+            keys.push(key.with_expr(Expr::from(column)));
+        }
+        Ok(Some((wider, keys)))
     }
 
     /// Makes `row_number() OVER ()` and similar calls follow the input order, as in PostgreSQL.

@@ -77,42 +77,46 @@ pub(super) fn rewrite_expr_after_children(expr: Expr) -> Result<Expr> {
         Expr::IsNull(ref row) | Expr::IsNotNull(ref row)
             if arguments_if_call_to(row, "row").is_some() =>
         {
-            call(
-                if matches!(expr, Expr::IsNull(_)) { "is null" } else { "is not null" },
-                arguments_if_call_to(row, "row").unwrap_or_default(),
-            )
+            let name = if matches!(expr, Expr::IsNull(_)) { "is null" } else { "is not null" };
+            let fields = arguments_if_call_to(row, "row").unwrap_or_default();
+            call(name, fields)
         }
         Expr::IsNull(_) | Expr::IsNotNull(_) | Expr::IsUnknown(_) | Expr::IsNotUnknown(_) => expr,
         Expr::IsTrue(_) | Expr::IsNotTrue(_) | Expr::IsFalse(_) | Expr::IsNotFalse(_) => expr,
         Expr::BinaryOp { op: BinaryOperator::And | BinaryOperator::Or, .. } => expr,
         Expr::Nested(inner) => *inner,
         Expr::Value(literal) => rewrite_literal(literal)?,
-        Expr::Collate { expr, collation }
-            if ["C", "POSIX", "default", "ucs_basic"]
-                .contains(&unqualified_builtin_name(&collation)?.as_str()) =>
-        {
+        Expr::Collate { expr, collation } => {
+            let name = unqualified_builtin_name(&collation)?;
+            if !["C", "POSIX", "default", "ucs_basic"].contains(&name.as_str()) {
+                return Err(unsupported(format!(
+                    "the collation {collation}; strings are sorted by byte order"
+                )));
+            }
             *expr
-        }
-        Expr::Collate { collation, .. } => {
-            return Err(unsupported(format!(
-                "the collation {collation}; strings are sorted by byte order"
-            )));
         }
         Expr::Cast {
             kind: CastKind::Cast | CastKind::DoubleColon, expr, data_type, array, ..
-        } => cast(
-            *expr,
-            &format!("{}{}", normalized_type_name(&data_type), if array { "[]" } else { "" }),
-        ),
+        } => {
+            let type_name = normalized_type_name(&data_type);
+            let suffix = if array { "[]" } else { "" };
+            cast(*expr, &format!("{type_name}{suffix}"))
+        }
         Expr::TypedString(typed) => {
             cast(Expr::Value(typed.value), &normalized_type_name(&typed.data_type))
         }
         Expr::Interval(interval) => rewrite_interval(interval)?,
         Expr::Case { operand, conditions, else_result, .. } => {
             let name = if operand.is_some() { "case of" } else { "case when" };
-            let branches = conditions.into_iter().flat_map(|when| [when.condition, when.result]);
-            let otherwise = else_result.map_or_else(null, |result| *result);
-            call(name, operand.map(|it| *it).into_iter().chain(branches).chain([otherwise]))
+            let mut arguments = Vec::new();
+            if let Some(operand) = operand {
+                arguments.push(*operand);
+            }
+            for branch in conditions {
+                arguments.extend([branch.condition, branch.result]);
+            }
+            arguments.push(else_result.map_or_else(null, |result| *result));
+            call(name, arguments)
         }
         Expr::Array(array) => call("array", array.elem),
         Expr::Tuple(fields) => call("row", fields),
@@ -282,29 +286,26 @@ fn arguments_if_call_to(expr: &Expr, name: &str) -> Option<Vec<Expr>> {
 }
 
 fn rewrite_interval(interval: Interval) -> Result<Expr> {
-    let is_whole = |text: &str| text.trim().parse::<i64>().is_ok();
-    match (&interval, interval.value.as_ref()) {
-        (
-            Interval {
-                leading_field: None,
-                fractional_seconds_precision: None,
-                leading_precision: None,
-                ..
-            },
-            _,
-        ) => Ok(cast(*interval.value, "interval")),
-        (Interval { leading_field: Some(unit), last_field: None, .. }, Expr::Value(count))
-            if count.clone().into_string().is_some_and(|count| is_whole(&count)) =>
-        {
-            Ok(cast(
-                string_lit(format!("{} {unit}", count.clone().into_string().unwrap_or_default())),
-                "interval",
-            ))
-        }
-        _ => Err(unsupported(
-            "field qualifiers after an interval literal; write the units inside the literal, as in interval '1 hour 30 minutes'",
-        )),
+    let has_qualifier = interval.leading_field.is_some()
+        || interval.fractional_seconds_precision.is_some()
+        || interval.leading_precision.is_some();
+    if !has_qualifier {
+        return Ok(cast(*interval.value, "interval"));
     }
+
+    // `interval '3' day` becomes `interval '3 day'`.
+    if let Some(unit) = &interval.leading_field
+        && interval.last_field.is_none()
+        && let Expr::Value(literal) = interval.value.as_ref()
+        && let Some(count) = literal.clone().into_string()
+        && count.trim().parse::<i64>().is_ok()
+    {
+        return Ok(cast(string_lit(format!("{count} {unit}")), "interval"));
+    }
+
+    Err(unsupported(
+        "field qualifiers after an interval literal; write the units inside the literal, as in interval '1 hour 30 minutes'",
+    ))
 }
 
 /// Restores interval literals in frame bounds, because DataFusion parses those bounds itself.
@@ -371,61 +372,60 @@ fn rewrite_function_call(mut function: Function) -> Result<Expr> {
     let mut name = unqualified_builtin_name(&function.name)?;
     let makes_json = name.contains("to_json")
         || name.starts_with("json") && (name.contains("_build_") || name.ends_with("_agg"));
-    if makes_json && row_args_to_json(&mut function) && name == "row_to_json" {
-        name = "to_json".to_owned();
+    if makes_json {
+        let has_converted_row = row_args_to_json(&mut function);
+        if has_converted_row && name == "row_to_json" {
+            name = "to_json".to_owned();
+        }
     }
 
     if function.over.is_some() || typing::is_aggregate_or_window_function(&name) {
         return rewrite_aggregate_as_placeholder(function, &name);
     }
 
-    let arguments = match &mut function.args {
-        FunctionArguments::None => Vec::new(),
+    let mut arguments = Vec::new();
+    match &mut function.args {
+        FunctionArguments::None => {}
         FunctionArguments::List(list)
             if list.duplicate_treatment.is_none()
                 && list.clauses.is_empty()
                 && function.filter.is_none()
                 && function.within_group.is_empty() =>
         {
-            let own = |argument| {
-                if let FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) = argument {
-                    Ok(expr)
-                } else {
-                    relations::argument_expr(&argument)
+            for argument in list.args.drain(..) {
+                match argument {
+                    FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => arguments.push(expr),
+                    other => arguments.push(relations::argument_expr(&other)?),
                 }
-            };
-            list.args.drain(..).map(own).collect::<Result<_>>()?
+            }
         }
         _ => {
-            return Err(pg_error(
-                INVALID_STATEMENT,
-                format!("{name} is not an aggregate function that the lake supports"),
-            ));
+            let message = format!("{name} is not an aggregate function that the lake supports");
+            return Err(pg_error(INVALID_STATEMENT, message));
         }
-    };
+    }
 
-    let list = |name: &str| {
-        SET_RETURNING_FUNCTIONS.iter().find(|(known, _)| *known == name).map(|(_, list)| *list)
+    let array_function_for = |name: &str| {
+        let entry = SET_RETURNING_FUNCTIONS.iter().find(|(set_name, _)| *set_name == name);
+        entry.map(|(_, array_name)| *array_name)
     };
-    Ok(match (name.strip_prefix(SUFFIX_MARKER), list(&name)) {
-        (Some(own), _) => call(list(own).unwrap_or(own), arguments),
-        (_, Some(list)) if name == "regexp_matches" => {
-            cast(call("unnest", [call(list, arguments)]), "text[]")
-        }
-        (_, Some(list)) => call("unnest", [call(list, arguments)]),
-        // Refuse internal names, and `*_each`, which returns an array here but records in
-        // PostgreSQL.
-        _ if name.contains(' ')
-            || name.contains("_each")
-            || !name.starts_with(|first: char| first.is_alphabetic() || first == '_') =>
-        {
-            return Err(pg_error(
-                UNDEFINED_FUNCTION,
-                format!("function {} does not exist here", quote_for_error(&name)),
-            ));
-        }
-        _ => call(&name, arguments),
-    })
+    if let Some(unmarked) = name.strip_prefix(SUFFIX_MARKER) {
+        return Ok(call(array_function_for(unmarked).unwrap_or(unmarked), arguments));
+    }
+    if let Some(array_function) = array_function_for(&name) {
+        let rows = call("unnest", [call(array_function, arguments)]);
+        return Ok(if name == "regexp_matches" { cast(rows, "text[]") } else { rows });
+    }
+
+    // Refuse internal names, and `*_each`, which returns an array here but records in
+    // PostgreSQL.
+    let is_internal = name.contains(' ')
+        || !name.starts_with(|first: char| first.is_alphabetic() || first == '_');
+    if is_internal || name.contains("_each") {
+        let message = format!("function {} does not exist here", quote_for_error(&name));
+        return Err(pg_error(UNDEFINED_FUNCTION, message));
+    }
+    Ok(call(&name, arguments))
 }
 
 /// Rewrites an aggregate or window call as `array_agg`, for which DataFusion accepts every clause.
@@ -439,31 +439,30 @@ fn rewrite_aggregate_as_placeholder(mut function: Function, name: &str) -> Resul
         list.args.retain(|argument| {
             !matches!(argument, FunctionArg::Unnamed(FunctionArgExpr::Wildcard))
         });
-        list.args.iter().try_for_each(|argument| match argument {
-            FunctionArg::Unnamed(FunctionArgExpr::Expr(_)) => Ok(()),
-            other => Err(unsupported(format!("{other} as an argument; write a column"))),
-        })?;
+        for argument in &list.args {
+            if !matches!(argument, FunctionArg::Unnamed(FunctionArgExpr::Expr(_))) {
+                return Err(unsupported(format!("{argument} as an argument; write a column")));
+            }
+        }
 
         let is_ordered_set = ["mode", "percentile_cont", "percentile_disc"].contains(&name);
-        if is_ordered_set == function.within_group.is_empty() {
-            return Err(pg_error(
-                INVALID_STATEMENT,
-                format!(
-                    "invalid call of {name}: WITHIN GROUP is required for mode, percentile_cont and percentile_disc, and not allowed for other functions"
-                ),
-            ));
+        let has_within_group = !function.within_group.is_empty();
+        if is_ordered_set != has_within_group {
+            let message = format!(
+                "invalid call of {name}: WITHIN GROUP is required for mode, percentile_cont and percentile_disc, and not allowed for other functions"
+            );
+            return Err(pg_error(INVALID_STATEMENT, message));
         }
-        list.clauses.extend(
-            is_ordered_set.then(|| {
-                FunctionArgumentClause::OrderBy(std::mem::take(&mut function.within_group))
-            }),
-        );
+        if is_ordered_set {
+            let keys = std::mem::take(&mut function.within_group);
+            list.clauses.push(FunctionArgumentClause::OrderBy(keys));
+        }
 
         // A number here is a constant, not a column position.
         for clause in &mut list.clauses {
-            if let FunctionArgumentClause::OrderBy(keys) = clause {
-                keys.iter_mut()
-                    .for_each(|key| key.expr = call("itself", [take_expr(&mut key.expr)]));
+            let FunctionArgumentClause::OrderBy(keys) = clause else { continue };
+            for key in keys {
+                key.expr = call("itself", [take_expr(&mut key.expr)]);
             }
         }
     } else {

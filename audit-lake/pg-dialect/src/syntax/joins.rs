@@ -104,36 +104,38 @@ impl SyntaxRewriter {
         left: &NameScope,
         right: &NameScope,
     ) -> Result<(Vec<Rc<ScopeColumn>>, Expr)> {
-        let mut merged = Vec::new();
-        let mut keys = Vec::new();
-        for (at, name) in names.iter().enumerate() {
-            let wrong = |state, how: &str| {
-                pg_error(state, format!("column {} in USING {how}", quote_for_error(name)))
-            };
-            let of = |scope: &NameScope, side| {
-                let found = scope::find_unambiguous_column(&scope.columns, name)?
-                    .map(|column| column.value.clone());
-                found.ok_or_else(|| {
-                    wrong(UNDEFINED_COLUMN, &format!("does not exist in the {side} table"))
-                })
-            };
+        let merge_function = match kind {
+            JoinType::Left => "left of",
+            JoinType::Right => "right of",
+            JoinType::Full => "coalesce",
+            _ => "either of",
+        };
 
-            let pair = vec![of(left, "left")?, of(right, "right")?];
-            if names[..at].contains(name) {
-                return Err(wrong(SqlState("42701"), "appears more than once"));
+        let mut merged = Vec::new();
+        let mut equalities = Vec::new();
+        for (index, name) in names.iter().enumerate() {
+            let using_error = |state, problem: &str| {
+                pg_error(state, format!("column {} in USING {problem}", quote_for_error(name)))
+            };
+            let Some(left_column) = scope::find_unambiguous_column(&left.columns, name)? else {
+                return Err(using_error(UNDEFINED_COLUMN, "does not exist in the left table"));
+            };
+            let Some(right_column) = scope::find_unambiguous_column(&right.columns, name)? else {
+                return Err(using_error(UNDEFINED_COLUMN, "does not exist in the right table"));
+            };
+            if names[..index].contains(name) {
+                return Err(using_error(SqlState("42701"), "appears more than once"));
             }
 
-            keys.push(call("=", self.budget.clone_within_budget(&pair)?));
-            let choice = match kind {
-                JoinType::Left => "left of",
-                JoinType::Right => "right of",
-                JoinType::Full => "coalesce",
-                _ => "either of",
-            };
-            merged.push(Rc::new(ScopeColumn { name: name.clone(), value: call(choice, pair) }));
+            let pair = vec![left_column.value.clone(), right_column.value.clone()];
+            equalities.push(call("=", self.budget.clone_within_budget(&pair)?));
+            let value = call(merge_function, pair);
+            merged.push(Rc::new(ScopeColumn { name: name.clone(), value }));
         }
 
-        Ok((merged, keys.into_iter().reduce(and).unwrap_or(Expr::value(Value::Boolean(true)))))
+        let condition =
+            equalities.into_iter().reduce(and).unwrap_or(Expr::value(Value::Boolean(true)));
+        Ok((merged, condition))
     }
 
     fn rewrite_table_factor(
@@ -185,36 +187,33 @@ impl SyntaxRewriter {
     /// Rewrites an aliased join as a subquery that selects all its columns.
     fn aliased_join_to_subquery(
         &mut self,
-        mut all: Box<TableWithJoins>,
+        mut joined: Box<TableWithJoins>,
         mut alias: TableAlias,
         before: &NameScope,
     ) -> Result<(TableFactor, NameScope)> {
         self.depth += 1;
-        let inside = self.rewrite_joins(&mut all, before)?;
+        let inner_scope = self.rewrite_joins(&mut joined, before)?;
         self.depth -= 1;
 
-        let lateral = relations::has_lateral(&all);
-        let items =
-            SelectList::new(self.budget.clone_columns_within_budget(&inside.columns)?, &inside);
-        let mut subquery = relations::parse_query_replacing_table(
-            "SELECT * FROM t",
-            TableFactor::NestedJoin { table_with_joins: all, alias: None },
-        )?;
+        let lateral = relations::has_lateral(&joined);
+        let columns = self.budget.clone_columns_within_budget(&inner_scope.columns)?;
+        let items = SelectList::new(columns, &inner_scope);
+
+        let join = TableFactor::NestedJoin { table_with_joins: joined, alias: None };
+        let mut subquery = relations::parse_query_replacing_table("SELECT * FROM t", join)?;
         if let SetExpr::Select(select) = subquery.body.as_mut() {
-            select.projection = items.to_select_items(&inside, false);
+            select.projection = items.to_select_items(&inner_scope, false);
         }
 
         let scope =
             NameScope::for_table(&mut alias, items.plan_names, TableOrigin::Other, self.depth)?;
-        Ok((
-            TableFactor::Derived {
-                lateral,
-                subquery: subquery.into(),
-                alias: Some(alias),
-                sample: None,
-            },
-            scope,
-        ))
+        let table = TableFactor::Derived {
+            lateral,
+            subquery: subquery.into(),
+            alias: Some(alias),
+            sample: None,
+        };
+        Ok((table, scope))
     }
 
     /// Returns the columns of a table or `WITH` query, and replaces `name` with an unambiguous
@@ -225,27 +224,29 @@ impl SyntaxRewriter {
         origin: &mut TableOrigin,
     ) -> Result<Vec<String>> {
         let mut parts = name.0.iter().rev().filter_map(|part| part.as_ident().map(fold_ident));
-        let own = parts.next().unwrap_or_default();
-        let schema = parts.next();
+        let table = parts.next().unwrap_or_default();
+        let written_schema = parts.next();
 
-        if schema.is_none()
-            && let Some(named) = self.ctes.find(&own)
+        if written_schema.is_none()
+            && let Some(cte) = self.ctes.find(&table)
         {
-            *name = ObjectName::from(vec![named.alias.name.clone()]);
+            *name = ObjectName::from(vec![cte.alias.name.clone()]);
             *origin = TableOrigin::Other;
-            return named.columns();
+            return cte.columns();
+        }
+
+        let schema = written_schema.as_deref().unwrap_or("public");
+        *name = ObjectName::from(vec![quoted_ident(schema), quoted_ident(&table)]);
+        if let Some(columns) = catalog::column_names(schema, &table)? {
+            return Ok(columns);
         }
 
         let written_name =
-            schema.as_ref().map_or_else(|| own.clone(), |schema| format!("{schema}.{own}"));
-        let schema = schema.as_deref().unwrap_or("public");
-        *name = ObjectName::from(vec![quoted_ident(schema), quoted_ident(&own)]);
-        catalog::column_names(schema, &own)?.ok_or_else(|| {
-            let text = format!(
-                "relation {} does not exist; \\d lists the lake's tables",
-                quote_for_error(&written_name)
-            );
-            pg_error(UNDEFINED_TABLE, text)
-        })
+            if written_schema.is_some() { format!("{schema}.{table}") } else { table };
+        let message = format!(
+            "relation {} does not exist; \\d lists the lake's tables",
+            quote_for_error(&written_name)
+        );
+        Err(pg_error(UNDEFINED_TABLE, message))
     }
 }

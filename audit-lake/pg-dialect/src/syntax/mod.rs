@@ -62,9 +62,11 @@ impl SyntaxRewriter {
         recursion: Option<usize>,
     ) -> Result<Vec<String>> {
         relations::normalize_query(query)?;
-        let named = self.ctes.in_scope.len();
+        let outer_cte_count = self.ctes.in_scope.len();
         self.depth += 1;
-        query.with.iter_mut().try_for_each(|with| self.rewrite_with_clause(with))?;
+        if let Some(with) = &mut query.with {
+            self.rewrite_with_clause(with)?;
+        }
 
         let columns = match query.body.as_mut() {
             SetExpr::Select(select) => self.rewrite_select(select, &mut query.order_by)?,
@@ -76,12 +78,16 @@ impl SyntaxRewriter {
 
         self.rewrite_exprs(&mut query.limit_clause)?;
         if let Some(LimitClause::LimitOffset { limit, offset, .. }) = &mut query.limit_clause {
-            let counts = limit.iter_mut().chain(offset.iter_mut().map(|offset| &mut offset.value));
-            counts.for_each(|count| *count = call("count of rows", [take_expr(count)]));
+            if let Some(limit) = limit {
+                *limit = call("count of rows", [take_expr(limit)]);
+            }
+            if let Some(offset) = offset {
+                offset.value = call("count of rows", [take_expr(&mut offset.value)]);
+            }
         }
 
         self.depth -= 1;
-        self.ctes.in_scope.truncate(named);
+        self.ctes.in_scope.truncate(outer_cte_count);
         Ok(columns)
     }
 
@@ -92,11 +98,11 @@ impl SyntaxRewriter {
         recursion: Option<usize>,
     ) -> Result<Vec<String>> {
         // A chain of set operations is a left-deep tree.
-        let mut later = Vec::new();
+        let mut right_operands = Vec::new();
         let columns = loop {
             match body {
                 SetExpr::SetOperation { left, right, .. } => {
-                    later.push(right);
+                    right_operands.push(right);
                     body = left;
                 }
                 SetExpr::Select(select) => break self.rewrite_select(select, &mut None)?,
@@ -104,7 +110,7 @@ impl SyntaxRewriter {
                 SetExpr::Values(values) => {
                     self.rewrite_exprs(values)?;
                     let count = values.rows.first().map_or(0, |row| row.content.len());
-                    break (1..=count).map(|place| format!("column{place}")).collect();
+                    break (1..=count).map(|position| format!("column{position}")).collect();
                 }
                 SetExpr::Table(_) => return Err(unsupported("TABLE here; write SELECT * FROM")),
                 SetExpr::Insert(_)
@@ -116,13 +122,13 @@ impl SyntaxRewriter {
             }
         };
 
-        recursion
-            .into_iter()
-            .try_for_each(|at| self.ctes.in_scope[at].set_columns_once(&columns))?;
-        later
-            .into_iter()
-            .rev()
-            .try_for_each(|next| self.rewrite_query_body(next, None).map(drop))?;
+        // The other operands may refer to the query itself, so its columns must be known first.
+        if let Some(cte_index) = recursion {
+            self.ctes.in_scope[cte_index].set_columns_once(&columns)?;
+        }
+        for operand in right_operands.into_iter().rev() {
+            self.rewrite_query_body(operand, None)?;
+        }
 
         Ok(columns)
     }

@@ -163,26 +163,28 @@ fn as_number_literal(expr: &Expr) -> Option<&str> {
 
 fn named_args_to_positional(call: &mut Function) -> Result<()> {
     let FunctionArguments::List(list) = &mut call.args else { return Ok(()) };
-    let mut all = MAKE_INTERVAL_PARAMETERS.map(|_| FunctionArgExpr::Expr(number_lit(0)));
-    for (at, argument) in list.args.drain(..).enumerate() {
-        let (at, value) = match argument {
+
+    let mut values = MAKE_INTERVAL_PARAMETERS.map(|_| FunctionArgExpr::Expr(number_lit(0)));
+    for (position, argument) in list.args.drain(..).enumerate() {
+        let (index, value) = match argument {
             FunctionArg::Named { name, arg, .. }
             | FunctionArg::ExprNamed { name: Expr::Identifier(name), arg, .. } => {
-                (MAKE_INTERVAL_PARAMETERS.iter().position(|known| *known == fold_ident(&name)), arg)
+                let name = fold_ident(&name);
+                let index =
+                    MAKE_INTERVAL_PARAMETERS.iter().position(|parameter| *parameter == name);
+                (index, arg)
             }
-            FunctionArg::Unnamed(arg) => (Some(at), arg),
+            FunctionArg::Unnamed(arg) => (Some(position), arg),
             FunctionArg::ExprNamed { arg, .. } => (None, arg),
         };
 
-        let unknown = || {
-            pg_error(
-                UNDEFINED_FUNCTION,
-                format!("make_interval takes {}", MAKE_INTERVAL_PARAMETERS.join(", ")),
-            )
+        let Some(slot) = index.and_then(|index| values.get_mut(index)) else {
+            let message = format!("make_interval takes {}", MAKE_INTERVAL_PARAMETERS.join(", "));
+            return Err(pg_error(UNDEFINED_FUNCTION, message));
         };
-        *at.and_then(|at| all.get_mut(at)).ok_or_else(unknown)? = value;
+        *slot = value;
     }
 
-    list.args = all.map(FunctionArg::Unnamed).into();
+    list.args = values.map(FunctionArg::Unnamed).into();
     Ok(())
 }

@@ -112,38 +112,30 @@ pub(super) fn normalize_query(query: &mut Query) -> Result<()> {
         if fetch.with_ties || fetch.percent {
             return Err(unsupported("FETCH … WITH TIES; write rank()"));
         }
-        let offset =
-            if let Some(LimitClause::LimitOffset { offset, .. }) = query.limit_clause.take() {
-                offset
-            } else {
-                None
-            };
+        let offset = match query.limit_clause.take() {
+            Some(LimitClause::LimitOffset { offset, .. }) => offset,
+            _ => None,
+        };
         let limit = Some(fetch.quantity.unwrap_or_else(|| number_lit(1)));
         query.limit_clause = Some(LimitClause::LimitOffset { limit, offset, limit_by: Vec::new() });
     }
 
-    for table in
-        query.with.iter_mut().filter(|with| with.recursive).flat_map(|with| &mut with.cte_tables)
+    if let Some(with) = &mut query.with
+        && with.recursive
     {
-        let own = fold_ident(&table.alias.name);
-        let is_own = |name: &ObjectName| {
-            if unqualified_builtin_name(name).is_ok_and(|name| name == own) {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
+        for cte in &mut with.cte_tables {
+            if reads_relation(&cte.query, &fold_ident(&cte.alias.name)) {
+                exempt_query_from_wrapping(&mut cte.query);
             }
-        };
-        if visit_relations(&table.query, is_own).is_break() {
-            exempt_query_from_wrapping(&mut table.query);
         }
     }
 
     if query.settings.is_none() && !matches!(*query.body, SetExpr::Select(_)) {
-        let mut inner =
-            query_from_body(std::mem::replace(&mut query.body, placeholder_query_body()));
+        let body = std::mem::replace(&mut *query.body, placeholder_query_body());
+        let mut inner = query_from_body(body);
         exempt_query_from_wrapping(&mut inner);
-        query.body =
-            parse_query_replacing_table("SELECT * FROM t", derived_table(inner, None))?.body;
+        let wrapper = parse_query_replacing_table("SELECT * FROM t", derived_table(inner, None))?;
+        query.body = wrapper.body;
     }
 
     Ok(())
@@ -161,62 +153,50 @@ pub(super) fn has_lateral(all: &TableWithJoins) -> bool {
 
 /// Rewrites table functions and catalog views as subqueries.
 pub(super) fn expand_table_function_or_view(table: &mut TableFactor) -> Result<()> {
-    let call = |name: &ObjectName, args: &[FunctionArg]| {
-        Result::<_>::Ok((
-            unqualified_builtin_name(name)?,
-            args.iter().map(argument_expr).collect::<Result<Vec<_>>>()?,
-        ))
-    };
-    let ((name, arguments), is_numbered, alias) = match table {
+    let (name, arguments, is_numbered, alias) = match table {
         TableFactor::Table { sample: Some(_), .. }
         | TableFactor::Derived { sample: Some(_), .. } => return Err(unsupported("TABLESAMPLE")),
         TableFactor::Table { args: None, .. } => return qualify_or_expand_catalog_table(table),
         TableFactor::Derived { .. } | TableFactor::NestedJoin { .. } => return Ok(()),
-        TableFactor::Table { alias: Some(own), .. } if own.name == quoted_ident(SUFFIX_MARKER) => {
+        TableFactor::Table { alias: Some(alias), .. }
+            if alias.name == quoted_ident(SUFFIX_MARKER) =>
+        {
             return Ok(());
         }
         TableFactor::Table { name, args: Some(args), with_ordinality, alias, .. } => {
-            (call(name, &args.args)?, *with_ordinality, alias.take())
+            let name = unqualified_builtin_name(name)?;
+            let arguments = args.args.iter().map(argument_expr).collect::<Result<Vec<_>>>()?;
+            (name, arguments, *with_ordinality, alias.take())
         }
         TableFactor::Function { name, args, with_ordinality, alias, .. } => {
-            (call(name, args)?, *with_ordinality, alias.take())
+            let name = unqualified_builtin_name(name)?;
+            let arguments = args.iter().map(argument_expr).collect::<Result<Vec<_>>>()?;
+            (name, arguments, *with_ordinality, alias.take())
         }
         TableFactor::UNNEST { array_exprs, with_ordinality, alias, with_offset: false, .. } => {
-            (("unnest".to_owned(), std::mem::take(array_exprs)), *with_ordinality, alias.take())
+            ("unnest".to_owned(), std::mem::take(array_exprs), *with_ordinality, alias.take())
         }
         other => return Err(unsupported(format!("{other} in FROM"))),
     };
     let mut alias = alias.unwrap_or_else(|| table_alias(&name, &[]));
-
-    let is_column = |expr: &Expr| match expr {
-        Expr::Identifier(_) | Expr::CompoundIdentifier(_) => ControlFlow::Break(()),
-        Expr::Function(Function { args: FunctionArguments::List(list), .. })
-            if list.args.iter().any(|it| {
-                matches!(it, FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(_)))
-            }) =>
-        {
-            ControlFlow::Break(())
-        }
-        _ => ControlFlow::Continue(()),
-    };
-    let lateral = visit_expressions(&arguments, is_column).is_break();
+    let lateral = visit_expressions(&arguments, stop_at_column_reference).is_break();
 
     let (query, mut columns) = match catalog::view_definition(&format!("pg_catalog.{name}()")) {
         Some(view) => (tokens::parse_query(view)?, Vec::new()),
         None => table_function_query(&name, &arguments, is_numbered)?,
     };
-    if let Some(first) = columns.first_mut().filter(|first| first.is_empty()) {
-        *first = if name.contains("_array_elements") {
-            "value".to_owned()
-        } else {
-            fold_ident(&alias.name)
-        };
+    if let Some(first) = columns.first_mut()
+        && first.is_empty()
+    {
+        let is_json_elements = name.contains("_array_elements");
+        *first = if is_json_elements { "value".to_owned() } else { fold_ident(&alias.name) };
     }
 
-    let unaliased = columns.into_iter().skip(alias.columns.len());
-    alias.columns.extend(
-        unaliased.map(|name| TableAliasColumnDef { name: quoted_ident(name), data_type: None }),
-    );
+    // Columns that the alias does not name keep their default names.
+    let aliased_count = alias.columns.len();
+    for column in columns.into_iter().skip(aliased_count) {
+        alias.columns.push(TableAliasColumnDef { name: quoted_ident(column), data_type: None });
+    }
 
     *table = TableFactor::Derived {
         lateral,
@@ -268,47 +248,41 @@ fn table_function_query(
     arguments: &[Expr],
     is_numbered: bool,
 ) -> Result<(Query, Vec<String>)> {
-    let whole = |argument: &Expr| match argument {
-        Expr::Value(literal) => matches!(literal.value, Value::Number(..))
-            .then(|| literal.to_string().parse::<i64>().ok())
-            .flatten(),
-        _ => None,
-    };
-
     // A series with constant bounds is generated without building an array, so it may have any
     // length.
     if name == "generate_series"
         && !is_numbered
-        && let Some(bounds) = arguments.iter().map(whole).collect::<Option<Vec<_>>>()
+        && let Some(bounds) = arguments.iter().map(as_integer_constant).collect::<Option<Vec<_>>>()
         && matches!(bounds[..], [from, to] | [from, to, 1..=i64::MAX] if from <= to)
     {
-        let text = build_generate_series_sql(&bounds);
-        return Ok((tokens::parse_query(&text)?, vec![String::new()]));
+        let query = tokens::parse_query(&build_generate_series_sql(&bounds))?;
+        return Ok((query, vec![String::new()]));
     }
 
-    let call = |name: &str| Expr::Function(build_function_node(name, arguments.to_vec()));
-    let list = |name: &str| {
+    let array_call = |name: &str| {
         Expr::Function(build_function_node(&format!("{SUFFIX_MARKER}{name}"), arguments.to_vec()))
     };
-    let (mut columns, lists): (Vec<&str>, Vec<Expr>) = match name {
+    let (mut columns, arrays): (Vec<&str>, Vec<Expr>) = match name {
         "unnest" if arguments.len() > 1 => (vec!["unnest"; arguments.len()], arguments.to_owned()),
         "unnest" => (vec![""], arguments.to_owned()),
-        _ if name.starts_with("json") && name.contains("_each") => (
-            vec!["key", "value"],
-            vec![
-                list(&format!("{}_object_keys", name.split('_').next().unwrap_or(name))),
-                list(name),
-            ],
-        ),
+        _ if name.starts_with("json") && name.contains("_each") => {
+            let json_type = name.split('_').next().unwrap_or(name);
+            let keys = array_call(&format!("{json_type}_object_keys"));
+            (vec!["key", "value"], vec![keys, array_call(name)])
+        }
         _ if expressions::is_set_returning(name) && name != "regexp_matches" => {
-            (vec![""], vec![list(name)])
+            (vec![""], vec![array_call(name)])
         }
         _ if is_numbered => return Err(unsupported(format!("{name} WITH ORDINALITY"))),
-        _ => return Ok((query_from_template("SELECT $1", &[call(name)])?, vec![String::new()])),
+        _ => {
+            let call = Expr::Function(build_function_node(name, arguments.to_vec()));
+            let query = query_from_template("SELECT $1", &[call])?;
+            return Ok((query, vec![String::new()]));
+        }
     };
 
     let mut items: Vec<String> =
-        (1..=lists.len()).map(|place| format!("unnest(${place}) AS c{place}")).collect();
+        (1..=arrays.len()).map(|number| format!("unnest(${number}) AS c{number}")).collect();
     if is_numbered {
         if columns.iter().filter(|name| **name == "unnest").count() > 1 {
             return Err(unsupported("WITH ORDINALITY for several arrays"));
@@ -317,20 +291,13 @@ fn table_function_query(
         columns.push("ordinality");
     }
 
-    let has_query = |expr: &Expr| {
-        if matches!(expr, Expr::Subquery(_)) || is_array_subquery(expr) {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        }
-    };
-    if items.len() > 1 && visit_expressions(&lists, has_query).is_break() {
+    if items.len() > 1 && visit_expressions(&arrays, stop_at_subquery).is_break() {
         return Err(unsupported(format!(
             "a subquery as the argument of {name} with several columns"
         )));
     }
 
-    let query = query_from_template(&format!("SELECT {}", items.join(", ")), &lists)?;
+    let query = query_from_template(&format!("SELECT {}", items.join(", ")), &arrays)?;
     Ok((query, columns.into_iter().map(str::to_owned).collect()))
 }
 
@@ -359,4 +326,47 @@ pub(super) fn array_subquery_to_agg(query: Query) -> Result<Query> {
         "SELECT coalesce(array_agg(item), '{}') FROM t",
         derived_table(query, Some(array_subquery_alias())),
     )
+}
+
+/// Returns whether `query` refers to a relation called `wanted`.
+fn reads_relation(query: &Query, wanted: &str) -> bool {
+    let stop_at_match = |name: &ObjectName| match unqualified_builtin_name(name) {
+        Ok(name) if name == wanted => ControlFlow::Break(()),
+        _ => ControlFlow::Continue(()),
+    };
+    visit_relations(query, stop_at_match).is_break()
+}
+
+/// A visitor that stops at a column name, or at a call with an argument such as `t.*`.
+fn stop_at_column_reference(expr: &Expr) -> ControlFlow<()> {
+    let is_whole_row = |argument: &FunctionArg| {
+        matches!(argument, FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(_)))
+    };
+    let reads_column = match expr {
+        Expr::Identifier(_) | Expr::CompoundIdentifier(_) => true,
+        Expr::Function(Function { args: FunctionArguments::List(list), .. }) => {
+            list.args.iter().any(is_whole_row)
+        }
+        _ => false,
+    };
+    if reads_column { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+}
+
+/// Returns the value of an integer literal.
+fn as_integer_constant(expr: &Expr) -> Option<i64> {
+    match expr {
+        Expr::Value(literal) if matches!(literal.value, Value::Number(..)) => {
+            literal.to_string().parse().ok()
+        }
+        _ => None,
+    }
+}
+
+/// A visitor that stops at a subquery.
+fn stop_at_subquery(expr: &Expr) -> ControlFlow<()> {
+    if matches!(expr, Expr::Subquery(_)) || is_array_subquery(expr) {
+        ControlFlow::Break(())
+    } else {
+        ControlFlow::Continue(())
+    }
 }

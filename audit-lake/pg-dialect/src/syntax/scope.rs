@@ -69,27 +69,33 @@ pub(super) fn apply_column_aliases(
     alias: &mut TableAlias,
     columns: Vec<String>,
 ) -> Result<Vec<String>> {
-    let has = columns.len();
+    let available = columns.len();
     let specified = alias.columns.len();
     if specified == 0 {
         return Ok(columns);
     }
-    if specified > has {
+    if specified > available {
         let table = quote_for_error(&fold_and_truncate_ident(&alias.name));
-        let text =
-            format!("table {table} has {has} columns available but {specified} columns specified");
+        let text = format!(
+            "table {table} has {available} columns available but {specified} columns specified"
+        );
         return Err(pg_error(INVALID_COLUMN_REFERENCE, text));
     }
 
-    let names = alias.columns.iter().map(|column| fold_and_truncate_ident(&column.name));
-    let names =
-        names.chain(columns[specified..].iter().map(|own| client_column_name(own).to_owned()));
-    let all: Vec<String> =
-        names.zip(0..).map(|(own, at)| unique_column_name(&own, at, &columns)).collect();
+    let mut plan_names = Vec::new();
+    for (index, column) in columns.iter().enumerate() {
+        let name = match alias.columns.get(index) {
+            Some(column_alias) => fold_and_truncate_ident(&column_alias.name),
+            None => client_column_name(column).to_owned(),
+        };
+        plan_names.push(unique_column_name(&name, index, &columns));
+    }
 
-    let column = |own| TableAliasColumnDef { name: quoted_ident(own), data_type: None };
-    alias.columns = all.iter().map(column).collect();
-    Ok(all)
+    alias.columns = plan_names
+        .iter()
+        .map(|name| TableAliasColumnDef { name: quoted_ident(name), data_type: None })
+        .collect();
+    Ok(plan_names)
 }
 
 /// Returns a name for the column at index `at` that differs from its siblings' names and from the

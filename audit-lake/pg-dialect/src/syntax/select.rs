@@ -147,39 +147,44 @@ impl SyntaxRewriter {
         let items = SelectList::new(columns, from);
 
         let mut distinct = select.distinct.take();
-        let GroupByExpr::Expressions(keys, _) = &mut select.group_by else {
+        let GroupByExpr::Expressions(written_keys, _) = &mut select.group_by else {
             return Err(pg_error(SYNTAX_ERROR, "syntax error: GROUP BY needs its keys"));
         };
-        let is_grouped = !keys.is_empty();
-        let keys = self.rewrite_group_by(std::mem::take(keys), &items, from)?;
-        if keys.is_empty() && (is_grouped || select.having.is_some()) {
+        let written_keys = std::mem::take(written_keys);
+        let is_grouped = !written_keys.is_empty();
+        let group_keys = self.rewrite_group_by(written_keys, &items, from)?;
+        if group_keys.is_empty() && (is_grouped || select.having.is_some()) {
             // All rows form one group, which DataFusion creates only if there is an aggregate.
-            let counted =
-                Expr::IsNotNull(Box::new(Expr::Function(build_function_node("count", []))));
-            select.having = select.having.take().into_iter().chain([counted]).reduce(and);
+            let count = Expr::Function(build_function_node("count", []));
+            let always_true = Expr::IsNotNull(Box::new(count));
+            select.having = match select.having.take() {
+                Some(having) => Some(and(having, always_true)),
+                None => Some(always_true),
+            };
         }
 
         // The remaining clauses cannot refer to select list items.
         self.rewrite_exprs(select)?;
-        let ordered_by = self.rewrite_order_by(order, &items, from)?;
+        let sort_keys = self.rewrite_order_by(order, &items, from)?;
 
         if let Some(Distinct::On(keys)) = &mut distinct {
             check_limit(keys.len(), TARGET_LIST_ITEMS_MAX, "keys in DISTINCT ON")?;
             for key in keys.iter_mut() {
-                if let Some(at) = self.resolve_key_to_select_index(key, &items, "DISTINCT ON")? {
-                    *key = self.budget.clone_within_budget(&items.columns[at].value)?;
+                if let Some(index) = self.resolve_key_to_select_index(key, &items, "DISTINCT ON")? {
+                    *key = self.budget.clone_within_budget(&items.columns[index].value)?;
                 }
             }
-            let mut known = HashSet::new();
-            keys.retain(|key| known.insert(key.clone()));
+
+            let mut seen_keys = HashSet::new();
+            keys.retain(|key| seen_keys.insert(key.clone()));
             // DataFusion requires the keys in the same order as in `ORDER BY`.
             keys.sort_by_cached_key(|key| {
-                ordered_by.iter().position(|it| it == key).unwrap_or(usize::MAX)
+                sort_keys.iter().position(|sort_key| sort_key == key).unwrap_or(usize::MAX)
             });
         }
 
         select.distinct = distinct;
-        select.group_by = GroupByExpr::Expressions(keys, Vec::new());
+        select.group_by = GroupByExpr::Expressions(group_keys, Vec::new());
         Ok(items)
     }
 

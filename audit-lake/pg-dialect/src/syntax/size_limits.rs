@@ -110,26 +110,25 @@ fn count_tables(from: &TableWithJoins) -> usize {
 
 pub(super) fn check_select_size_limits(select: &Select) -> Result<()> {
     check_limit(select.projection.len(), TARGET_LIST_ITEMS_MAX, "columns in a select list")?;
-    check_limit(select.from.iter().map(count_tables).sum(), TABLES_MAX, "tables in one FROM")?;
+    let table_count = select.from.iter().map(count_tables).sum();
+    check_limit(table_count, TABLES_MAX, "tables in one FROM")?;
 
-    let GroupByExpr::Expressions(keys, _) = &select.group_by else { return Ok(()) };
-    // Returns (number of keys, number of grouping sets).
-    let size = |key: &Expr| match key {
-        Expr::Cube(all) => (all.iter().flatten().count(), 1 << all.len().min(31)),
-        Expr::Rollup(all) => (all.iter().flatten().count(), all.len() + 1),
-        Expr::GroupingSets(all) => (all.iter().flatten().count(), all.len()),
-        Expr::Tuple(all) => (all.len(), 1),
-        _ => (1, 1),
-    };
-    let (keys, sets) = keys
-        .iter()
-        .map(size)
-        .fold((0, 1_usize), |all, one| (all.0 + one.0, all.1.saturating_mul(one.1)));
+    let GroupByExpr::Expressions(items, _) = &select.group_by else { return Ok(()) };
+    let mut key_count = 0;
+    let mut set_count = 1_usize;
+    for item in items {
+        let (item_keys, item_sets) = match item {
+            Expr::Cube(lists) => (lists.iter().flatten().count(), 1 << lists.len().min(31)),
+            Expr::Rollup(lists) => (lists.iter().flatten().count(), lists.len() + 1),
+            Expr::GroupingSets(lists) => (lists.iter().flatten().count(), lists.len()),
+            Expr::Tuple(keys) => (keys.len(), 1),
+            _ => (1, 1),
+        };
+        key_count += item_keys;
+        set_count = set_count.saturating_mul(item_sets);
+    }
 
-    check_limit(sets, GROUPING_SETS_MAX, "grouping sets")?;
-    check_limit(
-        keys,
-        if sets > 1 { GROUPING_SET_KEYS_MAX } else { TARGET_LIST_ITEMS_MAX },
-        "keys in this kind of GROUP BY",
-    )
+    check_limit(set_count, GROUPING_SETS_MAX, "grouping sets")?;
+    let keys_max = if set_count > 1 { GROUPING_SET_KEYS_MAX } else { TARGET_LIST_ITEMS_MAX };
+    check_limit(key_count, keys_max, "keys in this kind of GROUP BY")
 }

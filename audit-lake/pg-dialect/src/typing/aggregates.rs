@@ -169,95 +169,86 @@ impl ExprContext<'_> {
 impl AggregateInput<'_> {
     /// Builds a call to DataFusion's function `name` over these rows.
     fn datafusion_call(&self, name: &str, arguments: &[Expr]) -> Result<Expr> {
-        let typing = self.context.types;
-        let engine = &typing.engine;
-        let filter = self
-            .filter
-            .as_ref()
-            .map(|filter| typing.clone_expr_within_budget(filter).map(Box::new))
-            .transpose()?;
-        let args = arguments
-            .iter()
-            .map(|argument| typing.clone_expr_within_budget(argument))
-            .collect::<Result<_>>()?;
-
-        let Some(window) = &self.window else {
-            let by = if self.is_distinct {
-                ExprContext::sort_key
-            } else {
-                ExprContext::sort_key_with_jsonb
-            };
-            let key = |key: &SortExpr| {
-                Ok(key.with_expr(by(self.context, typing.clone_expr_within_budget(&key.expr)?)?))
-            };
-            let is_ordered = name.ends_with("_agg") || name.ends_with("_value");
-            let order = if is_ordered {
-                self.order.iter().map(key).collect::<Result<Vec<_>>>()?
-            } else {
-                Vec::new()
-            };
-
-            return Ok(Expr::AggregateFunction(AggregateFunction::new_udf(
-                engine.udaf(name)?,
-                args,
-                self.is_distinct,
-                filter,
-                order,
-                None,
-            )));
+        let types = self.context.types;
+        let engine = &types.engine;
+        let filter = match &self.filter {
+            Some(filter) => Some(Box::new(types.clone_expr_within_budget(filter)?)),
+            None => None,
         };
+        let mut args = Vec::new();
+        for argument in arguments {
+            args.push(types.clone_expr_within_budget(argument)?);
+        }
 
-        let fun = match engine.udwf(name) {
-            Ok(own) => WindowFunctionDefinition::WindowUDF(own),
-            Err(_) => WindowFunctionDefinition::AggregateUDF(engine.udaf(name)?),
-        };
-        Ok(Expr::WindowFunction(Box::new(WindowFunction {
-            fun,
-            params: WindowFunctionParams { args, filter, ..window.clone() },
-        })))
+        if let Some(window) = &self.window {
+            let fun = match engine.udwf(name) {
+                Ok(function) => WindowFunctionDefinition::WindowUDF(function),
+                Err(_) => WindowFunctionDefinition::AggregateUDF(engine.udaf(name)?),
+            };
+            let params = WindowFunctionParams { args, filter, ..window.clone() };
+            return Ok(Expr::WindowFunction(Box::new(WindowFunction { fun, params })));
+        }
+
+        let mut order = Vec::new();
+        let depends_on_order = name.ends_with("_agg") || name.ends_with("_value");
+        if depends_on_order {
+            for key in &self.order {
+                let expr = types.clone_expr_within_budget(&key.expr)?;
+                let sortable = if self.is_distinct {
+                    self.context.sort_key(expr)?
+                } else {
+                    self.context.sort_key_with_jsonb(expr)?
+                };
+                order.push(key.with_expr(sortable));
+            }
+        }
+
+        let function = engine.udaf(name)?;
+        let call =
+            AggregateFunction::new_udf(function, args, self.is_distinct, filter, order, None);
+        Ok(Expr::AggregateFunction(call))
     }
 
     fn build_window_call(&self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
-        let place = self.context;
-        let count = |count: &Expr| match place
-            .constant_value(&place.coerce(count.clone(), &PgType::Int4)?)?
-        {
-            Some(count) if !count.is_null() && (count.int() > 0 || name.starts_with('l')) => {
-                Ok(lit(count.int()))
+        let context = self.context;
+        let constant_count = |argument: &Expr| -> Result<Expr> {
+            let as_int = context.coerce(argument.clone(), &PgType::Int4)?;
+            let count = match context.constant_value(&as_int)? {
+                Some(value) if !value.is_null() => value.int(),
+                _ => return Err(unsupported(format!("{name} with a non-constant count"))),
+            };
+            if count <= 0 && !matches!(name, "lag" | "lead") {
+                let message = format!("argument of {name} must be greater than zero");
+                return Err(pg_error(INVALID_VALUE, message));
             }
-            Some(count) if !count.is_null() => Err(pg_error(
-                INVALID_VALUE,
-                format!("argument of {name} must be greater than zero"),
-            )),
-            _ => Err(unsupported(format!("{name} with a non-constant count"))),
+            Ok(lit(count))
         };
 
         match (name, &mut arguments[..]) {
             ("row_number" | "rank" | "dense_rank", []) => {
-                Ok(cast(self.datafusion_call(name, &[])?, PgType::Int8.to_arrow()))
+                let rank = self.datafusion_call(name, &[])?;
+                Ok(cast(rank, PgType::Int8.to_arrow()))
             }
             ("percent_rank" | "cume_dist", []) | ("lag" | "lead", [_]) => {
                 self.datafusion_call(name, &arguments)
             }
-            ("ntile", [parts]) => {
-                Ok(cast(self.datafusion_call(name, &[count(parts)?])?, PgType::Int4.to_arrow()))
+            ("ntile", [buckets]) => {
+                let buckets = constant_count(buckets)?;
+                let bucket = self.datafusion_call(name, &[buckets])?;
+                Ok(cast(bucket, PgType::Int4.to_arrow()))
             }
-            ("lag" | "lead" | "nth_value", [value, rows]) => {
-                self.datafusion_call(name, &[value.clone(), count(rows)?])
+            ("lag" | "lead" | "nth_value", [value, offset]) => {
+                let offset = constant_count(offset)?;
+                self.datafusion_call(name, &[value.clone(), offset])
             }
-            ("lag" | "lead", [value, rows, otherwise]) => {
+            ("lag" | "lead", [value, offset, default]) => {
                 // DataFusion accepts only a constant as the default value.
-                let is_there = self.datafusion_call(name, &[lit(true), count(rows)?])?;
-                place.build_case(
-                    vec![
-                        is_there,
-                        self.datafusion_call(name, &[value.clone(), count(rows)?])?,
-                        otherwise.clone(),
-                    ],
-                    false,
-                )
+                let has_row = self.datafusion_call(name, &[lit(true), constant_count(offset)?])?;
+                let shifted =
+                    self.datafusion_call(name, &[value.clone(), constant_count(offset)?])?;
+                context.build_case(vec![has_row, shifted, default.clone()], false)
             }
-            _ => Err(place.undefined_function_error(name, &arguments)),
+            _ => Err(context.undefined_function_error(name, &arguments)),
         }
     }
 
@@ -393,45 +384,33 @@ impl AggregateInput<'_> {
     }
 
     fn build_sum(&self, value: &Expr, kind: &PgType) -> Result<Expr> {
-        let place = self.context;
+        let context = self.context;
+        let sum_of = |addend: Expr| self.datafusion_call("sum", &[addend]);
+
         match kind {
             // DataFusion's sum would wrap around on overflow.
             PgType::Numeric(_) => {
-                let sums = [value.clone(), place.coerce(value.clone(), &PgType::Float8)?];
-                place.build_call(
-                    "sum of",
-                    sums.map(|value| self.datafusion_call("sum", &[value]))
-                        .into_iter()
-                        .collect::<Result<_>>()?,
-                )
+                let as_float = context.coerce(value.clone(), &PgType::Float8)?;
+                let exact_sum = sum_of(value.clone())?;
+                let float_sum = sum_of(as_float)?;
+                context.build_call("sum of", vec![exact_sum, float_sum])
             }
-            PgType::Int2 | PgType::Int4 | PgType::Float8 => {
-                self.datafusion_call("sum", std::slice::from_ref(value))
-            }
-            PgType::Int8 => {
-                self.datafusion_call("sum", &[cast(value.clone(), PgType::Numeric(0).to_arrow())])
-            }
+            PgType::Int2 | PgType::Int4 | PgType::Float8 => sum_of(value.clone()),
+            PgType::Int8 => sum_of(cast(value.clone(), PgType::Numeric(0).to_arrow())),
             PgType::Float4 => {
-                place.coerce(self.datafusion_call("sum", std::slice::from_ref(value))?, kind)
+                let sum = sum_of(value.clone())?;
+                context.coerce(sum, kind)
             }
             _ if self.is_distinct => Err(unsupported("DISTINCT in a sum of intervals")),
+            // An interval is summed field by field.
             _ => {
-                let part = |name: &str| {
-                    place.coerce(
-                        self.datafusion_call(
-                            "sum",
-                            &[place.build_call(name, vec![value.clone()])?],
-                        )?,
-                        &PgType::Int8,
-                    )
-                };
-                place.build_call(
-                    "interval of",
-                    ["months of", "days of", "microseconds of"]
-                        .into_iter()
-                        .map(part)
-                        .collect::<Result<_>>()?,
-                )
+                let mut field_sums = Vec::new();
+                for accessor in ["months of", "days of", "microseconds of"] {
+                    let field = context.build_call(accessor, vec![value.clone()])?;
+                    let sum = sum_of(field)?;
+                    field_sums.push(context.coerce(sum, &PgType::Int8)?);
+                }
+                context.build_call("interval of", field_sums)
             }
         }
     }
@@ -464,76 +443,65 @@ impl AggregateInput<'_> {
 
     /// Builds an ordered-set aggregate (`WITHIN GROUP`).
     fn build_ordered_set_agg(&self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
-        let (place, [key]) = (self.context, &self.order[..]) else {
-            return Err(self.context.undefined_function_error(name, &arguments));
+        let context = self.context;
+        let [key] = &self.order[..] else {
+            return Err(context.undefined_function_error(name, &arguments));
         };
 
-        let kind = place.type_of(&key.expr)?;
-        let value = place.sort_key(key.expr.clone())?;
-        let known = Self { order: Vec::new(), ..self.non_null_rows_sorted_by(&value, true) };
-        let all = || {
-            place.datafusion_call(
-                "array_sort",
-                vec![
-                    known.datafusion_call("array_agg", std::slice::from_ref(&value))?,
-                    lit(if key.asc { "ASC" } else { "DESC" }),
-                ],
-            )
+        let kind = context.type_of(&key.expr)?;
+        let value = context.sort_key(key.expr.clone())?;
+        let rows = Self { order: Vec::new(), ..self.non_null_rows_sorted_by(&value, true) };
+        let sorted_values = || {
+            let values = rows.datafusion_call("array_agg", std::slice::from_ref(&value))?;
+            let direction = lit(if key.asc { "ASC" } else { "DESC" });
+            context.datafusion_call("array_sort", vec![values, direction])
         };
-
-        let back = |answer| {
-            if kind == PgType::Interval {
-                place.build_call("interval of", vec![answer])
-            } else {
-                Ok(answer)
-            }
+        let restore_type = |answer: Expr| match kind {
+            PgType::Interval => context.build_call("interval of", vec![answer]),
+            _ => Ok(answer),
         };
 
         let Some(fraction) = arguments.pop() else {
-            return back(place.build_call("mode of", vec![all()?])?);
+            let mode = context.build_call("mode of", vec![sorted_values()?])?;
+            return restore_type(mode);
         };
-        if place.type_of(&fraction)?.element_type().is_some() {
+        if context.type_of(&fraction)?.element_type().is_some() {
             return self.build_percentile_array(name, fraction);
         }
 
-        let fraction = place.constant_value(&place.coerce(fraction, &PgType::Float8)?)?;
-        let fraction =
-            fraction.ok_or_else(|| unsupported(format!("{name} with a non-constant fraction")))?;
+        let as_float = context.coerce(fraction, &PgType::Float8)?;
+        let Some(fraction) = context.constant_value(&as_float)? else {
+            return Err(unsupported(format!("{name} with a non-constant fraction")));
+        };
         if !(0.0..=1.0).contains(&fraction.float()) {
-            return Err(pg_error(
-                OUT_OF_RANGE,
-                format!("percentile value {} is not between 0 and 1", fraction.float()),
-            ));
+            let message = format!("percentile value {} is not between 0 and 1", fraction.float());
+            return Err(pg_error(OUT_OF_RANGE, message));
         }
 
-        let count = cast(
-            known.datafusion_call("count", std::slice::from_ref(&value))?,
-            PgType::Float8.to_arrow(),
-        );
-        let part = lit(fraction.float());
-        let at = |at: Expr| {
-            place.datafusion_call("array_element", vec![all()?, cast(at, PgType::Int8.to_arrow())])
+        let count = rows.datafusion_call("count", std::slice::from_ref(&value))?;
+        let count = cast(count, PgType::Float8.to_arrow());
+        let value_at = |position: Expr| {
+            let position = cast(position, PgType::Int8.to_arrow());
+            context.datafusion_call("array_element", vec![sorted_values()?, position])
         };
 
         let answer = if name == "percentile_disc" {
-            at(place.datafusion_call(
-                "greatest",
-                vec![place.datafusion_call("ceil", vec![count * part])?, lit(1.0)],
-            )?)?
+            let position = context.datafusion_call("ceil", vec![count * lit(fraction.float())])?;
+            let position = context.datafusion_call("greatest", vec![position, lit(1.0)])?;
+            value_at(position)?
         } else if kind.is_number() || kind == PgType::Interval {
             // DataFusion's own function interpolates to only six digits.
-            let between = part * (count - lit(1.0));
-            let below = place.datafusion_call("floor", vec![between.clone()])?;
-            let above = place.datafusion_call("ceil", vec![between.clone()])?;
-            let [low, high] = [below.clone(), above]
-                .map(|place_from_0| place.coerce(at(place_from_0 + lit(1.0))?, &PgType::Float8));
-            let low = low?;
-            low.clone() + (between - below) * (high? - low)
+            let index = lit(fraction.float()) * (count - lit(1.0));
+            let below = context.datafusion_call("floor", vec![index.clone()])?;
+            let above = context.datafusion_call("ceil", vec![index.clone()])?;
+            let low = context.coerce(value_at(below.clone() + lit(1.0))?, &PgType::Float8)?;
+            let high = context.coerce(value_at(above + lit(1.0))?, &PgType::Float8)?;
+            low.clone() + (index - below) * (high - low)
         } else {
-            return Err(place.undefined_function_error(name, std::slice::from_ref(&key.expr)));
+            return Err(context.undefined_function_error(name, std::slice::from_ref(&key.expr)));
         };
 
-        let answer = back(answer)?;
-        place.build_case(vec![lit(!fraction.is_null()), answer, Expr::default()], false)
+        let answer = restore_type(answer)?;
+        context.build_case(vec![lit(!fraction.is_null()), answer, Expr::default()], false)
     }
 }

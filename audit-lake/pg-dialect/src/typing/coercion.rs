@@ -170,25 +170,16 @@ impl ExprContext<'_> {
         }
 
         if let Some(value) = self.constant_value(&expr)? {
-            return typed_literal(
-                &casts::cast(
-                    &value,
-                    &from,
-                    to,
-                    self.session_time_zone(),
-                    Some(self.types.statement.start_times.0),
-                )?,
-                to,
-            );
+            let now = self.types.statement.start_times.0;
+            let converted = casts::cast(&value, &from, to, self.session_time_zone(), Some(now))?;
+            return typed_literal(&converted, to);
         }
 
-        let whole = |kind: &PgType| kind.element_type().unwrap_or(kind).is_integer();
+        let is_from_integer = from.element_type().unwrap_or(&from).is_integer();
+        let numeric = if is_from_integer { PgType::Numeric(0) } else { PgType::NUMERIC };
         let to = match to {
-            PgType::Numeric(_) if whole(&from) => PgType::Numeric(0),
-            PgType::Numeric(_) => PgType::NUMERIC,
-            PgType::List(item) if matches!(**item, PgType::Numeric(_)) => {
-                if whole(&from) { PgType::Numeric(0) } else { PgType::NUMERIC }.array_type()
-            }
+            PgType::Numeric(_) => numeric,
+            PgType::List(item) if matches!(**item, PgType::Numeric(_)) => numeric.array_type(),
             other => other.clone(),
         };
         if from == PgType::Unknown {

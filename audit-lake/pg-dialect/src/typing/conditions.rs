@@ -197,26 +197,34 @@ impl ExprContext<'_> {
             return Err(pg_error(SYNTAX_ERROR, "unequal number of entries in row expressions"));
         }
 
-        let one = |name, at: usize| {
-            self.build_comparison(
-                name,
-                self.types.clone_expr_within_budget(&left[at])?,
-                self.types.clone_expr_within_budget(&right[at])?,
-            )
+        let compare_field = |operator: &str, index: usize| {
+            let left_field = self.types.clone_expr_within_budget(&left[index])?;
+            let right_field = self.types.clone_expr_within_budget(&right[index])?;
+            self.build_comparison(operator, left_field, right_field)
         };
-        if !name.starts_with(['<', '>']) || name == "<>" {
-            return Ok(combine_conditions(
-                (0..left.len()).map(|at| one(name, at)).collect::<Result<_>>()?,
-                name != "=",
-            ));
+
+        let is_ordering = name.starts_with(['<', '>']) && name != "<>";
+        if !is_ordering {
+            let comparisons =
+                (0..left.len()).map(|index| compare_field(name, index)).collect::<Result<_>>()?;
+            let is_any = name != "=";
+            return Ok(combine_conditions(comparisons, is_any));
         }
 
         if !(1..=GUARD_CONDITIONS_MAX).contains(&left.len()) {
             return Err(unsupported(format!("{name} between rows of this length")));
         }
-        (0..left.len() - 1).rev().try_fold(one(name, left.len() - 1)?, |later, at| {
-            Ok(one(&name[..1], at)?.or(one("=", at)?.and(later)))
-        })
+
+        // `(a, b) <= (c, d)` becomes `a < c OR (a = c AND b <= d)`, built from the last field.
+        let strict_operator = &name[..1];
+        let last = left.len() - 1;
+        let mut condition = compare_field(name, last)?;
+        for index in (0..last).rev() {
+            let decides = compare_field(strict_operator, index)?;
+            let is_tied = compare_field("=", index)?;
+            condition = decides.or(is_tied.and(condition));
+        }
+        Ok(condition)
     }
 
     /// Builds `IN (…)`. Two or more items without column references are first converted to a common
@@ -240,74 +248,85 @@ impl ExprContext<'_> {
         items: Vec<Expr>,
         is_any: bool,
     ) -> Result<Expr> {
-        if operator == if is_any { "=" } else { "<>" }
+        // `= ANY` means `IN`, and `<> ALL` means `NOT IN`.
+        let in_list_operator = if is_any { "=" } else { "<>" };
+        let is_in_list = operator == in_list_operator
             && row_constructor_fields(&value).is_none()
-            && !items.is_empty()
-        {
-            let mut all =
-                self.coerce_to_comparable_type([value].into_iter().chain(items).collect())?;
+            && !items.is_empty();
 
-            let value = all.remove(0);
-            let count = all.len();
-            all.retain(|item| !matches!(self.constant_value(item), Ok(Some(PgValue::Null))));
-            let unknown = (all.len() < count).then(|| lit(ScalarValue::Boolean(None)));
-            let is_open = all.iter().any(|item| item.any_column_refs() || item.contains_outer());
-            let within = (!all.is_empty()).then(|| value.in_list(all, !is_any));
-            let within = if is_open { within.map(hide_from_simplifier) } else { within };
-            return Ok(combine_conditions(within.into_iter().chain(unknown).collect(), is_any));
+        let mut conditions = Vec::new();
+        if !is_in_list {
+            for item in items {
+                let value = self.types.clone_expr_within_budget(&value)?;
+                conditions.push(self.resolve_predicate_call(operator, vec![value, item])?);
+            }
+            return Ok(combine_conditions(conditions, is_any));
         }
 
-        let one = |item| {
-            self.resolve_predicate_call(
-                operator,
-                vec![self.types.clone_expr_within_budget(&value)?, item],
-            )
-        };
-        Ok(combine_conditions(items.into_iter().map(one).collect::<Result<_>>()?, is_any))
+        let operands = [value].into_iter().chain(items).collect();
+        let mut items = self.coerce_to_comparable_type(operands)?;
+        let value = items.remove(0);
+
+        let count_with_nulls = items.len();
+        items.retain(|item| !matches!(self.constant_value(item), Ok(Some(PgValue::Null))));
+        let has_null = items.len() < count_with_nulls;
+
+        if !items.is_empty() {
+            let reads_columns =
+                items.iter().any(|item| item.any_column_refs() || item.contains_outer());
+            let in_list = value.in_list(items, !is_any);
+            conditions.push(if reads_columns { hide_from_simplifier(in_list) } else { in_list });
+        }
+        if has_null {
+            conditions.push(lit(ScalarValue::Boolean(None)));
+        }
+        Ok(combine_conditions(conditions, is_any))
     }
 
     fn build_any_all_over_array(
         self,
         operator: &str,
-        value: Expr,
-        list: Expr,
+        mut value: Expr,
+        mut list: Expr,
         is_any: bool,
     ) -> Result<Expr> {
-        let list = match self.type_of(&list)? {
-            PgType::Unknown => {
-                self.coerce(list, &coercion::common_type([self.type_of(&value)?])?.array_type())?
-            }
-            _ => list,
-        };
-
-        let kind = self.type_of(&list)?;
-        let item = kind.element_type().ok_or_else(|| {
-            pg_error(SqlState("42809"), "ANY and ALL need an array on their right side")
-        })?;
-        let value = match coercion::common_operand_type(&[self.type_of(&value)?, item.clone()]) {
-            Ok(wide @ PgType::Float8) => self.coerce(value, &wide)?,
-            _ => value,
-        };
-
-        match (self.constant_value(&list)?, as_dispatch_udf_call(&list)) {
-            (Some(PgValue::Null), _) => self.resolve_predicate_call(
-                operator,
-                vec![value, typed_literal(&PgValue::Null, item)?],
-            ),
-            (Some(all), _) => self.build_any_all_over_list(
-                operator,
-                value,
-                all.items().iter().map(|one| typed_literal(one, item)).collect::<Result<_>>()?,
-                is_any,
-            ),
-            (_, Some((_, items))) if call_descriptor(&list).starts_with("array(") => {
-                self.build_any_all_over_list(operator, value, items.to_vec(), is_any)
-            }
-            _ => self.build_call(
-                &format!("{operator}{}", if is_any { "any" } else { "all" }),
-                vec![value, list],
-            ),
+        if self.type_of(&list)? == PgType::Unknown {
+            let value_type = coercion::common_type([self.type_of(&value)?])?;
+            list = self.coerce(list, &value_type.array_type())?;
         }
+
+        let list_type = self.type_of(&list)?;
+        let Some(item_type) = list_type.element_type() else {
+            return Err(pg_error(
+                SqlState("42809"),
+                "ANY and ALL need an array on their right side",
+            ));
+        };
+        let operand_types = [self.type_of(&value)?, item_type.clone()];
+        if matches!(coercion::common_operand_type(&operand_types), Ok(PgType::Float8)) {
+            value = self.coerce(value, &PgType::Float8)?;
+        }
+
+        if let Some(array) = self.constant_value(&list)? {
+            if matches!(array, PgValue::Null) {
+                let null = typed_literal(&PgValue::Null, item_type)?;
+                return self.resolve_predicate_call(operator, vec![value, null]);
+            }
+            let items = array
+                .items()
+                .iter()
+                .map(|item| typed_literal(item, item_type))
+                .collect::<Result<_>>()?;
+            return self.build_any_all_over_list(operator, value, items, is_any);
+        }
+        if let Some((_, items)) = as_dispatch_udf_call(&list)
+            && call_descriptor(&list).starts_with("array(")
+        {
+            return self.build_any_all_over_list(operator, value, items.to_vec(), is_any);
+        }
+
+        let quantifier = if is_any { "any" } else { "all" };
+        self.build_call(&format!("{operator}{quantifier}"), vec![value, list])
     }
 
     fn build_any_all_over_subquery(
@@ -318,102 +337,99 @@ impl ExprContext<'_> {
         is_any: bool,
     ) -> Result<Expr> {
         let columns: Vec<Expr> = rows.subquery.schema().iter().map(Expr::from).collect();
-        let values =
-            row_constructor_fields(value).map_or_else(|| vec![value.clone()], <[_]>::to_vec);
+        let values = match row_constructor_fields(value) {
+            Some(fields) => fields.to_vec(),
+            None => vec![value.clone()],
+        };
         if values.len() != columns.len() {
-            return Err(pg_error(
-                SYNTAX_ERROR,
-                format!(
-                    "subquery has {} columns, and is compared with {}",
-                    columns.len(),
-                    values.len()
-                ),
-            ));
+            let message = format!(
+                "subquery has {} columns, and is compared with {}",
+                columns.len(),
+                values.len()
+            );
+            return Err(pg_error(SYNTAX_ERROR, message));
         }
 
         let op = parse_comparison_operator(operator)
             .ok_or_else(|| unsupported(format!("{operator} with the rows of a subquery")))?;
-        let inside = self.types.expr_context_for(rows.subquery.schema());
-        let mut ours = Vec::new();
-        let mut theirs = Vec::new();
+        let inner_context = self.types.expr_context_for(rows.subquery.schema());
+        let mut outer_keys = Vec::new();
+        let mut inner_keys = Vec::new();
         for (value, column) in values.into_iter().zip(columns) {
-            let kinds = [self.type_of(&value)?, inside.type_of(&column)?];
-            let kind = coercion::common_operand_type(&kinds).map_err(|_| {
-                self.undefined_function_error(
-                    operator,
-                    &kinds.map(|kind| typed_literal(&PgValue::Null, &kind).unwrap_or_default()),
-                )
-            })?;
-            ours.push(self.comparison_key(self.coerce(value, &kind)?)?);
-            theirs.push(inside.comparison_key(inside.coerce(column, &kind)?)?);
+            let kinds = [self.type_of(&value)?, inner_context.type_of(&column)?];
+            let Ok(kind) = coercion::common_operand_type(&kinds) else {
+                let nulls =
+                    kinds.map(|kind| typed_literal(&PgValue::Null, &kind).unwrap_or_default());
+                return Err(self.undefined_function_error(operator, &nulls));
+            };
+
+            let value = self.coerce(value, &kind)?;
+            outer_keys.push(self.comparison_key(value)?);
+            let column = inner_context.coerce(column, &kind)?;
+            inner_keys.push(inner_context.comparison_key(column)?);
         }
 
-        let one = |mut all: Vec<Expr>| {
-            if all.len() == 1 { Ok(all.remove(0)) } else { self.datafusion_call("struct", all) }
+        let pack = |mut keys: Vec<Expr>| {
+            if keys.len() == 1 { Ok(keys.remove(0)) } else { self.datafusion_call("struct", keys) }
         };
-        let subquery = LogicalPlanBuilder::from(rows.subquery.as_ref().clone())
-            .project([one(theirs)?.alias(format!("row{SUFFIX_MARKER}"))])?
+        let inner_row = pack(inner_keys)?.alias(format!("row{SUFFIX_MARKER}"));
+        let plan = LogicalPlanBuilder::from(rows.subquery.as_ref().clone())
+            .project([inner_row])?
             .build()?;
-        let subquery = Subquery { subquery: subquery.into(), ..rows.clone() };
-        let value = Box::new(one(ours)?);
+        let subquery = Subquery { subquery: plan.into(), ..rows.clone() };
+        let outer_row = Box::new(pack(outer_keys)?);
 
-        Ok(match (op, is_any) {
-            (Operator::Eq, true) | (Operator::NotEq, false) => {
-                Expr::InSubquery(InSubquery::new(value, subquery, !is_any))
-            }
-            _ => Expr::SetComparison(SetComparison::new(
-                value,
-                subquery,
-                op,
-                if is_any { SetQuantifier::Any } else { SetQuantifier::All },
-            )),
-        })
+        // `= ANY` means `IN`, and `<> ALL` means `NOT IN`.
+        let in_operator = if is_any { Operator::Eq } else { Operator::NotEq };
+        if op == in_operator {
+            return Ok(Expr::InSubquery(InSubquery::new(outer_row, subquery, !is_any)));
+        }
+        let quantifier = if is_any { SetQuantifier::Any } else { SetQuantifier::All };
+        Ok(Expr::SetComparison(SetComparison::new(outer_row, subquery, op, quantifier)))
     }
 
     fn build_pattern_match(self, operator: &str, text: Expr, pattern: Expr) -> Result<Expr> {
-        let both = [text, pattern];
-        if self.types_of(&both)?.iter().any(|kind| !kind.can_implicitly_cast_to(&PgType::Text)) {
-            return Err(self.undefined_function_error(operator, &both));
+        let operands = [text, pattern];
+        let kinds = self.types_of(&operands)?;
+        if kinds.iter().any(|kind| !kind.can_implicitly_cast_to(&PgType::Text)) {
+            return Err(self.undefined_function_error(operator, &operands));
         }
 
-        let [text, pattern] = both.map(|expr| self.coerce(expr, &PgType::Text));
-        let text = text?;
-        let pattern = pattern?;
+        let [text, pattern] = operands;
+        let text = self.coerce(text, &PgType::Text)?;
+        let pattern = self.coerce(pattern, &PgType::Text)?;
         let is_negated = operator.starts_with('!');
-        let any_case = operator.ends_with('*');
-        let constant = self.as_string_constant(&pattern)?;
+        let ignores_case = operator.ends_with('*');
+        let constant_pattern = self.as_string_constant(&pattern)?;
 
-        if operator.contains("~~") {
-            if constant.is_some_and(|pattern| {
-                pattern.bytes().rev().take_while(|letter| *letter == b'\\').count() % 2 == 1
-            }) {
-                return Err(pg_error(
-                    SqlState("22025"),
-                    "LIKE pattern must not end with escape character",
-                ));
+        let is_like = operator.contains("~~");
+        if is_like {
+            if let Some(constant) = &constant_pattern {
+                let trailing_escapes =
+                    constant.bytes().rev().take_while(|byte| *byte == b'\\').count();
+                if trailing_escapes % 2 == 1 {
+                    let message = "LIKE pattern must not end with escape character";
+                    return Err(pg_error(SqlState("22025"), message));
+                }
             }
-            return Ok(Expr::Like(Like::new(
-                is_negated,
-                Box::new(text),
-                Box::new(pattern),
-                None,
-                any_case,
-            )));
+            let like = Like::new(is_negated, Box::new(text), Box::new(pattern), None, ignores_case);
+            return Ok(Expr::Like(like));
         }
 
-        let written = constant
-            .map(|pattern| {
-                patterns::validate_and_translate_regex(&pattern, if any_case { "i" } else { "" })
-            })
-            .transpose()?;
+        let flags = if ignores_case { "i" } else { "" };
+        let translated = match constant_pattern {
+            Some(constant) => Some(patterns::validate_and_translate_regex(&constant, flags)?),
+            None => None,
+        };
         // DataFusion turns simple regular expressions into LIKE, where a backslash would be an
         // escape.
-        let holds =
-            match written.filter(|written| !written.contains(r"\\") && !written.contains(r"\x")) {
-                Some(written) => binary_expr(text, Operator::RegexMatch, lit(written)),
-                None => self.build_call(operator.trim_start_matches('!'), vec![text, pattern])?,
-            };
-        Ok(if is_negated { not(holds) } else { holds })
+        let is_match = match translated {
+            Some(regex) if !regex.contains(r"\\") && !regex.contains(r"\x") => {
+                binary_expr(text, Operator::RegexMatch, lit(regex))
+            }
+            _ => self.build_call(operator.trim_start_matches('!'), vec![text, pattern])?,
+        };
+        Ok(if is_negated { not(is_match) } else { is_match })
     }
 
     /// Builds `AND` or `OR` with short-circuit behavior. In `n <> 0 AND 10 / n > 1`, PostgreSQL
@@ -431,60 +447,63 @@ impl ExprContext<'_> {
         // Search both sides at any depth, because DataFusion folds away the constants between the
         // lists first.
         let is_in_both = |part: &Expr| {
-            in_list_left_operand(part).is_some_and(|value| {
-                any_subexpr(&left, |other| in_list_left_operand(other) == Some(value))
-            })
+            let Some(value) = in_list_left_operand(part) else { return false };
+            any_subexpr(&left, |other| in_list_left_operand(other) == Some(value))
         };
-        if (is_and || any_subexpr(&right, |part| matches!(part, Expr::Not(_))))
-            && any_subexpr(&right, is_in_both)
-            && !any_subexpr(&right, |part| subqueries::as_subquery(part).is_some())
-        {
+        let may_merge_lists = is_and || any_subexpr(&right, |part| matches!(part, Expr::Not(_)));
+        if may_merge_lists && any_subexpr(&right, is_in_both) && !includes_subquery(&right) {
             right = hide_from_simplifier(right);
         }
 
-        let has_subquery =
-            |expr: &Expr| any_subexpr(expr, |part| subqueries::as_subquery(part).is_some());
-        if may_raise_runtime_error(&right) && !has_subquery(&right) {
-            let columns: HashSet<_> = right.column_refs();
-            let mut before = Some(&left);
-            let mut guards = Vec::new();
-            for _ in 0..GUARD_CONDITIONS_MAX {
-                let Some(all) = before.take() else { break };
-                let last = match all {
-                    Expr::BinaryExpr(BinaryExpr { left, op: its, right }) if *its == op => {
-                        before = Some(left);
-                        right
-                    }
-                    last => last,
-                };
+        if !may_raise_runtime_error(&right) || includes_subquery(&right) {
+            return Ok(binary_expr(left, op, right));
+        }
 
-                // A guard on other tables would keep DataFusion from finding the join keys.
-                let is_near = last
-                    .column_refs()
-                    .iter()
-                    .all(|its| columns.iter().any(|own| own.relation == its.relation));
-                if is_near
-                    && !may_raise_runtime_error(last)
-                    && !has_subquery(last)
-                    && !last.is_volatile()
-                {
-                    guards.push(self.types.clone_expr_within_budget(last)?);
-                }
-            }
-
-            if !guards.is_empty() {
-                let guard = combine_conditions(guards, !is_and);
-                right = self.build_case(
-                    vec![
-                        if is_and { guard.is_not_false() } else { guard.is_not_true() },
-                        right,
-                        Expr::default(),
-                    ],
-                    false,
-                )?;
+        let right_columns: HashSet<_> = right.column_refs();
+        let mut guards = Vec::new();
+        for condition in last_operands(&left, op) {
+            // A guard on other tables would keep DataFusion from finding the join keys.
+            let reads_same_tables = condition
+                .column_refs()
+                .iter()
+                .all(|column| right_columns.iter().any(|other| other.relation == column.relation));
+            if reads_same_tables
+                && !may_raise_runtime_error(condition)
+                && !includes_subquery(condition)
+                && !condition.is_volatile()
+            {
+                guards.push(self.types.clone_expr_within_budget(condition)?);
             }
         }
 
+        if !guards.is_empty() {
+            let guard = combine_conditions(guards, !is_and);
+            let is_undecided = if is_and { guard.is_not_false() } else { guard.is_not_true() };
+            right = self.build_case(vec![is_undecided, right, Expr::default()], false)?;
+        }
         Ok(binary_expr(left, op, right))
     }
+}
+
+/// Returns whether `expr` is a subquery or has one among its parts.
+fn includes_subquery(expr: &Expr) -> bool {
+    any_subexpr(expr, |part| subqueries::as_subquery(part).is_some())
+}
+
+/// Returns up to `GUARD_CONDITIONS_MAX` operands of a chain of `op`, the last one first.
+fn last_operands(mut chain: &Expr, op: Operator) -> Vec<&Expr> {
+    let mut operands: Vec<&Expr> = Vec::new();
+    for _ in 0..GUARD_CONDITIONS_MAX {
+        match chain {
+            Expr::BinaryExpr(BinaryExpr { left, op: chain_op, right }) if *chain_op == op => {
+                operands.push(right);
+                chain = left;
+            }
+            first => {
+                operands.push(first);
+                break;
+            }
+        }
+    }
+    operands
 }

@@ -353,41 +353,46 @@ impl ExprContext<'_> {
         let function = functions::resolve_overload(name, &kinds)
             .ok_or_else(|| self.undefined_function_error(name, &arguments))?;
 
-        let of_items = |(at, kind): (usize, &PgType)| match function.param_type(at) {
-            Some(SignatureType::List) => kind.element_type().cloned(),
-            Some(SignatureType::Item) => Some(kind.clone()),
-            _ => None,
-        };
-        let item = coercion::common_type(kinds.iter().enumerate().filter_map(of_items))
+        // All array and element parameters share one element type.
+        let mut item_types = Vec::new();
+        for (index, kind) in kinds.iter().enumerate() {
+            match function.param_type(index) {
+                Some(SignatureType::List) => item_types.extend(kind.element_type().cloned()),
+                Some(SignatureType::Item) => item_types.push(kind.clone()),
+                _ => {}
+            }
+        }
+        let item_type = coercion::common_type(item_types)
             .map_err(|_| self.undefined_function_error(name, &arguments))?;
 
-        let converted =
-            |(at, (argument, kind)): (usize, (Expr, PgType))| match function.param_type(at) {
-                Some(SignatureType::Kind(wanted)) => self.coerce(argument, wanted),
-                Some(SignatureType::List) => self.coerce(argument, &item.clone().array_type()),
-                Some(SignatureType::Item) => self.coerce(argument, &item),
-                _ if kind == PgType::Unknown => self.coerce(argument, &PgType::Text),
-                _ if name.starts_with("has_") => Ok(argument),
-                _ => self.oid_alias_to_name(argument),
+        let mut coerced = Vec::new();
+        for (index, (argument, kind)) in arguments.into_iter().zip(kinds).enumerate() {
+            let argument = match function.param_type(index) {
+                Some(SignatureType::Kind(wanted)) => self.coerce(argument, wanted)?,
+                Some(SignatureType::List) => {
+                    self.coerce(argument, &item_type.clone().array_type())?
+                }
+                Some(SignatureType::Item) => self.coerce(argument, &item_type)?,
+                _ if kind == PgType::Unknown => self.coerce(argument, &PgType::Text)?,
+                _ if name.starts_with("has_") => argument,
+                _ => self.oid_alias_to_name(argument)?,
             };
-        let arguments = arguments
-            .into_iter()
-            .zip(kinds)
-            .enumerate()
-            .map(converted)
-            .collect::<Result<Vec<_>>>()?;
+            coerced.push(argument);
+        }
 
-        let gives = self.infer_function_result_type(function, &arguments, item)?;
+        let result_type = self.infer_function_result_type(function, &coerced, item_type)?;
         match function.entry.body {
-            FunctionImpl::Rows(_) => Ok(self.build_dispatch_udf_call(function, gives, arguments)),
-            FunctionImpl::Engine(name @ "to_char") => self.datafusion_call(
-                name,
-                arguments
+            FunctionImpl::Rows(_) => {
+                Ok(self.build_dispatch_udf_call(function, result_type, coerced))
+            }
+            FunctionImpl::Engine(name @ "to_char") => {
+                let localized = coerced
                     .into_iter()
-                    .map(|it| self.cast_to_session_time_zone(it))
-                    .collect::<Result<_>>()?,
-            ),
-            FunctionImpl::Engine(name) => self.datafusion_call(name, arguments),
+                    .map(|argument| self.cast_to_session_time_zone(argument))
+                    .collect::<Result<_>>()?;
+                self.datafusion_call(name, localized)
+            }
+            FunctionImpl::Engine(name) => self.datafusion_call(name, coerced),
         }
     }
 
@@ -426,63 +431,50 @@ impl ExprContext<'_> {
         item: PgType,
     ) -> Result<PgType> {
         let kinds = self.types_of(arguments)?;
-        let first = kinds.first().cloned().unwrap_or(PgType::Unknown);
-        let widest = kinds.iter().map(PgType::scale).max().unwrap_or(0);
+        let widest_scale = kinds.iter().map(PgType::scale).max().unwrap_or(0);
+        let quotient_scale = widest_scale.max(QUOTIENT_SCALE);
+        let item =
+            if matches!(item, PgType::Numeric(_)) { PgType::Numeric(widest_scale) } else { item };
 
         Ok(match &function.return_type {
             SignatureType::Kind(kind) if *kind == PgType::NUMERIC => {
-                PgType::Numeric(widest.max(QUOTIENT_SCALE))
+                PgType::Numeric(quotient_scale)
             }
             SignatureType::Kind(kind) if *kind == PgType::NUMERIC.array_type() => {
-                PgType::Numeric(widest).array_type()
+                PgType::Numeric(widest_scale).array_type()
             }
             SignatureType::Kind(kind) => kind.clone(),
-            SignatureType::Any | SignatureType::Same => first,
-            SignatureType::Item | SignatureType::List => {
-                let item =
-                    if matches!(item, PgType::Numeric(_)) { PgType::Numeric(widest) } else { item };
-                if function.return_type == SignatureType::List { item.array_type() } else { item }
+            SignatureType::Any | SignatureType::Same => {
+                kinds.first().cloned().unwrap_or(PgType::Unknown)
             }
+            SignatureType::Item => item,
+            SignatureType::List => item.array_type(),
             SignatureType::Product if !kinds.contains(&PgType::NUMERIC) => {
-                let scale: u8 = kinds.iter().map(PgType::scale).sum();
-                PgType::Numeric(if scale > QUOTIENT_SCALE {
-                    widest.max(QUOTIENT_SCALE).max(scale.min(DIGITS_MAX - 8))
-                } else {
-                    scale
-                })
+                let mut scale: u8 = kinds.iter().map(PgType::scale).sum();
+                if scale > QUOTIENT_SCALE {
+                    scale = quotient_scale.max(scale.min(DIGITS_MAX - 8));
+                }
+                PgType::Numeric(scale)
             }
-            SignatureType::Widest | SignatureType::Product => PgType::Numeric(widest),
-            SignatureType::Rounded => match arguments
-                .get(1)
-                .map(|decimals| self.constant_value(decimals))
-                .transpose()?
-                .flatten()
-            {
-                Some(decimals) => PgType::Numeric(decimals.int().clamp(0, DIGITS_MAX.into()) as u8),
-                None => PgType::Numeric(widest.max(QUOTIENT_SCALE)),
-            },
-            SignatureType::Field => PgType::Numeric(
-                match arguments
-                    .first()
-                    .map(|field| self.as_string_constant(field))
-                    .transpose()?
-                    .flatten()
+            SignatureType::Widest | SignatureType::Product => PgType::Numeric(widest_scale),
+            SignatureType::Rounded => {
+                if let Some(argument) = arguments.get(1)
+                    && let Some(decimals) = self.constant_value(argument)?
                 {
-                    Some(field)
-                        if field == "epoch" && kinds.get(1) != Some(&PgType::Date)
-                            || DateTimeUnit::from_name(&field) == Some(DateTimeUnit::Second) =>
-                    {
-                        6
-                    }
-                    Some(field)
-                        if DateTimeUnit::from_name(&field) == Some(DateTimeUnit::Millisecond) =>
-                    {
-                        3
-                    }
-                    Some(_) => 0,
-                    None => QUOTIENT_SCALE,
-                },
-            ),
+                    PgType::Numeric(decimals.int().clamp(0, DIGITS_MAX.into()) as u8)
+                } else {
+                    PgType::Numeric(quotient_scale)
+                }
+            }
+            SignatureType::Field => {
+                if let Some(argument) = arguments.first()
+                    && let Some(field) = self.as_string_constant(argument)?
+                {
+                    PgType::Numeric(extracted_field_scale(&field, kinds.get(1)))
+                } else {
+                    PgType::Numeric(QUOTIENT_SCALE)
+                }
+            }
         })
     }
 
@@ -537,5 +529,17 @@ impl ExprContext<'_> {
             .skip(1)
             .try_for_each(|argument| self.types.clone_expr_within_budget(argument).map(drop))?;
         self.datafusion_call(name, arguments)
+    }
+}
+
+/// Returns the number of decimals of `field` when it is extracted from a value of type `source`.
+fn extracted_field_scale(field: &str, source: Option<&PgType>) -> u8 {
+    if field == "epoch" && source != Some(&PgType::Date) {
+        return 6;
+    }
+    match DateTimeUnit::from_name(field) {
+        Some(DateTimeUnit::Second) => 6,
+        Some(DateTimeUnit::Millisecond) => 3,
+        _ => 0,
     }
 }

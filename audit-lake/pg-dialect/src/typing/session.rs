@@ -78,29 +78,34 @@ impl ExprContext<'_> {
     }
 
     fn plan_current_setting(self, name: &Expr, may_miss: bool) -> Result<Expr> {
-        let all = &self.types.statement.settings;
+        let settings = &self.types.statement.settings;
         let name = self.coerce(name.clone(), &PgType::Text)?;
-        let Some(name) = self.as_string_constant(&name)? else {
-            all.iter().for_each(|(name, value)| self.record_setting_read(name, value));
-            let each = all.iter().flat_map(|(name, value)| [lit(name.to_lowercase()), lit(value)]);
-            return self.build_case(
-                [self.build_call("lower", vec![name])?]
-                    .into_iter()
-                    .chain(each)
-                    .chain([Expr::default()])
-                    .collect(),
-                true,
-            );
+
+        let Some(wanted) = self.as_string_constant(&name)? else {
+            // The name is known only at run time, so a `CASE` chooses among all settings.
+            let mut branches = Vec::new();
+            for (setting, value) in settings {
+                self.record_setting_read(setting, value);
+                branches.extend([lit(setting.to_lowercase()), lit(value)]);
+            }
+
+            let operand = self.build_call("lower", vec![name])?;
+            let arguments =
+                [operand].into_iter().chain(branches).chain([Expr::default()]).collect();
+            return self.build_case(arguments, true);
         };
 
-        let found = all.iter().find(|(known, _)| known.eq_ignore_ascii_case(&name));
-        match found.inspect(|(name, value)| self.record_setting_read(name, value)) {
-            None if !may_miss => Err(pg_error(
-                UNDEFINED_OBJECT,
-                format!("unrecognized configuration parameter {}", quote_for_error(&name)),
-            )),
-            found => typed_literal(&found.map(|(_, value)| value.as_str()).into(), &PgType::Text),
+        let found = settings.iter().find(|(setting, _)| setting.eq_ignore_ascii_case(&wanted));
+        if let Some((setting, value)) = found {
+            self.record_setting_read(setting, value);
+        } else if !may_miss {
+            let message =
+                format!("unrecognized configuration parameter {}", quote_for_error(&wanted));
+            return Err(pg_error(UNDEFINED_OBJECT, message));
         }
+
+        let value = found.map(|(_, value)| value.as_str());
+        typed_literal(&value.into(), &PgType::Text)
     }
 
     /// Plans `set_config`. The change is applied once, before the first row, so the query must have

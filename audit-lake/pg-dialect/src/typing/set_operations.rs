@@ -32,7 +32,7 @@ impl RelationPlanner for TypeResolver {
             _ => None,
         };
 
-        let plan = match relation {
+        let mut plan = match relation {
             TableFactor::Derived { subquery, .. }
                 if matches!(*subquery.body, SetExpr::SetOperation { .. } | SetExpr::Values(_)) =>
             {
@@ -45,10 +45,9 @@ impl RelationPlanner for TypeResolver {
         };
 
         // DataFusion already uses functional dependencies while it plans aggregates and windows.
-        let plan = match plan.schema().functional_dependencies().is_empty() {
-            true => plan,
-            false => plan.transform_up(optimizer::clear_functional_deps)?.data,
-        };
+        if !plan.schema().functional_dependencies().is_empty() {
+            plan = plan.transform_up(optimizer::clear_functional_deps)?.data;
+        }
         Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias))))
     }
 }
@@ -71,26 +70,33 @@ impl TypeResolver {
         context: &mut dyn RelationPlannerContext,
     ) -> Result<LogicalPlan> {
         // A chain of set operations is a left-deep tree.
-        let mut later = Vec::new();
+        let mut pending = Vec::new();
         while let SetExpr::SetOperation { left, op, set_quantifier, right } = body {
-            later.push(((op, set_quantifier), *right));
+            pending.push(((op, set_quantifier), *right));
             body = *left;
         }
 
         let mut plan = match body {
             SetExpr::Values(values) => self.plan_values(values, context)?,
-            other => context.plan(syntax::derived_table(syntax::query_from_body(other), None))?,
+            other => {
+                let query = syntax::query_from_body(other);
+                context.plan(syntax::derived_table(query, None))?
+            }
         };
 
-        while let Some((how, next)) = later.pop() {
-            let (operator, quantifier) = how;
-            let mut all = vec![plan, self.plan_set_expr(next, context)?];
-            while let Some((_, next)) =
-                later.pop_if(|(its, _)| *its == how && operator == SetOperator::Union)
-            {
-                all.push(self.plan_set_expr(next, context)?);
+        while let Some((operation, right)) = pending.pop() {
+            let (operator, quantifier) = operation;
+            let mut operands = vec![plan, self.plan_set_expr(right, context)?];
+
+            // A run of unions of the same kind becomes one union.
+            if operator == SetOperator::Union {
+                while let Some((_, right)) = pending.pop_if(|(next, _)| *next == operation) {
+                    operands.push(self.plan_set_expr(right, context)?);
+                }
             }
-            plan = apply_set_operator(operator, quantifier, self.unify_column_types(all)?)?;
+
+            let operands = self.unify_column_types(operands)?;
+            plan = apply_set_operator(operator, quantifier, operands)?;
         }
 
         Ok(plan)
@@ -102,109 +108,103 @@ impl TypeResolver {
         context: &mut dyn RelationPlannerContext,
     ) -> Result<LogicalPlan> {
         let schema = DFSchema::empty();
-        let count = values.rows.len();
-        let mut columns: Vec<Vec<Expr>> =
-            vec![Vec::new(); values.rows.first().map_or(0, |row| row.content.len())];
+        let row_count = values.rows.len();
+        let column_count = values.rows.first().map_or(0, |row| row.content.len());
 
+        // Types are resolved column by column.
+        let mut columns: Vec<Vec<Expr>> = vec![Vec::new(); column_count];
         for row in values.rows {
-            if row.content.len() != columns.len() {
+            if row.content.len() != column_count {
                 return Err(pg_error(SYNTAX_ERROR, "VALUES lists must all be the same length"));
             }
             for (column, value) in columns.iter_mut().zip(row.content) {
-                column.push(
-                    self.expr_context_for(&schema)
-                        .narrow_int_literal(context.sql_to_expr(value, &schema)?),
-                );
+                let expr = context.sql_to_expr(value, &schema)?;
+                column.push(self.expr_context_for(&schema).narrow_int_literal(expr));
             }
         }
 
-        let mut columns = columns
-            .into_iter()
-            .map(|column| {
-                Ok(self.expr_context_for(&schema).coerce_to_common_type(column)?.into_iter())
-            })
-            .collect::<Result<Vec<_>>>()?;
-        let rows: Vec<Vec<Expr>> =
-            (0..count).map(|_| columns.iter_mut().filter_map(Iterator::next).collect()).collect();
+        let mut rows: Vec<Vec<Expr>> = vec![Vec::new(); row_count];
+        for column in columns {
+            let coerced = self.expr_context_for(&schema).coerce_to_common_type(column)?;
+            for (row, value) in rows.iter_mut().zip(coerced) {
+                row.push(value);
+            }
+        }
 
-        let is_open = |part: &Expr| {
+        let is_variable = |part: &Expr| {
             subqueries::as_subquery(part).is_some()
                 || matches!(part, Expr::OuterReferenceColumn(..))
         };
-        if !rows.iter().flatten().any(|value| any_subexpr(value, is_open)) {
+        if !rows.iter().flatten().any(|value| any_subexpr(value, is_variable)) {
             return LogicalPlanBuilder::values(rows)?.build();
         }
 
         // DataFusion allows only constants in `VALUES`, so each row becomes a query.
         let names: Vec<String> =
-            (1..=columns.len()).map(|place| format!("column{place}")).collect();
-        let number = format!("row{SUFFIX_MARKER}");
-        let query = |(row, at): (Vec<Expr>, i64)| {
-            let values = row.into_iter().zip(&names).map(|(value, name)| value.alias(name));
-            LogicalPlanBuilder::empty(true).project(values.chain([lit(at).alias(&number)]))?.build()
-        };
+            (1..=column_count).map(|position| format!("column{position}")).collect();
+        let order_column = format!("row{SUFFIX_MARKER}");
+        let mut queries = Vec::new();
+        for (row, position) in rows.into_iter().zip(0_i64..) {
+            let named_values = row.into_iter().zip(&names).map(|(value, name)| value.alias(name));
+            let outputs = named_values.chain([lit(position).alias(&order_column)]);
+            queries.push(LogicalPlanBuilder::empty(true).project(outputs)?.build()?);
+        }
 
-        let mut all = rows.into_iter().zip(0..).map(query).collect::<Result<Vec<_>>>()?;
-        let all = if count == 1 {
-            all.remove(0)
+        let combined = if row_count == 1 {
+            queries.remove(0)
         } else {
-            apply_set_operator(SetOperator::Union, SetQuantifier::All, all)?
+            apply_set_operator(SetOperator::Union, SetQuantifier::All, queries)?
         };
-        LogicalPlanBuilder::from(all)
-            .sort_by([ident(&number)])?
+        LogicalPlanBuilder::from(combined)
+            .sort_by([ident(&order_column)])?
             .project(names.iter().map(ident))?
             .build()
     }
 
     /// Projects all plans to common column types and to the column names of the first plan.
-    fn unify_column_types(&self, all: Vec<LogicalPlan>) -> Result<Vec<LogicalPlan>> {
-        let names: Vec<String> = all
-            .iter()
-            .take(1)
-            .flat_map(|first| first.schema().fields())
-            .map(|field| field.name().clone())
-            .collect();
-        if all.iter().any(|plan| plan.schema().fields().len() != names.len()) {
+    fn unify_column_types(&self, plans: Vec<LogicalPlan>) -> Result<Vec<LogicalPlan>> {
+        let Some(first) = plans.first() else { return Ok(plans) };
+        let names: Vec<String> =
+            first.schema().fields().iter().map(|field| field.name().clone()).collect();
+        if plans.iter().any(|plan| plan.schema().fields().len() != names.len()) {
             return Err(pg_error(
                 SYNTAX_ERROR,
                 "each query of a UNION, INTERSECT or EXCEPT must have the same number of columns",
             ));
         }
 
-        let mut items = vec![Vec::new(); all.len()];
-        for (at, name) in names.iter().enumerate() {
-            let kinds = |columns: &[Expr]| {
-                all.iter()
-                    .zip(columns)
-                    .map(|(plan, column)| self.expr_context_for(plan.schema()).type_of(column))
-                    .collect::<Result<Vec<_>>>()
-            };
+        let common_type_of = |columns: &[Expr]| {
+            let mut kinds = Vec::new();
+            for (plan, column) in plans.iter().zip(columns) {
+                kinds.push(self.expr_context_for(plan.schema()).type_of(column)?);
+            }
+            coercion::common_type(kinds)
+        };
+
+        let mut projections = vec![Vec::new(); plans.len()];
+        for (index, name) in names.iter().enumerate() {
             let columns: Vec<Expr> =
-                all.iter().map(|plan| output_column_or_its_literal(plan, at)).collect();
-            let kind = coercion::common_type(kinds(&columns)?)?;
+                plans.iter().map(|plan| output_column_or_its_literal(plan, index)).collect();
+            let kind = common_type_of(&columns)?;
 
-            let columns = all
-                .iter()
-                .zip(columns)
-                .map(|(plan, column)| self.expr_context_for(plan.schema()).coerce(column, &kind))
-                .collect::<Result<Vec<_>>>()?;
-            let kind = coercion::common_type(kinds(&columns)?)?;
+            let mut coerced = Vec::new();
+            for (plan, column) in plans.iter().zip(columns) {
+                coerced.push(self.expr_context_for(plan.schema()).coerce(column, &kind)?);
+            }
 
-            for (items, column) in items.iter_mut().zip(columns) {
-                items.push(
-                    if kind.element_type().unwrap_or(&kind) == &PgType::Record {
-                        column
-                    } else {
-                        cast(column, kind.to_arrow())
-                    }
-                    .alias(name),
-                );
+            // Coercion keeps the scale of a `numeric`, so the types can still differ.
+            let kind = common_type_of(&coerced)?;
+            let is_record = kind.element_type().unwrap_or(&kind) == &PgType::Record;
+            for (projection, column) in projections.iter_mut().zip(coerced) {
+                let column = if is_record { column } else { cast(column, kind.to_arrow()) };
+                projection.push(column.alias(name));
             }
         }
 
-        all.into_iter()
-            .zip(items)
-            .map(|(plan, items)| LogicalPlanBuilder::from(plan).project(items)?.build())
+        plans
+            .into_iter()
+            .zip(projections)
+            .map(|(plan, projection)| LogicalPlanBuilder::from(plan).project(projection)?.build())
             .collect()
     }
 }
@@ -212,7 +212,7 @@ impl TypeResolver {
 fn apply_set_operator(
     operator: SetOperator,
     quantifier: SetQuantifier,
-    mut all: Vec<LogicalPlan>,
+    mut operands: Vec<LogicalPlan>,
 ) -> Result<LogicalPlan> {
     let is_all = match quantifier {
         SetQuantifier::All => true,
@@ -221,14 +221,17 @@ fn apply_set_operator(
     };
 
     if operator == SetOperator::Union {
-        let union = LogicalPlanBuilder::from(LogicalPlan::Union(Union::try_new_with_loose_types(
-            all.into_iter().map(Arc::new).collect(),
-        )?));
-        return if is_all { union } else { union.distinct()? }.build();
+        let inputs = operands.into_iter().map(Arc::new).collect();
+        let union = Union::try_new_with_loose_types(inputs)?;
+        let mut rows = LogicalPlanBuilder::from(LogicalPlan::Union(union));
+        if !is_all {
+            rows = rows.distinct()?;
+        }
+        return rows.build();
     }
 
-    let left = all.remove(0);
-    let right = all.remove(0);
+    let left = operands.remove(0);
+    let right = operands.remove(0);
     let columns: Vec<Expr> = left
         .schema()
         .iter()
@@ -236,23 +239,21 @@ fn apply_set_operator(
         .collect();
 
     // With ALL, duplicates are numbered so that each row matches at most one row on the other side.
-    let side = |plan: LogicalPlan, name: &str| {
-        let rows = LogicalPlanBuilder::from(plan);
-        let number = row_number()
-            .partition_by(columns.clone())
-            .build()?
-            .alias(format!("row{SUFFIX_MARKER}"));
-        if is_all { rows.window([number])? } else { rows }
-            .alias(format!("{name}{SUFFIX_MARKER}"))?
-            .build()
+    let prepare_side = |plan: LogicalPlan, name: &str| {
+        let mut rows = LogicalPlanBuilder::from(plan);
+        if is_all {
+            let number = row_number().partition_by(columns.clone()).build()?;
+            rows = rows.window([number.alias(format!("row{SUFFIX_MARKER}"))])?;
+        }
+        rows.alias(format!("{name}{SUFFIX_MARKER}"))?.build()
     };
+    let left = prepare_side(left, "left")?;
+    let right = prepare_side(right, "right")?;
 
-    let keep = if operator == SetOperator::Intersect {
-        LogicalPlanBuilder::intersect
+    let combined = if operator == SetOperator::Intersect {
+        LogicalPlanBuilder::intersect(left, right, is_all)?
     } else {
-        LogicalPlanBuilder::except
+        LogicalPlanBuilder::except(left, right, is_all)?
     };
-    LogicalPlanBuilder::from(keep(side(left, "left")?, side(right, "right")?, is_all)?)
-        .project(columns)?
-        .build()
+    LogicalPlanBuilder::from(combined).project(columns)?.build()
 }

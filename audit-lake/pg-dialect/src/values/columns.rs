@@ -180,37 +180,42 @@ impl ValueWriter {
     /// the column's type.
     pub(crate) fn push(&mut self, value: &PgValue<'_>) -> Result<usize> {
         let kind = &self.kind;
-        let given = Some(value).filter(|value| !value.is_null());
+        let non_null = if value.is_null() { None } else { Some(value) };
 
         match &mut self.values {
             TypedBuilder::Null(rows) => *rows += 1,
-            TypedBuilder::Bool(all) => all.append_option(given.map(|value| value.int() != 0)),
-            TypedBuilder::Int(all) => all
-                .append_option(given.map(|value| check_int_range(value.int(), kind)).transpose()?),
-            TypedBuilder::Numeric(all) => {
-                let scaled =
-                    given.map(|value| value.numeric().rescale(kind.scale())).transpose()?;
-                all.append_option(scaled.map(|number| number.digits));
+            TypedBuilder::Bool(builder) => {
+                builder.append_option(non_null.map(|value| value.int() != 0))
             }
-            TypedBuilder::Float(all) => all.append_option(
-                given.map(|value| check_float_range(value.float(), kind)).transpose()?,
-            ),
-            TypedBuilder::Text(all) => all.append_option(given.map(PgValue::text)),
-            TypedBuilder::Bytes(all) => all.append_option(given.map(PgValue::bytes)),
-            TypedBuilder::Interval(all) => {
+            TypedBuilder::Int(builder) => match non_null {
+                Some(value) => builder.append_value(check_int_range(value.int(), kind)?),
+                None => builder.append_null(),
+            },
+            TypedBuilder::Numeric(builder) => match non_null {
+                Some(value) => builder.append_value(value.numeric().rescale(kind.scale())?.digits),
+                None => builder.append_null(),
+            },
+            TypedBuilder::Float(builder) => match non_null {
+                Some(value) => builder.append_value(check_float_range(value.float(), kind)?),
+                None => builder.append_null(),
+            },
+            TypedBuilder::Text(builder) => builder.append_option(non_null.map(PgValue::text)),
+            TypedBuilder::Bytes(builder) => builder.append_option(non_null.map(PgValue::bytes)),
+            TypedBuilder::Interval(builder) => {
                 let PgInterval { months, days, micros } = value.interval();
                 let nanoseconds = micros
                     .checked_mul(NANOS_PER_MICRO)
                     .ok_or_else(PgInterval::out_of_range_error)?;
-                all.append_option(given.map(|_| IntervalMonthDayNano {
-                    months,
-                    days,
-                    nanoseconds,
-                }));
+                let interval = IntervalMonthDayNano { months, days, nanoseconds };
+                builder.append_option(non_null.map(|_| interval));
             }
-            TypedBuilder::List(lengths, items) => {
-                lengths.push(given.map(|list| list.items().len()));
-                return value.items().iter().map(|item| items.push(item)).sum();
+            TypedBuilder::List(lengths, item_writer) => {
+                lengths.push(non_null.map(|list| list.items().len()));
+                let mut bytes = 0;
+                for item in value.items() {
+                    bytes += item_writer.push(item)?;
+                }
+                return Ok(bytes);
             }
         }
 

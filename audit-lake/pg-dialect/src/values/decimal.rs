@@ -205,44 +205,44 @@ impl Decimal {
 
     fn parse_with_max_scale(text: &str, scale_max: Option<u8>) -> Result<Self> {
         let invalid = || {
-            pg_error(
-                INVALID_TEXT,
-                format!("invalid input syntax for type numeric: {}", quote_for_error(text)),
-            )
+            let message =
+                format!("invalid input syntax for type numeric: {}", quote_for_error(text));
+            pg_error(INVALID_TEXT, message)
         };
 
         let trimmed = text.trim_ascii();
-        if trimmed.parse::<f64>().is_ok()
-            && !trimmed.contains(|letter: char| letter.is_ascii_digit())
-        {
+        let is_nan_or_infinity = trimmed.parse::<f64>().is_ok()
+            && !trimmed.contains(|letter: char| letter.is_ascii_digit());
+        if is_nan_or_infinity {
             return Err(unsupported(format!("{trimmed} as numeric; cast it to double precision")));
         }
 
-        let (number, exponent) = trimmed.split_once(['e', 'E']).unwrap_or((trimmed, "0"));
+        let (mantissa, exponent) = trimmed.split_once(['e', 'E']).unwrap_or((trimmed, "0"));
         let exponent: i32 = exponent.parse().map_err(|_| invalid())?;
-        let unsigned = number.strip_prefix(['-', '+']).unwrap_or(number);
+        let unsigned = mantissa.strip_prefix(['-', '+']).unwrap_or(mantissa);
         let (whole, decimals) = unsigned.split_once('.').unwrap_or((unsigned, ""));
-        if whole.len() + decimals.len() == 0 {
+        if whole.is_empty() && decimals.is_empty() {
             return Err(invalid());
         }
 
-        let digits =
-            whole.chars().chain(decimals.chars()).try_fold(i256::ZERO, |all, letter| {
-                let digit = i256::from_i128(letter.to_digit(10).ok_or_else(invalid)?.into());
-                all.checked_mul(i256::from_i128(10))
-                    .and_then(|all| all.checked_add(digit))
-                    .ok_or_else(overflow_error)
-            })?;
+        let mut digits = i256::ZERO;
+        for letter in whole.chars().chain(decimals.chars()) {
+            let digit = letter.to_digit(10).ok_or_else(invalid)?;
+            let shifted = digits.checked_mul(i256::from_i128(10)).ok_or_else(overflow_error)?;
+            digits =
+                shifted.checked_add(i256::from_i128(digit.into())).ok_or_else(overflow_error)?;
+        }
 
-        let scale = decimals.len() as i64 - i64::from(exponent);
-        let kept = scale.clamp(0, scale_max.map_or(i64::MAX, i64::from));
-        let kept = u8::try_from(kept)
-            .ok()
-            .filter(|kept| *kept <= DIGITS_MAX)
-            .ok_or_else(overflow_error)?;
+        let written_scale = decimals.len() as i64 - i64::from(exponent);
+        let clamped_scale = written_scale.clamp(0, scale_max.map_or(i64::MAX, i64::from));
+        let scale = match u8::try_from(clamped_scale) {
+            Ok(scale) if scale <= DIGITS_MAX => scale,
+            _ => return Err(overflow_error()),
+        };
 
-        let read = Self::from_i256_rounded(digits, scale, kept, RoundingRule::Nearest)?;
-        Ok(if number.starts_with('-') { read.negate() } else { read })
+        let magnitude =
+            Self::from_i256_rounded(digits, written_scale, scale, RoundingRule::Nearest)?;
+        Ok(if mantissa.starts_with('-') { magnitude.negate() } else { magnitude })
     }
 }
 

@@ -211,42 +211,39 @@ fn parse_postgres_format(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
     let mut rest = text.trim_end_matches("ago").trim_ascii();
     let mut parts = Vec::new();
     while !rest.is_empty() {
-        let (count, after) = split_leading_number(rest);
+        let (count, after_count) = split_leading_number(rest);
         let count = count.replace(' ', "");
         let sign = if count.starts_with('-') { -1.0 } else { 1.0 };
-        let unit = after.trim_ascii_start();
-        rest = unit.trim_start_matches(|letter: char| letter.is_ascii_alphabetic());
-        let unit = &unit[..unit.len() - rest.len()];
+        let from_unit = after_count.trim_ascii_start();
+        rest = from_unit.trim_start_matches(|letter: char| letter.is_ascii_alphabetic());
+        let unit_name = &from_unit[..from_unit.len() - rest.len()];
 
         if count.contains(':') {
-            let numbers: Vec<f64> =
-                count.split(':').map(|part| part.parse().ok()).collect::<Option<_>>()?;
-            let units = [DateTimeUnit::Hour, DateTimeUnit::Minute, DateTimeUnit::Second];
-            let units = &units[usize::from(numbers.len() == 2 && count.contains('.'))..];
-            if !unit.is_empty()
-                || numbers.len() > units.len()
-                || numbers[1..].iter().any(|part| *part >= 60.0)
-            {
+            if !unit_name.is_empty() {
                 return None;
             }
-            parts.extend(numbers.iter().map(|part| part.abs() * sign).zip(units.iter().copied()));
-        } else if let Some((months, after)) = after.strip_prefix('-').map(split_leading_number) {
+            parts.extend(parse_clock_fields(&count, sign)?);
+        } else if let Some(after_dash) = after_count.strip_prefix('-') {
+            // Years and months, as in `1-6`.
+            let (months, after_months) = split_leading_number(after_dash);
             let months = months.parse::<u8>().ok().filter(|months| *months < 12)?;
-            parts.extend([
-                (count.parse().ok()?, DateTimeUnit::Year),
-                (f64::from(months) * sign, DateTimeUnit::Month),
-            ]);
-            rest = after;
+            let years: f64 = count.parse().ok()?;
+            parts.push((years, DateTimeUnit::Year));
+            parts.push((f64::from(months) * sign, DateTimeUnit::Month));
+            rest = after_months;
         } else {
-            let implied_unit = if rest.is_empty() {
-                Some(DateTimeUnit::Second)
+            // A bare number means seconds at the end, and days before a clock time.
+            let unit = if !unit_name.is_empty() {
+                DateTimeUnit::from_name(unit_name)?
+            } else if rest.is_empty() {
+                DateTimeUnit::Second
+            } else if split_leading_number(rest).0.contains(':') {
+                DateTimeUnit::Day
             } else {
-                split_leading_number(rest).0.contains(':').then_some(DateTimeUnit::Day)
+                return None;
             };
-            parts.push((
-                count.parse().ok()?,
-                if unit.is_empty() { implied_unit? } else { DateTimeUnit::from_name(unit)? },
-            ));
+            let amount: f64 = count.parse().ok()?;
+            parts.push((amount, unit));
         }
 
         rest = rest.trim_start_matches([' ', ',']);
@@ -272,30 +269,46 @@ fn parse_iso8601(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
 
 impl fmt::Display for PgInterval {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let date_fields =
+            [(self.months / 12, "year"), (self.months % 12, "mon"), (self.days, "day")];
+
         // A positive field that follows a negative one gets an explicit `+`.
         let mut parts = Vec::new();
-        let mut plus = "";
-        for (count, unit) in
-            [(self.months / 12, "year"), (self.months % 12, "mon"), (self.days, "day")]
-        {
-            if count != 0 {
-                parts.push(format!(
-                    "{}{count} {unit}{}",
-                    if count > 0 { plus } else { "" },
-                    if count == 1 { "" } else { "s" }
-                ));
-                plus = if count < 0 { "+" } else { "" };
+        let mut follows_negative = false;
+        for (count, unit) in date_fields {
+            if count == 0 {
+                continue;
             }
+            let plus = if count > 0 && follows_negative { "+" } else { "" };
+            let plural = if count == 1 { "" } else { "s" };
+            parts.push(format!("{plus}{count} {unit}{plural}"));
+            follows_negative = count < 0;
         }
 
         if self.micros != 0 || parts.is_empty() {
-            parts.push(format!(
-                "{}{}",
-                if self.micros < 0 { "-" } else { plus },
-                time::format_time(self.micros.unsigned_abs())
-            ));
+            let plus = if follows_negative { "+" } else { "" };
+            let sign = if self.micros < 0 { "-" } else { plus };
+            let clock = time::format_time(self.micros.unsigned_abs());
+            parts.push(format!("{sign}{clock}"));
         }
 
         f.write_str(&parts.join(" "))
     }
+}
+
+/// Parses `h:m`, `h:m:s` or `m:s.f`, and gives every field the same `sign`.
+fn parse_clock_fields(clock: &str, sign: f64) -> Option<Vec<(f64, DateTimeUnit)>> {
+    let numbers: Vec<f64> =
+        clock.split(':').map(|part| part.parse().ok()).collect::<Option<_>>()?;
+    let units: &[DateTimeUnit] = if numbers.len() == 2 && clock.contains('.') {
+        &[DateTimeUnit::Minute, DateTimeUnit::Second]
+    } else {
+        &[DateTimeUnit::Hour, DateTimeUnit::Minute, DateTimeUnit::Second]
+    };
+    if numbers.len() > units.len() || numbers.iter().skip(1).any(|number| *number >= 60.0) {
+        return None;
+    }
+
+    let amounts = numbers.iter().map(|number| number.abs() * sign);
+    Some(amounts.zip(units.iter().copied()).collect())
 }

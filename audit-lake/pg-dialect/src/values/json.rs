@@ -112,29 +112,37 @@ pub(crate) fn normalize_as_jsonb(text: &str) -> Result<String> {
 }
 
 fn normalize_at_depth(text: &str, depth: usize) -> Result<String> {
-    let too_deep = || {
-        pg_error(TOO_LARGE, format!("jsonb may have at most {DEPTH_MAX} levels; read it as json"))
+    let normalize_child = |child: &str| {
+        if depth == 0 {
+            let message = format!("jsonb may have at most {DEPTH_MAX} levels; read it as json");
+            return Err(pg_error(TOO_LARGE, message));
+        }
+        normalize_at_depth(child, depth - 1)
     };
-    let inner = |text| normalize_at_depth(text, depth.checked_sub(1).ok_or_else(too_deep)?);
 
-    Ok(match ShallowJson::parse(text)? {
+    match ShallowJson::parse(text)? {
         ShallowJson::Object(members) => {
+            // Shorter keys come first, and the last of duplicate keys wins.
             let sorted: BTreeMap<_, _> =
                 members.iter().map(|(name, value)| ((name.len(), name), *value)).collect();
-            let members = sorted
-                .into_iter()
-                .map(|((_, name), value)| Ok(format!("{}: {}", quote_string(name), inner(value)?)));
-            format!("{{{}}}", members.collect::<Result<Vec<_>>>()?.join(", "))
+            let mut pairs = Vec::new();
+            for ((_, name), value) in sorted {
+                let value = normalize_child(value)?;
+                pairs.push(format!("{}: {value}", quote_string(name)));
+            }
+            Ok(format!("{{{}}}", pairs.join(", ")))
         }
         ShallowJson::Array(elements) => {
-            format!("[{}]", elements.into_iter().map(inner).collect::<Result<Vec<_>>>()?.join(", "))
+            let elements = elements.into_iter().map(normalize_child).collect::<Result<Vec<_>>>()?;
+            Ok(format!("[{}]", elements.join(", ")))
         }
-        ShallowJson::Scalar(word @ ("true" | "false" | "null")) => word.to_owned(),
-        ShallowJson::Scalar(text) if text.starts_with('"') => {
-            quote_string(&to_unquoted_text(text)?.unwrap_or_default())
+        ShallowJson::Scalar(word @ ("true" | "false" | "null")) => Ok(word.to_owned()),
+        ShallowJson::Scalar(string) if string.starts_with('"') => {
+            let unquoted = to_unquoted_text(string)?.unwrap_or_default();
+            Ok(quote_string(&unquoted))
         }
-        ShallowJson::Scalar(number) => Decimal::parse(number)?.to_string(),
-    })
+        ShallowJson::Scalar(number) => Ok(Decimal::parse(number)?.to_string()),
+    }
 }
 
 /// Converts any value to JSON.
@@ -143,28 +151,26 @@ pub(crate) fn from_pg_value(
     kind: &PgType,
     zone: PgTimeZone,
 ) -> Result<String> {
-    let written = || text::format(value, kind, zone);
+    let as_text = || text::format(value, kind, zone);
     Ok(match (value, kind) {
         (PgValue::Null, _) => "null".to_owned(),
         (PgValue::Bool(truth), _) => truth.to_string(),
         (_, PgType::Record) => return Err(unsupported("records as JSON; write json_build_object")),
-        (PgValue::List(items), PgType::List(kind)) => {
-            format!(
-                "[{}]",
-                items
-                    .iter()
-                    .map(|item| from_pg_value(item, kind, zone))
-                    .collect::<Result<Vec<_>>>()?
-                    .join(",")
-            )
+        (PgValue::List(items), PgType::List(item_type)) => {
+            let mut elements = Vec::new();
+            for item in items.iter() {
+                elements.push(from_pg_value(item, item_type, zone)?);
+            }
+            format!("[{}]", elements.join(","))
         }
         (_, PgType::Json | PgType::Jsonb) => value.text().to_owned(),
-        _ if kind.is_number() && value.float().is_finite() => written()?.into_owned(),
+        _ if kind.is_number() && value.float().is_finite() => as_text()?.into_owned(),
         (_, PgType::Timestamp | PgType::Timestamptz) => {
-            let text = written()?.replace(' ', "T");
-            let has_hours_alone = text[text.len() - 3..].starts_with(['+', '-']);
-            format!("\"{text}{}\"", if has_hours_alone { ":00" } else { "" })
+            let timestamp = as_text()?.replace(' ', "T");
+            let has_bare_hour_offset = timestamp[timestamp.len() - 3..].starts_with(['+', '-']);
+            let offset_minutes = if has_bare_hour_offset { ":00" } else { "" };
+            format!("\"{timestamp}{offset_minutes}\"")
         }
-        _ => quote_string(&written()?),
+        _ => quote_string(&as_text()?),
     })
 }

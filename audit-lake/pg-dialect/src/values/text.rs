@@ -192,47 +192,61 @@ fn split_array_literal(text: &str) -> Result<Vec<Option<String>>> {
     let inside =
         text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).ok_or_else(malformed)?;
     let mut rest = inside.trim_start_matches(is_pg_whitespace);
-    let mut items = Vec::new();
     if rest.starts_with('{') {
         return Err(unsupported("arrays of several dimensions"));
     }
 
+    let mut items = Vec::new();
     while !rest.is_empty() {
-        let is_quoted = rest.starts_with('"');
-        // `kept` is the length without trailing whitespace, which is significant only inside
-        // quotes.
-        let mut letters = rest[usize::from(is_quoted)..].chars();
-        let mut item = String::new();
-        let mut kept = 0;
-        let mut is_marked = is_quoted;
-        loop {
-            rest = letters.as_str();
-            match letters.next() {
-                Some('"') if is_quoted => {
-                    break rest = letters.as_str().trim_start_matches(is_pg_whitespace);
-                }
-                None | Some(',') if !is_quoted && kept > 0 => break item.truncate(kept),
-                None => return Err(malformed()),
-                Some('"' | '{' | '}' | ',') if !is_quoted => return Err(malformed()),
-                Some(blank) if is_pg_whitespace(blank) => item.push(blank),
-                Some(letter) => {
-                    is_marked |= letter == '\\';
-                    item.push(if letter == '\\' {
-                        letters.next().ok_or_else(malformed)?
-                    } else {
-                        letter
-                    });
-                    kept = item.len();
-                }
-            }
+        let (item, after_item) = split_first_array_element(rest).ok_or_else(malformed)?;
+        items.push(item);
+        if after_item.is_empty() {
+            break;
         }
 
-        items.push(Some(item).filter(|item| is_marked || !item.eq_ignore_ascii_case("null")));
-        if !rest.is_empty() {
-            let next = rest.strip_prefix(',').map(|next| next.trim_start_matches(is_pg_whitespace));
-            rest = next.filter(|next| !next.is_empty()).ok_or_else(malformed)?;
+        let after_comma = after_item.strip_prefix(',').ok_or_else(malformed)?;
+        rest = after_comma.trim_start_matches(is_pg_whitespace);
+        if rest.is_empty() {
+            return Err(malformed());
         }
     }
 
     Ok(items)
+}
+
+/// Returns the first element (`None` for NULL) and the text after it, unless it is malformed.
+fn split_first_array_element(text: &str) -> Option<(Option<String>, &str)> {
+    let is_quoted = text.starts_with('"');
+    let mut letters = text.strip_prefix('"').unwrap_or(text).chars();
+    let mut item = String::new();
+    // Trailing whitespace is significant only inside quotes.
+    let mut trimmed_len = 0;
+    let mut has_escape = false;
+
+    loop {
+        let rest = letters.as_str();
+        match letters.next() {
+            Some('"') if is_quoted => {
+                return Some((Some(item), letters.as_str().trim_start_matches(is_pg_whitespace)));
+            }
+            None | Some(',') if !is_quoted && trimmed_len > 0 => {
+                item.truncate(trimmed_len);
+                let is_null = !has_escape && item.eq_ignore_ascii_case("null");
+                let element = if is_null { None } else { Some(item) };
+                return Some((element, rest));
+            }
+            None => return None,
+            Some('"' | '{' | '}' | ',') if !is_quoted => return None,
+            Some(blank) if is_pg_whitespace(blank) => item.push(blank),
+            Some('\\') => {
+                has_escape = true;
+                item.push(letters.next()?);
+                trimmed_len = item.len();
+            }
+            Some(letter) => {
+                item.push(letter);
+                trimmed_len = item.len();
+            }
+        }
+    }
 }

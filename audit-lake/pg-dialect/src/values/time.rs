@@ -206,40 +206,37 @@ impl DateTimeParts {
     /// Parses one word. Returns `None` if it is not part of a date or time.
     fn parse_word(&mut self, word: &str) -> Option<Result<()>> {
         let begins_with_digit = word.starts_with(|letter: char| letter.is_ascii_digit());
-        if let Some((date, clock)) = word.split_once('t').filter(|(date, clock)| {
-            begins_with_digit
-                && !date.contains(':')
-                && date.ends_with(|letter: char| letter.is_ascii_digit())
-                && !clock.is_empty()
-        }) {
+
+        // ISO 8601 joins the date and the time with a `T`.
+        if begins_with_digit
+            && let Some((date, clock)) = word.split_once('t')
+            && !date.contains(':')
+            && date.ends_with(|letter: char| letter.is_ascii_digit())
+            && !clock.is_empty()
+        {
             self.parse_date(date)?;
             return self.parse_time_of_day(clock);
         }
 
+        let is_compact_time =
+            self.numbers.len() == 3 && self.time_of_day.is_none() && word.len() == 6;
+        let is_month = |part: &str| find_month_or_weekday_number(&MONTHS, part).is_some();
         match word {
             "am" | "pm" => {
                 let clock = self.time_of_day.filter(|clock| *clock < 13 * HOUR)?;
-                self.time_of_day =
-                    Some(clock % (12 * HOUR) + if word == "pm" { 12 * HOUR } else { 0 });
+                let half_day_start = if word == "pm" { 12 * HOUR } else { 0 };
+                self.time_of_day = Some(half_day_start + clock % (12 * HOUR));
             }
             "ad" | "at" | "on" | "t" => {}
             _ if find_month_or_weekday_number(&WEEKDAYS, word).is_some() => {}
-            _ if begins_with_digit && word.contains(':') => return self.parse_time_of_day(word),
-            _ if word.starts_with(['+', '-']) && self.zone.is_none() => {
-                self.zone = Some(PgTimeZone::Fixed(zone::parse_utc_offset(word)?))
-            }
-            _ if self.numbers.len() == 3
-                && self.time_of_day.is_none()
-                && word.len() == 6
-                && begins_with_digit =>
-            {
+            _ if begins_with_digit && (word.contains(':') || is_compact_time) => {
                 return self.parse_time_of_day(word);
             }
-            _ if begins_with_digit
-                || word
-                    .split(['-', '/', '.'])
-                    .any(|part| find_month_or_weekday_number(&MONTHS, part).is_some()) =>
-            {
+            _ if word.starts_with(['+', '-']) && self.zone.is_none() => {
+                let offset = zone::parse_utc_offset(word)?;
+                self.zone = Some(PgTimeZone::Fixed(offset));
+            }
+            _ if begins_with_digit || word.split(['-', '/', '.']).any(is_month) => {
                 self.parse_date(word)?
             }
             _ if self.zone.is_none() => self.zone = Some(PgTimeZone::parse(word).ok()?),

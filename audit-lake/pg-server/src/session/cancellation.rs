@@ -24,26 +24,24 @@ pub(super) async fn watch_for_cancel_or_timeout(
     given: Option<Duration>,
     gone: CancellationToken,
 ) -> impl Future<Output = DataFusionError> + Send + use<> {
-    let given = given.filter(|given| *given < STATEMENT_TIME_MAX);
-    let cancelled = cancel.start_query().await;
+    let client_timeout = given.filter(|given| *given < STATEMENT_TIME_MAX);
+    let cancel_request = cancel.start_query().await;
+
     async move {
         let cancelled = async {
             // An error only means that no cancel request can arrive any more.
-            if cancelled.await.is_err() {
+            if cancel_request.await.is_err() {
                 std::future::pending::<()>().await;
             }
         };
-        tokio::select! {
-            () = gone.cancelled() => cancelled_error("canceling statement: the client has disconnected".to_owned()),
-            () = cancelled => cancelled_error("canceling statement due to user request".to_owned()),
-            () = tokio::time::sleep(given.unwrap_or(STATEMENT_TIME_MAX)) => cancelled_error(match given {
-                Some(_) => "canceling statement due to statement timeout".to_owned(),
-                None => format!(
-                    "canceling statement: it reached the lake's time limit of {} seconds; query a shorter period, or split it into smaller statements",
-                    STATEMENT_TIME_MAX.as_secs()
-                ),
-            }),
-        }
+        let time_limit = client_timeout.unwrap_or(STATEMENT_TIME_MAX);
+
+        let message = tokio::select! {
+            () = gone.cancelled() => "canceling statement: the client has disconnected".to_owned(),
+            () = cancelled => "canceling statement due to user request".to_owned(),
+            () = tokio::time::sleep(time_limit) => timeout_message(client_timeout.is_some()),
+        };
+        cancelled_error(message)
     }
 }
 
@@ -58,4 +56,15 @@ pub(super) async fn catch_panic<T>(run: impl Future<Output = Result<T>>) -> Resu
 
 fn cancelled_error(text: String) -> DataFusionError {
     pg_error(QUERY_CANCELED, text)
+}
+
+/// Returns the message for a statement that reached the client's timeout or the lake's own limit.
+fn timeout_message(is_client_timeout: bool) -> String {
+    if is_client_timeout {
+        return "canceling statement due to statement timeout".to_owned();
+    }
+    format!(
+        "canceling statement: it reached the lake's time limit of {} seconds; query a shorter period, or split it into smaller statements",
+        STATEMENT_TIME_MAX.as_secs()
+    )
 }

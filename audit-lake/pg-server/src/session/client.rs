@@ -83,35 +83,37 @@ impl ClientConnection {
         self.stream.flush_if_full().await?;
 
         let Ok((kind, bytes)) = self.stream.peek_header().await else { return Ok(None) };
-        let mut message = match (
-            BODYLESS_MESSAGE_TYPES.contains(&kind),
-            MESSAGE_MEMORY_FACTOR * bytes > LONG_MESSAGE_BYTES,
-        ) {
-            (true, true) => return self.reject_malformed_message().await,
-            (false, _) if is_skipping => {
-                return self.stream.skip_message().await.map(|_| Some(ClientInput::Skipped));
-            }
-            (_, false) => self.stream.read_raw_message().await?,
-            (false, true) => {
-                self.flush().await?;
-                let whole = async {
-                    (
-                        turns.received.reserve(MESSAGE_MEMORY_FACTOR * bytes).await,
-                        self.stream.read_raw_message().await,
-                    )
-                };
-                tokio::select! {
-                    biased;
-                    (room, message) = whole => {
-                        self.permit = room;
-                        message?
-                    }
-                    error = end => {
-                        let is_unnamed = self.stream.skip_message().await? == Some(0);
-                        return Ok(Some(ClientInput::Ended { kind, is_unnamed, error }));
-                    }
+        let is_bodyless = BODYLESS_MESSAGE_TYPES.contains(&kind);
+        let memory_needed = MESSAGE_MEMORY_FACTOR * bytes;
+        let is_long = memory_needed > LONG_MESSAGE_BYTES;
+        if is_bodyless && is_long {
+            return self.reject_malformed_message().await;
+        }
+        if is_skipping && !is_bodyless {
+            self.stream.skip_message().await?;
+            return Ok(Some(ClientInput::Skipped));
+        }
+
+        let mut message = if is_long {
+            self.flush().await?;
+            let reserve_and_read = async {
+                let permit = turns.received.reserve(memory_needed).await;
+                let message = self.stream.read_raw_message().await;
+                (permit, message)
+            };
+            tokio::select! {
+                biased;
+                (permit, message) = reserve_and_read => {
+                    self.permit = permit;
+                    message?
+                }
+                error = end => {
+                    let is_unnamed = self.stream.skip_message().await? == Some(0);
+                    return Ok(Some(ClientInput::Ended { kind, is_unnamed, error }));
                 }
             }
+        } else {
+            self.stream.read_raw_message().await?
         };
 
         // pgwire panics on a message that is shorter than its fields.

@@ -273,7 +273,8 @@ impl CommandParser<'_> {
             if words.eat_keywords("all") { Ok(None) } else { words.parse_name().map(Some) }
         };
 
-        Ok(match self.eat_one_of(&COMMAND_KEYWORDS) {
+        let keyword = self.eat_one_of(&COMMAND_KEYWORDS);
+        Ok(match keyword {
             None => self.parse_rest_as_query(QueryPurpose::Answer)?,
             Some("explain") => self.parse_explain()?,
             Some("copy") => self.parse_copy()?,
@@ -282,35 +283,34 @@ impl CommandParser<'_> {
             Some("close") => SessionCommand::Close(name_or_all(self)?),
             Some("set") => SessionCommand::Set(self.parse_set()?, "SET".into()),
             Some("reset") if self.eat_keywords("all") => SessionCommand::ResetAll,
-            Some("reset") => SessionCommand::Set(
-                vec![SettingChange {
-                    name: self.parse_setting_name()?,
-                    value: None,
-                    is_local: false,
-                }],
-                "RESET".into(),
-            ),
+            Some("reset") => {
+                let name = self.parse_setting_name()?;
+                let change = SettingChange { name, value: None, is_local: false };
+                SessionCommand::Set(vec![change], "RESET".into())
+            }
             Some("show") => self.parse_show()?,
             Some(word @ ("begin" | "start transaction")) => {
                 self.eat_one_of(&["work", "transaction"]);
-                SessionCommand::Begin(
-                    self.parse_transaction_modes("", true)?,
-                    if word == "begin" { "BEGIN" } else { "START TRANSACTION" }.into(),
-                )
+                let modes = self.parse_transaction_modes("", true)?;
+                let tag = if word == "begin" { "BEGIN" } else { "START TRANSACTION" };
+                SessionCommand::Begin(modes, tag.into())
             }
             Some("savepoint") => SessionCommand::Savepoint(self.parse_name()?),
             Some("release") => {
                 SessionCommand::Release(self.parse_name_after_optional_keyword("savepoint")?)
             }
-            Some("discard") => match self
-                .eat_one_of(&["all", "plans", "sequences", "temporary", "temp"])
-                .ok_or_else(|| self.unexpected_token_error())?
-            {
-                "all" => SessionCommand::DiscardAll,
-                "plans" => SessionCommand::Set(Vec::new(), "DISCARD PLANS".into()),
-                "sequences" => SessionCommand::Set(Vec::new(), "DISCARD SEQUENCES".into()),
-                _ => SessionCommand::Set(Vec::new(), "DISCARD TEMP".into()),
-            },
+            Some("discard") => {
+                let target = self.eat_one_of(&["all", "plans", "sequences", "temporary", "temp"]);
+                match target {
+                    Some("all") => SessionCommand::DiscardAll,
+                    Some("plans") => SessionCommand::Set(Vec::new(), "DISCARD PLANS".into()),
+                    Some("sequences") => {
+                        SessionCommand::Set(Vec::new(), "DISCARD SEQUENCES".into())
+                    }
+                    Some(_) => SessionCommand::Set(Vec::new(), "DISCARD TEMP".into()),
+                    None => return Err(self.unexpected_token_error()),
+                }
+            }
             Some("deallocate") => {
                 self.eat_keywords("prepare");
                 SessionCommand::Deallocate(name_or_all(self)?)
@@ -324,16 +324,14 @@ impl CommandParser<'_> {
             }
             Some(word) => {
                 self.eat_one_of(&["work", "transaction"]);
-                match word == "rollback" && self.eat_keywords("to") {
-                    true => SessionCommand::RollbackTo(
-                        self.parse_name_after_optional_keyword("savepoint")?,
-                    ),
-                    false => SessionCommand::End {
-                        commits: ["commit", "end"].contains(&word),
-                        chains: self.eat_one_of(&["and chain", "and no chain"])
-                            == Some("and chain"),
-                    },
+                if word == "rollback" && self.eat_keywords("to") {
+                    let savepoint = self.parse_name_after_optional_keyword("savepoint")?;
+                    return Ok(SessionCommand::RollbackTo(savepoint));
                 }
+
+                let commits = ["commit", "end"].contains(&word);
+                let chains = self.eat_one_of(&["and chain", "and no chain"]) == Some("and chain");
+                SessionCommand::End { commits, chains }
             }
         })
     }
@@ -431,32 +429,23 @@ impl CommandParser<'_> {
 
     /// Parses the name of a setting and folds it to lower case.
     fn parse_setting_name(&mut self) -> Result<String> {
-        let spelled = [
-            "time zone",
-            "transaction isolation level",
-            "session authorization",
-            "names",
-            "schema",
+        let special_spellings = [
+            ("time zone", "timezone"),
+            ("transaction isolation level", "transaction_isolation"),
+            ("session authorization", "session_authorization"),
+            ("names", "client_encoding"),
+            ("schema", "search_path"),
         ];
-        if let Some(words) = self.eat_one_of(&spelled) {
-            let names = [
-                "timezone",
-                "transaction_isolation",
-                "session_authorization",
-                "client_encoding",
-                "search_path",
-            ];
-            return Ok(spelled
-                .iter()
-                .zip(names)
-                .find(|(known, _)| **known == words)
-                .map_or(words, |(_, name)| name)
-                .to_owned());
+        for (keywords, name) in special_spellings {
+            if self.eat_keywords(keywords) {
+                return Ok(name.to_owned());
+            }
         }
 
         let mut name = self.parse_name()?;
         while self.eat_token(&Token::Period) {
-            name = format!("{name}.{}", self.parse_name()?);
+            let part = self.parse_name()?;
+            name = format!("{name}.{part}");
         }
         Ok(name.to_lowercase())
     }
@@ -501,22 +490,25 @@ impl CommandParser<'_> {
         prefix: &str,
         is_local: bool,
     ) -> Result<Vec<SettingChange>> {
+        let ignored_modes = ["read only", "read write", "deferrable", "not deferrable"];
+
         let mut changes = Vec::new();
         while !self.is_at_end() {
             if self.eat_keywords("isolation level") {
-                let level = self
-                    .eat_one_of(&settings::ISOLATION_LEVELS)
-                    .ok_or_else(|| self.unexpected_token_error())?;
+                let Some(level) = self.eat_one_of(&settings::ISOLATION_LEVELS) else {
+                    return Err(self.unexpected_token_error());
+                };
                 changes.push(SettingChange {
                     name: format!("{prefix}transaction_isolation"),
                     value: Some(level.to_owned()),
                     is_local,
                 });
-            } else if self
-                .eat_one_of(&["read only", "read write", "deferrable", "not deferrable"])
-                .is_none()
-                && !self.eat_token(&Token::Comma)
-            {
+                continue;
+            }
+
+            let is_ignored =
+                self.eat_one_of(&ignored_modes).is_some() || self.eat_token(&Token::Comma);
+            if !is_ignored {
                 return Err(self.unexpected_token_error());
             }
         }

@@ -227,44 +227,44 @@ pub(super) async fn send_rows(
 ) -> Result<u64> {
     let names: Vec<Option<String>> =
         rows.columns.iter().map(|(name, _)| Some(name.clone())).collect();
-    if let Some(unknown) =
-        style.forced.iter().flatten().find(|name| !names.iter().flatten().any(|its| its == *name))
-    {
-        return Err(pg_error(
-            UNDEFINED_COLUMN,
-            format!("column {} does not exist", quote_for_error(unknown)),
-        ));
+    for forced_name in style.forced.iter().flatten() {
+        if !names.iter().flatten().any(|name| name == forced_name) {
+            let message = format!("column {} does not exist", quote_for_error(forced_name));
+            return Err(pg_error(UNDEFINED_COLUMN, message));
+        }
     }
 
+    // An empty list stands for all columns.
     let is_forced = |name: &String| {
         style.forced.as_ref().is_some_and(|forced| forced.is_empty() || forced.contains(name))
     };
     let forced: Vec<bool> = names.iter().flatten().map(is_forced).collect();
 
     let is_binary = style.format == CopyOutFormat::Binary;
-    let begin = CopyOutResponse::new(
-        is_binary.into(),
-        names.len() as i16,
-        vec![is_binary.into(); names.len()],
-    );
-    caller
-        .queue_report_and_get_stream()
-        .queue_message(&PgWireBackendMessage::CopyOutResponse(begin));
+    let column_formats = vec![is_binary.into(); names.len()];
+    let response = CopyOutResponse::new(is_binary.into(), names.len() as i16, column_formats);
+    let begin = PgWireBackendMessage::CopyOutResponse(response);
+    caller.queue_report_and_get_stream().queue_message(&begin);
     if style.header {
-        caller
-            .queue_report_and_get_stream()
-            .queue_raw_message(COPY_DATA_TYPE, style.format_line(&names, &[]).as_bytes());
+        let line = style.format_line(&names, &[]);
+        caller.queue_report_and_get_stream().queue_raw_message(COPY_DATA_TYPE, line.as_bytes());
     }
 
     // Drivers expect the binary header in the same message as the first row.
+    let (binary_header, binary_trailer) = BINARY_HEADER_AND_TRAILER;
+    let mut body = BytesMut::new();
+    if is_binary {
+        body.extend_from_slice(binary_header);
+    }
+
     let mut count = 0;
-    let mut body = BytesMut::from(if is_binary { BINARY_HEADER_AND_TRAILER.0 } else { &[] });
-    let binary = FormatCodes(vec![1]);
+    let binary_formats = FormatCodes(vec![1]);
     while let Some(row) = rows.advance_to_next_row(zone, caller).await? {
-        match is_binary {
-            true => rows.write_data_row(row, &binary, &mut body)?,
-            false => body
-                .extend_from_slice(style.format_line(&rows.row_as_text(row)?, &forced).as_bytes()),
+        if is_binary {
+            rows.write_data_row(row, &binary_formats, &mut body)?;
+        } else {
+            let fields = rows.row_as_text(row)?;
+            body.extend_from_slice(style.format_line(&fields, &forced).as_bytes());
         }
         caller.queue_report_and_get_stream().queue_raw_message(COPY_DATA_TYPE, &body);
         caller.queue_report_and_get_stream().flush_if_full().await?;
@@ -273,13 +273,11 @@ pub(super) async fn send_rows(
     }
 
     if is_binary {
-        caller
-            .queue_report_and_get_stream()
-            .queue_raw_message(COPY_DATA_TYPE, &[&body, BINARY_HEADER_AND_TRAILER.1].concat());
+        body.extend_from_slice(binary_trailer);
+        caller.queue_report_and_get_stream().queue_raw_message(COPY_DATA_TYPE, &body);
     }
-    caller
-        .queue_report_and_get_stream()
-        .queue_message(&PgWireBackendMessage::CopyDone(CopyDone::new()));
+    let done = PgWireBackendMessage::CopyDone(CopyDone::new());
+    caller.queue_report_and_get_stream().queue_message(&done);
     Ok(count)
 }
 

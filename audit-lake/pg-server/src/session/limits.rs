@@ -169,45 +169,45 @@ struct QueryTokenCount<'t> {
 
 /// Returns the number of tokens after every reference to a `WITH` query is replaced by that query.
 fn count_tokens_with_ctes_inlined(tokens: &[Token]) -> u64 {
-    let mut outer = Vec::new();
-    let mut query = QueryTokenCount::default();
-    let mut known: HashMap<String, u64> = HashMap::new();
+    let mut enclosing = Vec::new();
+    let mut current = QueryTokenCount::default();
+    let mut cte_sizes: HashMap<String, u64> = HashMap::new();
     let mut after_as = false;
 
     for token in tokens.iter().filter(|token| !matches!(token, Token::Whitespace(_))) {
         let mut is_as = false;
         match token {
             Token::LParen => {
-                let name = if after_as { query.candidate_name } else { None };
-                outer.push(std::mem::replace(
-                    &mut query,
-                    QueryTokenCount { name, ..QueryTokenCount::default() },
-                ));
+                let name = if after_as { current.candidate_name } else { None };
+                enclosing.push(current);
+                current = QueryTokenCount { name, ..QueryTokenCount::default() };
             }
             Token::RParen => {
-                let Some(around) = outer.pop() else { continue };
-                let inner = std::mem::replace(&mut query, around);
-                query.tokens = query.tokens.saturating_add(inner.tokens);
-                if let Some(name) = inner.name {
-                    known.insert(name.to_lowercase(), inner.tokens);
+                let Some(parent) = enclosing.pop() else { continue };
+                let closed = std::mem::replace(&mut current, parent);
+                current.tokens = current.tokens.saturating_add(closed.tokens);
+                if let Some(name) = closed.name {
+                    cte_sizes.insert(name.to_lowercase(), closed.tokens);
                 }
             }
             Token::Word(word) => {
-                let is = |known: &str| word.value.eq_ignore_ascii_case(known);
+                let is_word = |keyword: &str| word.value.eq_ignore_ascii_case(keyword);
                 // `name AS NOT MATERIALIZED (`
-                is_as = is("as") || after_as && (is("not") || is("materialized"));
+                is_as = is_word("as") || after_as && (is_word("not") || is_word("materialized"));
                 if !is_as {
-                    query.candidate_name = Some(&word.value);
+                    current.candidate_name = Some(&word.value);
                 }
-                let size = known.get(&word.value.to_lowercase()).copied().unwrap_or_default();
-                query.tokens = query.tokens.saturating_add(size.max(1));
+
+                let size = cte_sizes.get(&word.value.to_lowercase()).copied().unwrap_or_default();
+                current.tokens = current.tokens.saturating_add(size.max(1));
             }
-            _ => query.tokens = query.tokens.saturating_add(1),
+            _ => current.tokens = current.tokens.saturating_add(1),
         }
         after_as = is_as;
     }
 
-    outer.iter().fold(query.tokens, |all, query| all.saturating_add(query.tokens))
+    // Add the levels around parentheses that were never closed.
+    enclosing.iter().fold(current.tokens, |total, level| total.saturating_add(level.tokens))
 }
 
 #[cfg(test)]

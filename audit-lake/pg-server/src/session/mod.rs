@@ -119,18 +119,16 @@ impl SqlSessions {
         auditor: AuditorHeader,
         gone: CancellationToken,
     ) -> io::Result<()> {
-        let runners = self.runners.clone();
-        let quota = self.quotas.quota_for(&auditor.responsible);
         let dispatcher = QueryDispatcher {
-            runners,
-            quota,
+            runners: self.runners.clone(),
+            quota: self.quotas.quota_for(&auditor.responsible),
             read_flag: Default::default(),
             ended_queries: Default::default(),
             disconnected: gone.clone(),
         };
 
-        let mut client =
-            ClientConnection::new(link, QueryReporter::new(Arc::clone(&dispatcher.read_flag)));
+        let reporter = QueryReporter::new(Arc::clone(&dispatcher.read_flag));
+        let mut client = ClientConnection::new(link, reporter);
         let Some(startup) = client.read_startup().await? else {
             return Ok(());
         };
@@ -143,22 +141,17 @@ impl SqlSessions {
             }
         };
 
-        let mut key = vec![
-            0;
-            if startup.protocol_number_minor == 0 {
-                CANCEL_KEY_BYTES.0
-            } else {
-                CANCEL_KEY_BYTES.1
-            }
-        ];
-        rand::fill(&mut key[..]);
+        let is_protocol_3_0 = startup.protocol_number_minor == 0;
+        let key_len = if is_protocol_3_0 { CANCEL_KEY_BYTES.0 } else { CANCEL_KEY_BYTES.1 };
+        let mut key_bytes = vec![0; key_len];
+        rand::fill(&mut key_bytes[..]);
+        let key = SecretKey::Bytes(key_bytes.into());
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        let key = SecretKey::Bytes(key.into());
-        let (cancel, _known) = self.running.register(number, key.clone());
+        let (cancel, _registration) = self.running.register(number, key.clone());
 
+        let key_data = BackendKeyData::new(number, key);
         client.queue_message(&PgWireBackendMessage::Authentication(Authentication::Ok));
-        client
-            .queue_message(&PgWireBackendMessage::BackendKeyData(BackendKeyData::new(number, key)));
+        client.queue_message(&PgWireBackendMessage::BackendKeyData(key_data));
 
         let database =
             startup.parameters.get("database").map_or(DATABASE, String::as_str).to_owned();
@@ -166,7 +159,7 @@ impl SqlSessions {
         let scope = auditor.scope.describe();
         let identity = SessionIdentity { user, scope, database, session: number };
 
-        Session {
+        let session = Session {
             client,
             auditor,
             identity,
@@ -177,9 +170,8 @@ impl SqlSessions {
             transaction: Default::default(),
             statements: Default::default(),
             portals: Default::default(),
-        }
-        .serve()
-        .await
+        };
+        session.serve().await
     }
 
     /// Cancels the statement that another session is running. The packet was validated where the

@@ -150,37 +150,47 @@ impl Session {
         &mut self,
         statement: &mut PreparedStatement,
     ) -> Result<()> {
-        loop {
+        // Plan again until the parameter types stop changing.
+        let summary = loop {
             let planned = self
                 .plan_statement(statement, &[], &FormatCodes::default(), SnapshotChoice::Newest)
                 .await?;
-            let planned = planned.map(|(_, outline)| outline);
-            let found =
-                planned.as_ref().map_or(&statement.parameters, |planned| &planned.parameters);
+            let summary = planned.map(|(_, summary)| summary);
+            let mut inferred = match &summary {
+                Some(summary) => summary.parameters.clone(),
+                None => statement.parameters.clone(),
+            };
+
             // A parameter whose type cannot be inferred is `text`.
-            let found: Vec<PgType> = found
-                .iter()
-                .map(|kind| if *kind == PgType::Unknown { PgType::Text } else { kind.clone() })
-                .collect();
-
-            if std::mem::replace(&mut statement.parameters, found) == statement.parameters {
-                statement.oids.resize(statement.parameters.len(), 0);
-                let all = statement.oids.iter_mut().zip(&statement.parameters);
-                for (oid, kind) in all.filter(|(oid, _)| [0, Type::UNKNOWN.oid()].contains(oid)) {
-                    *oid = kind.to_wire().oid();
+            for kind in &mut inferred {
+                if *kind == PgType::Unknown {
+                    *kind = PgType::Text;
                 }
+            }
 
-                let is_answered = matches!(
-                    statement.command,
-                    SessionCommand::Query(
-                        QueryPurpose::Answer | QueryPurpose::Show | QueryPurpose::Explain { .. }
-                    )
-                );
-                statement.columns =
-                    if is_answered { planned.map(|planned| planned.columns) } else { None };
-                return Ok(());
+            if inferred == statement.parameters {
+                break summary;
+            }
+            statement.parameters = inferred;
+        };
+
+        statement.oids.resize(statement.parameters.len(), 0);
+        for (oid, kind) in statement.oids.iter_mut().zip(&statement.parameters) {
+            let is_unspecified = *oid == 0 || *oid == Type::UNKNOWN.oid();
+            if is_unspecified {
+                *oid = kind.to_wire().oid();
             }
         }
+
+        let returns_rows = matches!(
+            statement.command,
+            SessionCommand::Query(
+                QueryPurpose::Answer | QueryPurpose::Show | QueryPurpose::Explain { .. }
+            )
+        );
+        statement.columns =
+            if returns_rows { summary.map(|summary| summary.columns) } else { None };
+        Ok(())
     }
 
     /// Binds a statement. A query is planned again, with its parameter values as ordinary
@@ -194,9 +204,8 @@ impl Session {
     ) -> Result<Portal> {
         self.check_transaction_not_failed(&statement.command)?;
 
-        let zone = Some(self.settings.zone())
-            .filter(|zone| *zone != PgTimeZone::UTC)
-            .map_or("", |_| self.settings.get("TimeZone"));
+        let is_utc = self.settings.zone() == PgTimeZone::UTC;
+        let zone = if is_utc { "" } else { self.settings.get("TimeZone") };
         let report = QueryReport::new(&statement.text, &values, zone);
         let mut portal = Portal {
             statement: Arc::clone(&statement),
@@ -208,39 +217,34 @@ impl Session {
             reservation: None,
         };
 
-        let sees = match self.settings.is_repeatable_read() {
-            true => SnapshotChoice::Pinned(self.ensure_transaction().snapshot.clone()),
-            false => SnapshotChoice::Newest,
+        let snapshot = if self.settings.is_repeatable_read() {
+            SnapshotChoice::Pinned(self.ensure_transaction().snapshot.clone())
+        } else {
+            SnapshotChoice::Newest
         };
-        let Some((answer, planned)) =
-            self.plan_statement(&statement, &values, of_values, sees).await?
-        else {
-            return Ok(portal);
-        };
+        let planned = self.plan_statement(&statement, &values, of_values, snapshot).await?;
+        let Some((query, summary)) = planned else { return Ok(portal) };
 
-        if planned.parameters.len() > values.len() {
-            return Err(pg_error(
-                SqlState("42P02"),
-                format!("there is no parameter ${}", planned.parameters.len()),
-            ));
+        if summary.parameters.len() > values.len() {
+            let message = format!("there is no parameter ${}", summary.parameters.len());
+            return Err(pg_error(SqlState("42P02"), message));
         }
-        if statement.columns.as_ref().is_some_and(|described| {
-            !described
-                .iter()
-                .zip(&planned.columns)
-                .all(|((_, described_kind), (_, kind))| described_kind.to_wire() == kind.to_wire())
-        }) {
-            return Err(writ_lake_pg_dialect::error::unsupported(
-                "a statement whose result column types change with these parameter values; write a cast",
-            ));
+        if let Some(described) = &statement.columns {
+            for ((_, described_kind), (_, kind)) in described.iter().zip(&summary.columns) {
+                if described_kind.to_wire() != kind.to_wire() {
+                    return Err(writ_lake_pg_dialect::error::unsupported(
+                        "a statement whose result column types change with these parameter values; write a cast",
+                    ));
+                }
+            }
         }
 
-        if planned.snapshot.is_some() {
-            self.ensure_transaction().snapshot = planned.snapshot;
+        if summary.snapshot.is_some() {
+            self.ensure_transaction().snapshot = summary.snapshot;
         }
-        portal.report.set_settings_and_tail_position(planned.settings, planned.tail_position);
-        portal.rows = Some(answer);
-        portal.changes = planned.changes;
+        portal.report.set_settings_and_tail_position(summary.settings, summary.tail_position);
+        portal.rows = Some(query);
+        portal.changes = summary.changes;
         Ok(portal)
     }
 
@@ -356,12 +360,9 @@ impl Session {
 
         let tag = match &statement.command {
             SessionCommand::Empty => {
-                return {
-                    self.client.queue_message(&BackendMessage::EmptyQueryResponse(
-                        EmptyQueryResponse::new(),
-                    ));
-                    Ok(())
-                };
+                let response = BackendMessage::EmptyQueryResponse(EmptyQueryResponse::new());
+                self.client.queue_message(&response);
+                return Ok(());
             }
             SessionCommand::Query(QueryPurpose::Copy(_)) if portal.rows.is_none() => {
                 return Err(pg_error(SqlState("55000"), "this portal has run already"));
@@ -378,30 +379,31 @@ impl Session {
                 "DECLARE CURSOR".to_owned()
             }
             SessionCommand::Query(purpose) => {
-                match (self.send_rows(portal, most, RowEncoding::Rows(formats)).await?, purpose) {
-                    (count, _) if Some(count) == most => {
-                        return {
-                            self.client.queue_message(&BackendMessage::PortalSuspended(
-                                PortalSuspended::new(),
-                            ));
-                            Ok(())
-                        };
-                    }
-                    (_, QueryPurpose::Show) => "SHOW".to_owned(),
-                    (_, QueryPurpose::Explain { .. }) => "EXPLAIN".to_owned(),
-                    (count, _) => format!("SELECT {count}"),
+                let count = self.send_rows(portal, most, RowEncoding::Rows(formats)).await?;
+                if Some(count) == most {
+                    let response = BackendMessage::PortalSuspended(PortalSuspended::new());
+                    self.client.queue_message(&response);
+                    return Ok(());
+                }
+
+                match purpose {
+                    QueryPurpose::Show => "SHOW".to_owned(),
+                    QueryPurpose::Explain { .. } => "EXPLAIN".to_owned(),
+                    _ => format!("SELECT {count}"),
                 }
             }
             SessionCommand::Fetch { cursor: name, count, is_move } => {
-                let mut cursor = self
-                    .portals
-                    .remove(name)
-                    .filter(|cursor| cursor.rows.is_some())
-                    .ok_or_else(|| unknown_portal_error(name))?;
-                let shape = if *is_move { RowEncoding::Passed } else { RowEncoding::Rows(formats) };
-                let count = self.send_rows(&mut cursor, *count, shape).await?;
+                let mut cursor = match self.portals.remove(name) {
+                    Some(cursor) if cursor.rows.is_some() => cursor,
+                    _ => return Err(unknown_portal_error(name)),
+                };
+                let encoding =
+                    if *is_move { RowEncoding::Passed } else { RowEncoding::Rows(formats) };
+                let row_count = self.send_rows(&mut cursor, *count, encoding).await?;
                 self.portals.insert(name.clone(), cursor);
-                format!("{} {count}", if *is_move { "MOVE" } else { "FETCH" })
+
+                let verb = if *is_move { "MOVE" } else { "FETCH" };
+                format!("{verb} {row_count}")
             }
             other => self.run_session_command(other)?.to_owned(),
         };

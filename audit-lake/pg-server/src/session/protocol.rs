@@ -266,40 +266,30 @@ impl Session {
 
         let commands = self.dispatcher.parse_statements(&parse.query).await?;
         let Ok([command]) = <[_; 1]>::try_from(commands) else {
-            return Err(pg_error(
-                SYNTAX_ERROR,
-                "cannot insert multiple commands into a prepared statement",
-            ));
+            let message = "cannot insert multiple commands into a prepared statement";
+            return Err(pg_error(SYNTAX_ERROR, message));
         };
         let mut statement = PreparedStatement::new(command);
 
         if self.statements.contains_key(&name) {
-            return Err(pg_error(
-                SqlState("42P05"),
-                format!("prepared statement {} already exists", quote_for_error(&name)),
-            ));
+            let message = format!("prepared statement {} already exists", quote_for_error(&name));
+            return Err(pg_error(SqlState("42P05"), message));
         }
         self.check_transaction_not_failed(&statement.command)?;
-        limits::check_prepared_or_cursor_limits(
-            "prepared statements",
-            self.statements
-                .iter()
-                .map(|(name, it)| name.len() + it.text.len() + size_of_val(&it.oids[..]))
-                .chain([name.len()]),
-        )?;
 
-        let kind = |oid: &u32| match Type::from_oid(*oid) {
-            _ if *oid == 0 => Ok(PgType::Unknown),
-            wire => wire
-                .as_ref()
-                .and_then(PgType::from_wire)
-                .ok_or_else(|| unsupported(format!("parameters of the type with the OID {oid}"))),
-        };
-        statement.parameters = parse.type_oids.iter().map(kind).collect::<Result<_>>()?;
+        let stored_sizes = self.statements.iter().map(|(stored_name, stored)| {
+            stored_name.len() + stored.text.len() + size_of_val(&stored.oids[..])
+        });
+        let sizes = stored_sizes.chain([name.len()]);
+        limits::check_prepared_or_cursor_limits("prepared statements", sizes)?;
+
+        statement.parameters =
+            parse.type_oids.iter().copied().map(parameter_type_for_oid).collect::<Result<_>>()?;
         statement.oids = parse.type_oids;
         self.infer_parameter_and_result_types(&mut statement).await?;
 
-        statement.reservation = Some(self.charge_memory_to_quota(&name, statement.size_bytes())?);
+        let reservation = self.charge_memory_to_quota(&name, statement.size_bytes())?;
+        statement.reservation = Some(reservation);
         self.statements.insert(name, Arc::new(statement));
         self.client.queue_message(&BackendMessage::ParseComplete(ParseComplete::new()));
         Ok(())
@@ -315,37 +305,31 @@ impl Session {
     }
 
     async fn handle_bind(&mut self, bind: Bind) -> Result<()> {
-        let statement =
-            self.prepared_statement(bind.statement_name.as_deref().unwrap_or_default())?;
-        let formats = FormatCodes(bind.parameter_format_codes);
-        let name = bind.portal_name.unwrap_or_default();
-        let count = statement.parameters.len();
-        if bind.parameters.len() != count || !formats.is_valid_for_count(count) {
-            return Err(pg_error(
-                PROTOCOL_VIOLATION,
-                format!(
-                    "bind message supplies {} parameters, but the statement requires {count}",
-                    bind.parameters.len()
-                ),
-            ));
+        let statement_name = bind.statement_name.as_deref().unwrap_or_default();
+        let statement = self.prepared_statement(statement_name)?;
+        let parameter_formats = FormatCodes(bind.parameter_format_codes);
+        let result_formats = FormatCodes(bind.result_column_format_codes);
+        let portal_name = bind.portal_name.unwrap_or_default();
+
+        let supplied = bind.parameters.len();
+        let required = statement.parameters.len();
+        if supplied != required || !parameter_formats.is_valid_for_count(required) {
+            let message = format!(
+                "bind message supplies {supplied} parameters, but the statement requires {required}"
+            );
+            return Err(pg_error(PROTOCOL_VIOLATION, message));
         }
         limits::check_parameter_sizes(&bind.parameters)?;
 
-        if name.is_empty() {
+        if portal_name.is_empty() {
             self.portals.remove("");
         }
         let portal = self
-            .bind_portal(
-                statement,
-                bind.parameters,
-                &formats,
-                FormatCodes(bind.result_column_format_codes),
-            )
+            .bind_portal(statement, bind.parameters, &parameter_formats, result_formats)
             .await?;
 
-        if self
-            .portal_columns(&portal)?
-            .is_some_and(|columns| !portal.formats.is_valid_for_count(columns.len()))
+        if let Some(columns) = self.portal_columns(&portal)?
+            && !portal.formats.is_valid_for_count(columns.len())
         {
             return Err(pg_error(
                 PROTOCOL_VIOLATION,
@@ -353,7 +337,7 @@ impl Session {
             ));
         }
 
-        self.store_portal(name, portal)?;
+        self.store_portal(portal_name, portal)?;
         self.client.queue_message(&BackendMessage::BindComplete(BindComplete::new()));
         Ok(())
     }
@@ -383,4 +367,13 @@ impl Session {
         }
         Ok(())
     }
+}
+
+/// Returns the type that a client declared for a parameter. The OID 0 leaves it unspecified.
+fn parameter_type_for_oid(oid: u32) -> Result<PgType> {
+    if oid == 0 {
+        return Ok(PgType::Unknown);
+    }
+    let kind = Type::from_oid(oid).as_ref().and_then(PgType::from_wire);
+    kind.ok_or_else(|| unsupported(format!("parameters of the type with the OID {oid}")))
 }

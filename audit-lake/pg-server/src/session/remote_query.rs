@@ -191,9 +191,9 @@ impl RunnerConnection {
         self.is_busy = true;
         runner_protocol::queue_message(link, request);
 
-        let reply = async {
+        let forward_until_reply = async {
             loop {
-                let long = match link.peek_header().await {
+                let permit = match link.peek_header().await {
                     Ok((_, bytes)) if bytes > LONG_MESSAGE_BYTES && to.is_some() => {
                         self.dispatcher.quota.sent.reserve(bytes).await
                     }
@@ -203,30 +203,31 @@ impl RunnerConnection {
                     return Err(diagnose_lost_runner(lease).await);
                 };
 
-                let parsed = (kind == RUNNER_MESSAGE_TYPE)
-                    .then(|| serde_json::from_slice(&body))
-                    .transpose();
-                let sent = match (parsed.map_err(runner_unavailable_failure)?, &mut to) {
-                    (Some(RunnerReply::Reads), Some((client, _))) => {
-                        client.send_lake_read_report().await
+                if kind == RUNNER_MESSAGE_TYPE {
+                    let reply: RunnerReply =
+                        serde_json::from_slice(&body).map_err(runner_unavailable_failure)?;
+                    if !matches!(reply, RunnerReply::Reads) {
+                        return Ok(reply);
                     }
-                    (Some(RunnerReply::Reads) | None, None) => Ok(()),
-                    (Some(reply), _) => return Ok(reply),
-                    (None, Some((client, has_begun))) => {
-                        **has_begun = true;
-                        client.queue_report_and_get_stream().queue_raw_message(kind, &body);
-                        drop(body);
-                        client.queue_report_and_get_stream().permit = long;
-                        client.queue_report_and_get_stream().flush_if_full().await
+                    if let Some((client, _)) = &mut to {
+                        client.send_lake_read_report().await.map_err(DataFusionError::from)?;
                     }
-                };
-                sent.map_err(DataFusionError::from)?;
+                } else if let Some((client, has_sent_rows)) = &mut to {
+                    **has_sent_rows = true;
+                    client.queue_report_and_get_stream().queue_raw_message(kind, &body);
+                    drop(body);
+                    client.queue_report_and_get_stream().permit = permit;
+                    let flushed = client.queue_report_and_get_stream().flush_if_full().await;
+                    flushed.map_err(DataFusionError::from)?;
+                }
             }
         };
+        let memory_sizes =
+            || lease.map_or_else(ResidentSizes::default, RunnerLease::resident_memory_sizes);
 
         let reply = tokio::select! {
-            reply = reply => reply?,
-            () = wait_until_over_limit(|| lease.map_or_else(ResidentSizes::default, RunnerLease::resident_memory_sizes)) => return Err(out_of_memory_failure()),
+            reply = forward_until_reply => reply?,
+            () = wait_until_over_limit(memory_sizes) => return Err(out_of_memory_failure()),
         };
 
         link.free_empty_buffers();
@@ -356,29 +357,33 @@ impl RemoteQuery {
         fetch: FetchRequest,
         client: &mut ClientConnection,
     ) -> Result<u64> {
-        let Some(mut call) = self.connection.take() else { return Ok(0) };
+        let Some(mut connection) = self.connection.take() else { return Ok(0) };
         let mut read_guard = LakeReadGuard(Some(&self.dispatcher.read_flag));
-        let mut losses = LOST_RUNNER_RETRIES_MAX;
+        let mut retries_left = LOST_RUNNER_RETRIES_MAX;
 
         let reply = loop {
-            match call
-                .send_request_and_await_reply(&fetch, Some((client, &mut self.has_sent_rows)))
-                .await
-            {
-                Err(why) if !self.has_sent_rows && why.should_retry(&mut losses) => {
-                    call =
+            let destination = Some((&mut *client, &mut self.has_sent_rows));
+            let outcome = connection.send_request_and_await_reply(&fetch, destination).await;
+            match outcome {
+                // The query can start over only while the client has none of its rows.
+                Err(failure) if !self.has_sent_rows && failure.should_retry(&mut retries_left) => {
+                    let (new_connection, _) =
                         RunnerConnection::connect_and_plan_query(&self.dispatcher, &self.request)
-                            .await?
-                            .0;
+                            .await?;
+                    connection = new_connection;
                 }
-                reply => break reply?,
+                outcome => break outcome?,
             }
         };
 
         read_guard.0 = None;
         let RunnerReply::Sent(count) = reply else { return Err(failure_from_reply(reply).into()) };
         self.has_sent_rows |= count > 0;
-        self.connection = (fetch.rows_max == Some(count)).then_some(call);
+
+        let may_have_more_rows = fetch.rows_max == Some(count);
+        if may_have_more_rows {
+            self.connection = Some(connection);
+        }
         Ok(count)
     }
 }

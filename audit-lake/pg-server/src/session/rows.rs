@@ -250,20 +250,25 @@ async fn start_plan_retrying_join_oom(
     if !is_out_of_memory(&answer, JOIN_OOM_MARKER) {
         return answer;
     }
+    let mut has_hash_join_failed = is_out_of_memory(&answer, HASH_JOIN_OOM_MARKER);
 
-    let can_sort = is_out_of_memory(&answer, HASH_JOIN_OOM_MARKER);
-    let JoinMeasurement { plan: weighed, row_bytes } =
-        catch_panic(join_sides::measure_join_input_sizes(&plan, &state)).boxed().await?;
-    if weighed.is_some() {
-        answer = run_to_first_batch(&plan, weighed, &state, caller).await;
+    let measuring = join_sides::measure_join_input_sizes(&plan, &state);
+    let JoinMeasurement { plan: measured_plan, row_bytes } = catch_panic(measuring).boxed().await?;
+    if measured_plan.is_some() {
+        answer = run_to_first_batch(&plan, measured_plan, &state, caller).await;
+        has_hash_join_failed |= is_out_of_memory(&answer, HASH_JOIN_OOM_MARKER);
     }
 
-    let can_sort = can_sort || is_out_of_memory(&answer, HASH_JOIN_OOM_MARKER);
     // Fall back to small batches, because rows that were not measured may be longer.
-    let many =
-        Some(MERGE_JOIN_BATCH_BYTES / row_bytes).filter(|rows| *rows > MERGE_JOIN_BATCH_ROWS);
-    for rows in many.into_iter().chain([MERGE_JOIN_BATCH_ROWS]) {
-        if can_sort && is_out_of_memory(&answer, "") {
+    let mut batch_sizes = Vec::new();
+    let measured_batch_rows = MERGE_JOIN_BATCH_BYTES / row_bytes;
+    if measured_batch_rows > MERGE_JOIN_BATCH_ROWS {
+        batch_sizes.push(measured_batch_rows);
+    }
+    batch_sizes.push(MERGE_JOIN_BATCH_ROWS);
+
+    for rows in batch_sizes {
+        if has_hash_join_failed && is_out_of_memory(&answer, "") {
             let config = state.config_mut();
             *config = config.clone().with_batch_size(config.batch_size().min(rows));
             config.options_mut().optimizer.prefer_hash_join = false;

@@ -164,8 +164,14 @@ impl QueryExecutor {
         caller: &mut SessionConnection,
         stop: &CancelFlag,
     ) -> Result<(PlanSummary, ResultRows)> {
-        let PlanRequest { auditor, text, context, parameters, batch_rows, snapshot: sees } =
-            question;
+        let PlanRequest {
+            auditor,
+            text,
+            context,
+            parameters,
+            batch_rows,
+            snapshot: snapshot_choice,
+        } = question;
         let Some((SessionCommand::Query(purpose), query)) = parsing::reparse_query(&text)? else {
             return Err(pg_error(
                 INTERNAL_ERROR,
@@ -173,9 +179,10 @@ impl QueryExecutor {
             ));
         };
 
-        let tail_position = matches!(purpose, QueryPurpose::Answer)
-            .then(|| query_report::detect_log_tailing_query(&query))
-            .flatten();
+        let tail_position = match purpose {
+            QueryPurpose::Answer => query_report::detect_log_tailing_query(&query),
+            _ => None,
+        };
 
         let mut state = self.session_state_for(auditor).await?;
         let config = state.config_mut();
@@ -183,16 +190,14 @@ impl QueryExecutor {
         caller.read_flag = LakeReadFlag::install(config);
         stop.install(&mut state);
 
-        let parameters = parameters.into_iter().map(|given| decode_parameter(given, &context));
+        let parameters = parameters.into_iter().map(|raw| decode_parameter(raw, &context));
         let parameters = parameters.collect::<Result<_>>()?;
         let mut planned =
             writ_lake_pg_dialect::plan_read_only_query(*query, state.clone(), context, parameters)
                 .await?;
         if planned.plan.schema().fields().len() > COLUMNS_MAX {
-            return Err(pg_error(
-                TOO_LARGE,
-                format!("a result may have at most {COLUMNS_MAX} columns"),
-            ));
+            let message = format!("a result may have at most {COLUMNS_MAX} columns");
+            return Err(pg_error(TOO_LARGE, message));
         }
 
         if let QueryPurpose::Explain { verbose, analyze } = purpose {
@@ -201,20 +206,29 @@ impl QueryExecutor {
 
         let columns = planned.result_columns();
         let PlannedQuery { mut plan, parameters, changes, settings } = planned;
-        let mut moment = None;
-        if let SnapshotChoice::Pinned(before) = sees {
-            let mut snapshot = before.as_ref().map(deserialize_snapshot).transpose()?;
+
+        // The summary carries a snapshot only if this query is the one that pinned it.
+        let mut new_snapshot = None;
+        if let SnapshotChoice::Pinned(earlier) = snapshot_choice {
+            let mut snapshot = earlier.as_ref().map(deserialize_snapshot).transpose()?;
             plan = pin_scans_to_snapshot(plan, &mut snapshot)?.data;
-            if before.is_none() {
-                moment = snapshot.map(|it| serialize_snapshot(&it)).transpose()?;
+            if earlier.is_none()
+                && let Some(pinned) = snapshot
+            {
+                new_snapshot = Some(serialize_snapshot(&pinned)?);
             }
         }
 
         let rows = ResultRows::new(columns.clone(), plan, state);
-        Ok((
-            PlanSummary { columns, parameters, changes, settings, snapshot: moment, tail_position },
-            rows,
-        ))
+        let summary = PlanSummary {
+            columns,
+            parameters,
+            changes,
+            settings,
+            snapshot: new_snapshot,
+            tail_position,
+        };
+        Ok((summary, rows))
     }
 }
 

@@ -113,31 +113,32 @@ impl SessionSettings {
     /// Applies the client's startup parameters. Unsupported ones are ignored, because the client is
     /// told the effective values. An invalid time zone or timeout is an error.
     pub(super) fn new(parameters: &BTreeMap<String, String>) -> Result<Self> {
-        let options = parameters
-            .get("options")
-            .map(|options| options.replace("-c ", "-c"))
-            .unwrap_or_default();
-        let options = options.split_whitespace().filter_map(|option| {
-            option.strip_prefix("-c").or(option.strip_prefix("--"))?.split_once('=')
+        // `options` holds settings as `-c name=value` or `--name=value`.
+        let options = parameters.get("options").map_or("", String::as_str).replace("-c ", "-c");
+        let from_options = options.split_whitespace().filter_map(|option| {
+            let assignment = option.strip_prefix("-c").or(option.strip_prefix("--"))?;
+            assignment.split_once('=')
         });
+        let from_parameters =
+            parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
 
         let mut settings = Self::default();
-        for (name, value) in
-            options.chain(parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())))
-        {
-            match (
+        for (name, value) in from_options.chain(from_parameters) {
+            let must_be_valid = matches!(
                 find_setting_definition(name),
-                settings.set(&SettingChange {
-                    name: name.to_owned(),
-                    value: Some(value.to_owned()),
-                    is_local: false,
-                }),
-            ) {
-                (Some((_, _, SettingRule::Zone | SettingRule::Time, _)), Err(error)) => {
-                    return Err(error);
-                }
-                _ => settings.startup = settings.session.clone(),
+                Some((_, _, SettingRule::Zone | SettingRule::Time, _))
+            );
+            let change = SettingChange {
+                name: name.to_owned(),
+                value: Some(value.to_owned()),
+                is_local: false,
+            };
+
+            let outcome = settings.set(&change);
+            if must_be_valid {
+                outcome?;
             }
+            settings.startup = settings.session.clone();
         }
 
         Ok(settings)
@@ -266,47 +267,43 @@ fn validate_and_normalize_value(
     rule: SettingRule,
 ) -> Result<String> {
     let invalid = |hint: &str| {
-        pg_error(
-            INVALID_VALUE,
-            format!(
-                "invalid value for parameter \"{name}\": {}; write it as {hint}",
-                quote_for_error(value)
-            ),
-        )
+        let quoted = quote_for_error(value);
+        let message =
+            format!("invalid value for parameter \"{name}\": {quoted}; write it as {hint}");
+        pg_error(INVALID_VALUE, message)
     };
-    let is = |known: &&str| known.eq_ignore_ascii_case(value);
+    let equals_value = |candidate: &&str| candidate.eq_ignore_ascii_case(value);
 
     match rule {
         SettingRule::Fixed => {
             Err(pg_error(SqlState("55P02"), format!("parameter \"{name}\" cannot be changed")))
         }
-        SettingRule::Only(others)
-            if is(&default)
-                || others.iter().any(is)
-                || parse_bool(value).is_some_and(|it| Some(it) == parse_bool(default)) =>
-        {
-            Ok(default.to_owned())
+        SettingRule::Only(synonyms) => {
+            let is_same_bool =
+                parse_bool(value).is_some_and(|truth| Some(truth) == parse_bool(default));
+            if equals_value(&default) || synonyms.iter().any(equals_value) || is_same_bool {
+                Ok(default.to_owned())
+            } else {
+                Err(unsupported(format!("{name} values other than {default}")))
+            }
         }
-        SettingRule::Only(_) => Err(unsupported(format!("{name} values other than {default}"))),
-        SettingRule::OneOf(all) => all
-            .iter()
-            .copied()
-            .find(is)
-            .map(str::to_owned)
-            .ok_or_else(|| invalid(&format!("one of: {}", all.join(", ")))),
+        SettingRule::OneOf(choices) => match choices.iter().copied().find(equals_value) {
+            Some(choice) => Ok(choice.to_owned()),
+            None => Err(invalid(&format!("one of: {}", choices.join(", ")))),
+        },
         SettingRule::Any => Ok(value.to_owned()),
         SettingRule::Zone => {
             normalize_time_zone(value).ok_or_else(|| invalid("'Europe/Berlin' or 'UTC'"))
         }
         SettingRule::Time => {
             let ms = parse_duration_ms(value).ok_or_else(|| invalid("'30s' or '2min'"))?;
-            let whole = TIME_UNITS_MS
+            let exact_unit = TIME_UNITS_MS
                 .iter()
-                .find(|(_, length)| ms > 0 && ms % (*length as u64).max(1) == 0);
-            Ok(whole.map_or_else(
-                || "0".to_owned(),
-                |(unit, length)| format!("{}{unit}", ms / *length as u64),
-            ))
+                .find(|(_, unit_ms)| ms > 0 && ms % (*unit_ms as u64).max(1) == 0);
+            match exact_unit {
+                Some((unit, unit_ms)) => Ok(format!("{}{unit}", ms / *unit_ms as u64)),
+                None => Ok("0".to_owned()),
+            }
         }
     }
 }

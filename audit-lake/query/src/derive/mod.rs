@@ -59,51 +59,55 @@ async fn derive_rows(
     open: OpenRecords,
 ) -> Result<DerivedRows> {
     // Disable spilling: record contents must not be written anywhere else in cleartext.
-    let nowhere = DiskManagerBuilder::default().with_mode(DiskManagerMode::Disabled);
+    let no_disk = DiskManagerBuilder::default().with_mode(DiskManagerMode::Disabled);
     let runtime = RuntimeEnvBuilder::new()
         .with_memory_pool(Arc::new(GreedyMemoryPool::new(MEMORY_BYTES_MAX)))
-        .with_disk_manager_builder(nowhere)
+        .with_disk_manager_builder(no_disk)
         .build_arc()?;
     register_object_stores(&runtime, lake)?;
 
     let snapshot = Arc::new(LakeSnapshot { files: Arc::clone(files), ..LakeSnapshot::default() });
-    let new = || -> Arc<dyn TableProvider> {
+    let new_records = || -> Arc<dyn TableProvider> {
         let selection = RowSubset::Range(range.clone());
-        Arc::new(LakeTableProvider::from_snapshot(
-            Arc::clone(&snapshot),
-            selection,
-            columns::schema(),
-        ))
+        let snapshot = Arc::clone(&snapshot);
+        Arc::new(LakeTableProvider::from_snapshot(snapshot, selection, columns::schema()))
     };
 
-    let mut left = open_records_sql(open.has_set_aside);
-    left.push_str(" ORDER BY lake_index");
-    let open = Arc::new(MemTable::try_new(columns::schema(), vec![open.records])?);
+    let mut still_open_sql = open_records_sql(open.has_set_aside);
+    still_open_sql.push_str(" ORDER BY lake_index");
+    let open_records = Arc::new(MemTable::try_new(columns::schema(), vec![open.records])?);
+
     // Their texts may be long.
     let overlaps = |file: &&DataFile| file.first < range.end && file.end_index() > range.start;
-    let at_once = files.iter().filter(overlaps).map(records_per_read_batch).min().unwrap_or(1);
-    let all = session_with_records_union(&runtime, at_once, vec![new(), open])?;
-    let new = session_with_records_union(&runtime, at_once, vec![new()])?;
+    let batch_rows = files.iter().filter(overlaps).map(records_per_read_batch).min().unwrap_or(1);
+    let new_and_open =
+        session_with_records_union(&runtime, batch_rows, vec![new_records(), open_records])?;
+    let new_only = session_with_records_union(&runtime, batch_rows, vec![new_records()])?;
 
-    let ended = |of| ENDED_ROWS_SQL.replace("{all}", of);
+    let queries = [
+        (DerivedTable::Access, &new_only, format!("{ACCESS}{ACCESS_ORDER}")),
+        (DerivedTable::Events, &new_only, format!("{EVENTS} ORDER BY lake_index")),
+        (DerivedTable::Disclosures, &new_only, format!("{DISCLOSURES} ORDER BY lake_index")),
+        (DerivedTable::Sessions, &new_and_open, ENDED_ROWS_SQL.replace("{all}", SESSIONS)),
+        (DerivedTable::Statements, &new_and_open, ENDED_ROWS_SQL.replace("{all}", STATEMENTS)),
+    ];
     let mut parts = BTreeMap::new();
-    for (table, records, sql) in [
-        (DerivedTable::Access, &new, format!("{ACCESS}{ACCESS_ORDER}")),
-        (DerivedTable::Events, &new, format!("{EVENTS} ORDER BY lake_index")),
-        (DerivedTable::Disclosures, &new, format!("{DISCLOSURES} ORDER BY lake_index")),
-        (DerivedTable::Sessions, &all, ended(SESSIONS)),
-        (DerivedTable::Statements, &all, ended(STATEMENTS)),
-    ] {
-        parts.insert(table, collect_into_batch(records.sql(&sql).await?).await?);
+    for (table, session, sql) in queries {
+        let query = session.sql(&sql).await?;
+        let rows = collect_into_batch(query).await?;
+        parts.insert(table, rows);
     }
 
-    let open = collect_into_batch(all.sql(&left).await?).await?;
-    let is_set_aside = total_record_bytes(&open) > OPEN_RECORD_BYTES_MAX;
-    let newest = collect_into_batch(new.sql(LATEST_RECEIVE_TIME_SQL).await?).await?;
-    let newest = as_timestamp_microsecond_array(newest.column(0))?;
-    let newest = newest.iter().flatten().next().unwrap_or_default();
+    let still_open_query = new_and_open.sql(&still_open_sql).await?;
+    let still_open = collect_into_batch(still_open_query).await?;
+    let is_set_aside = total_record_bytes(&still_open) > OPEN_RECORD_BYTES_MAX;
 
-    Ok(DerivedRows { parts, open, is_set_aside, newest })
+    let newest_query = new_only.sql(LATEST_RECEIVE_TIME_SQL).await?;
+    let newest_batch = collect_into_batch(newest_query).await?;
+    let times = as_timestamp_microsecond_array(newest_batch.column(0))?;
+    let newest = times.iter().flatten().next().unwrap_or_default();
+
+    Ok(DerivedRows { parts, open: still_open, is_set_aside, newest })
 }
 
 /// Returns a session in which `records` is the union of `tables`, with a batch size of `at_once`.

@@ -137,43 +137,45 @@ impl MemoryPool for MemoryShare {
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
         // Hold the lock, so that two concurrent requests cannot both get the remaining memory.
-        let mut all = self.pool.used_bytes.lock();
-        let theirs = self.person.used_bytes.load(Ordering::Relaxed) + additional;
-        let here = *all + additional;
-        let elsewhere = self
-            .pool
-            .ledger_slot
-            .as_ref()
-            .map(|account| account.usage_of_other_slots(SharedResource::Memory));
-        let wanted = here + elsewhere.unwrap_or_default() as usize;
-        let free = self.pool.bytes_max.checked_sub(wanted);
+        let mut pool_used = self.pool.used_bytes.lock();
+        let person_bytes = self.person.used_bytes.load(Ordering::Relaxed) + additional;
+        let process_bytes = *pool_used + additional;
+        let other_process_bytes = match &self.pool.ledger_slot {
+            Some(slot) => slot.usage_of_other_slots(SharedResource::Memory) as usize,
+            None => 0,
+        };
+        let total_bytes = process_bytes + other_process_bytes;
+        let other_people_bytes = total_bytes.saturating_sub(person_bytes);
 
         // Spillable consumers evenly split half of what other people leave, so that none fails
         // because of another.
-        let others = wanted.saturating_sub(theirs);
-        let each = self.pool.bytes_max.saturating_sub(others)
-            / 2
-            / self.person.spilling.load(Ordering::Relaxed).max(1);
+        let spilling_count = self.person.spilling.load(Ordering::Relaxed).max(1);
+        let fair_share =
+            self.pool.bytes_max.saturating_sub(other_people_bytes) / 2 / spilling_count;
         // A consumer that holds nothing yet has nothing to spill.
         let is_unfair = takes_all_available_memory(reservation.consumer())
             && reservation.size() > 0
-            && reservation.size() + additional > each;
+            && reservation.size() + additional > fair_share;
 
-        if is_unfair
-            || free.is_none_or(|free| theirs > free.saturating_mul(SHARE_TO_FREE_MEMORY_RATIO))
-        {
+        let is_over_limit = match self.pool.bytes_max.checked_sub(total_bytes) {
+            Some(free_bytes) => {
+                person_bytes > free_bytes.saturating_mul(SHARE_TO_FREE_MEMORY_RATIO)
+            }
+            None => true,
+        };
+        if is_unfair || is_over_limit {
             let text = format!(
                 "your statements need {} MiB for {}; the shared limit is {} MiB, other users hold {} MiB, and one user gets at most three quarters of the rest; query a shorter period or fewer columns, or run fewer statements at once",
-                theirs.div_ceil(MIB),
+                person_bytes.div_ceil(MIB),
                 reservation.consumer().name(),
                 self.pool.bytes_max / MIB,
-                others / MIB,
+                other_people_bytes / MIB,
             );
             return Err(DataFusionError::ResourcesExhausted(text));
         }
 
-        self.pool.set_used_bytes_and_update_ledger(&mut all, here);
-        self.person.used_bytes.store(theirs, Ordering::Relaxed);
+        self.pool.set_used_bytes_and_update_ledger(&mut pool_used, process_bytes);
+        self.person.used_bytes.store(person_bytes, Ordering::Relaxed);
         Ok(())
     }
 

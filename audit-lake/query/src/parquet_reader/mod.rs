@@ -161,34 +161,34 @@ impl ReadExec {
     /// Returns the current dynamic filters, rewritten over the table's columns. They keep all
     /// NULLs, because only the join knows how to treat those.
     fn current_dynamic_filters(&self) -> Result<Vec<Arc<dyn PhysicalExpr>>> {
-        let in_table = |expr: Arc<dyn PhysicalExpr>| {
+        let to_table_column = |expr: Arc<dyn PhysicalExpr>| {
             let Some(column) = expr.downcast_ref::<Column>() else {
                 return Ok(Transformed::no(expr));
             };
-            let at = self.definition.columns.get(column.index());
-            let at = *at.ok_or_else(|| internal_datafusion_err!("{column} is not read"))?;
-            Ok(Transformed::yes(
-                Arc::new(Column::new(self.definition.table.field(at).name(), at)) as _
-            ))
+            let Some(&index) = self.definition.columns.get(column.index()) else {
+                return Err(internal_datafusion_err!("{column} is not read"));
+            };
+            let name = self.definition.table.field(index).name();
+            let table_column: Arc<dyn PhysicalExpr> = Arc::new(Column::new(name, index));
+            Ok(Transformed::yes(table_column))
         };
 
-        let or_null = |hint, column| -> Arc<dyn PhysicalExpr> {
-            Arc::new(BinaryExpr::new(
-                hint,
-                Operator::Or,
-                Arc::new(IsNullExpr::new(Arc::new(column))),
-            ))
-        };
-
-        let mut hints = Vec::new();
+        let mut filters = Vec::new();
         for hint in &self.hints {
-            let hint = snapshot_physical_expr(Arc::clone(hint))?.transform_up(in_table)?.data;
-            let columns = collect_columns(&hint);
-            if !columns.is_empty() {
-                hints.push(columns.into_iter().fold(hint, or_null));
+            let current = snapshot_physical_expr(Arc::clone(hint))?;
+            let mut filter = current.transform_up(to_table_column)?.data;
+            let columns = collect_columns(&filter);
+            if columns.is_empty() {
+                continue;
             }
+
+            for column in columns {
+                let is_null = Arc::new(IsNullExpr::new(Arc::new(column)));
+                filter = Arc::new(BinaryExpr::new(filter, Operator::Or, is_null));
+            }
+            filters.push(filter);
         }
-        Ok(hints)
+        Ok(filters)
     }
 }
 

@@ -120,37 +120,39 @@ impl PartitionReader {
         object: &ObjectMeta,
         group: &ScanRowGroup,
     ) -> Result<()> {
-        let read = Arc::clone(&self.scan.definition);
-        let by_filter = read.pruning.get_or_init(|| self.pruning_predicate(read.filter.as_ref()?));
-        if can_prune_row_group(by_filter.as_ref(), group) {
+        let definition = Arc::clone(&self.scan.definition);
+        let filter_pruning =
+            definition.pruning.get_or_init(|| self.pruning_predicate(definition.filter.as_ref()?));
+        if can_prune_row_group(filter_pruning.as_ref(), group) {
             return Ok(());
         }
 
         let hints = self.scan.current_dynamic_filters()?;
-        if hints
-            .iter()
-            .any(|hint| can_prune_row_group(self.pruning_predicate(hint).as_ref(), group))
-        {
-            return Ok(());
+        for hint in &hints {
+            let hint_pruning = self.pruning_predicate(hint);
+            if can_prune_row_group(hint_pruning.as_ref(), group) {
+                return Ok(());
+            }
         }
 
-        let GetResultPayload::File(file, _) = self.store.get(&object.location).await?.payload
-        else {
+        let fetched = self.store.get(&object.location).await?;
+        let GetResultPayload::File(file, _) = fetched.payload else {
             return exec_err!("{} is not a local file", object.location);
         };
-        let hints = hints.iter().map(|hint| ScanPredicate::new(hint, &read.table));
-        let opened = OpenRowGroup { group, file: &file };
-        let wanted = self.apply_predicates(opened, &hints.collect::<Result<Vec<_>>>()?).await?;
-        if wanted.count() > 0 {
-            self.rows = Box::new(group.decode_columns(
-                &file,
-                &read.columns,
-                &[],
-                &wanted,
-                self.time_slice.rows,
-            )?);
-        }
 
+        let mut hint_predicates = Vec::new();
+        for hint in &hints {
+            hint_predicates.push(ScanPredicate::new(hint, &definition.table)?);
+        }
+        let opened = OpenRowGroup { group, file: &file };
+        let wanted = self.apply_predicates(opened, &hint_predicates).await?;
+
+        if wanted.count() > 0 {
+            let batch_rows = self.time_slice.rows;
+            let rows =
+                group.decode_columns(&file, &definition.columns, &[], &wanted, batch_rows)?;
+            self.rows = Box::new(rows);
+        }
         Ok(())
     }
 
@@ -162,23 +164,28 @@ impl PartitionReader {
         hints: &[ScanPredicate],
     ) -> Result<WantedRows> {
         let conditions = &self.scan.definition.conditions;
-        let mut all: Vec<(usize, &ScanPredicate)> =
+        let mut by_cost: Vec<(usize, &ScanPredicate)> =
             conditions.iter().chain(hints).enumerate().collect();
-        all.sort_by_cached_key(|(_, condition)| condition.cost_per_rejected_row(opened.group));
+        by_cost.sort_by_cached_key(|(_, predicate)| predicate.cost_per_rejected_row(opened.group));
 
         let mut wanted = WantedRows::all(opened.group.row_count());
-        let mut failed = Vec::new();
-        for (at, condition) in all {
-            match condition.filter_rows(opened, &wanted, &mut self.time_slice).await {
-                Ok(left) if left.count() == 0 => return Ok(left),
-                Ok(left) => wanted = left,
-                Err(_) => failed.push(at),
+        let mut failed_indexes = Vec::new();
+        for (index, predicate) in by_cost {
+            let outcome = predicate.filter_rows(opened, &wanted, &mut self.time_slice).await;
+            match outcome {
+                Ok(remaining) if remaining.count() == 0 => return Ok(remaining),
+                Ok(remaining) => wanted = remaining,
+                Err(_) => failed_indexes.push(index),
             }
         }
 
-        for (_, condition) in conditions.iter().enumerate().filter(|(at, _)| failed.contains(at)) {
-            wanted =
-                condition.filter_wanted_rows_only(opened, &wanted, &mut self.time_slice).await?;
+        // Only conditions are retried; a hint that failed is left out.
+        for (index, condition) in conditions.iter().enumerate() {
+            if failed_indexes.contains(&index) {
+                wanted = condition
+                    .filter_wanted_rows_only(opened, &wanted, &mut self.time_slice)
+                    .await?;
+            }
         }
         Ok(wanted)
     }

@@ -221,37 +221,47 @@ impl ScanPredicate {
             return Ok(wanted.clone());
         }
 
-        let as_keys = self.terms.iter().filter_map(PredicateTerm::sole_referenced_column);
-        let as_keys: Vec<usize> =
-            as_keys.filter(|column| group.is_dictionary_encoded_string(*column)).collect();
+        let sole_columns = self.terms.iter().filter_map(PredicateTerm::sole_referenced_column);
+        let dictionary_columns: Vec<usize> =
+            sole_columns.filter(|column| group.is_dictionary_encoded_string(*column)).collect();
+        let batches = group.decode_columns(
+            file,
+            &self.combined.columns,
+            &dictionary_columns,
+            wanted,
+            turn.rows,
+        )?;
 
-        let mut known: Vec<Option<DictionaryResults>> = self.terms.iter().map(|_| None).collect();
+        let mut caches: Vec<Option<DictionaryResults>> = self.terms.iter().map(|_| None).collect();
         let mut kept = BooleanBufferBuilder::new(wanted.decoded_row_mask().len());
-        for rows in
-            group.decode_columns(file, &self.combined.columns, &as_keys, wanted, turn.rows)?
-        {
-            let rows = rows?;
-            let mut is_open = false;
-            let mut holds = BooleanBuffer::new_unset(rows.selection.len());
-            for (term, known) in self.terms.iter().zip(&mut known) {
-                holds = &holds | &term.evaluate_per_dictionary_value(&rows, known, turn.rows)?;
-                let of_all = match (known.as_ref(), term.columns.first()) {
-                    (Some(known), Some(column)) if kept.is_empty() => {
-                        known.result_if_same_for_all_rows(group.may_have_nulls(*column))
+        for batch in batches {
+            let batch = batch?;
+            let is_first_batch = kept.is_empty();
+            let mut may_match = false;
+            let mut matches = BooleanBuffer::new_unset(batch.selection.len());
+            for (term, cache) in self.terms.iter().zip(&mut caches) {
+                let term_matches = term.evaluate_per_dictionary_value(&batch, cache, turn.rows)?;
+                matches = &matches | &term_matches;
+
+                // The dictionary alone may decide the term for the whole row group.
+                let group_result = match (cache.as_ref(), term.columns.first()) {
+                    (Some(results), Some(column)) if is_first_batch => {
+                        results.result_if_same_for_all_rows(group.may_have_nulls(*column))
                     }
                     _ => None,
                 };
-                match of_all {
+                match group_result {
                     Some(true) => return Ok(wanted.clone()),
-                    of_all => is_open |= of_all.is_none(),
+                    Some(false) => {}
+                    None => may_match = true,
                 }
                 turn.yield_if_due().await;
             }
 
-            if !is_open {
+            if !may_match {
                 return Ok(WantedRows::none());
             }
-            kept.append_buffer(&holds);
+            kept.append_buffer(&matches);
         }
 
         Ok(wanted.intersect(&kept.finish()))

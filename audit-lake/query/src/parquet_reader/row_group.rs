@@ -92,44 +92,50 @@ impl ScanRowGroup {
         wanted: &WantedRows,
         at_once: usize,
     ) -> Result<impl Iterator<Item = Result<DecodedBatch>> + use<>> {
-        let field = |(at, field): (usize, &Arc<Field>)| match as_keys.contains(&at) {
-            true => {
-                Field::new_dictionary(field.name(), DataType::Int32, DataType::Utf8, true).into()
+        let mut fields: Vec<Arc<Field>> = Vec::new();
+        for (index, field) in self.table.fields().iter().enumerate() {
+            if as_keys.contains(&index) {
+                let encoded =
+                    Field::new_dictionary(field.name(), DataType::Int32, DataType::Utf8, true);
+                fields.push(Arc::new(encoded));
+            } else {
+                fields.push(Arc::clone(field));
             }
-            false => Arc::clone(field),
-        };
-        let fields = self.table.fields().iter().enumerate().map(field);
-        let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-        let options = ArrowReaderOptions::new().with_schema(schema);
+        }
+        let options = ArrowReaderOptions::new().with_schema(Arc::new(Schema::new(fields)));
         let footer = ArrowReaderMetadata::try_new(Arc::clone(&self.footer), options)?;
 
-        let roots = columns.iter().copied();
-        let mut reader = ParquetRecordBatchReaderBuilder::new_with_metadata(
-            PositionedReader::from_file(file)?,
-            footer,
-        )
-        .with_row_groups(vec![self.number])
-        .with_projection(ProjectionMask::roots(self.footer.file_metadata().schema_descr(), roots))
-        .with_row_selection(wanted.to_row_selection())
-        // The mask policy decodes skipped rows beyond the batch size, however long they
-        // are.
-        .with_row_selection_policy(RowSelectionPolicy::Selectors)
-        .with_batch_size(at_once)
-        .build()?;
+        let input = PositionedReader::from_file(file)?;
+        let file_schema = self.footer.file_metadata().schema_descr();
+        let mut reader = ParquetRecordBatchReaderBuilder::new_with_metadata(input, footer)
+            .with_row_groups(vec![self.number])
+            .with_projection(ProjectionMask::roots(file_schema, columns.iter().copied()))
+            .with_row_selection(wanted.to_row_selection())
+            // The mask policy decodes skipped rows beyond the batch size, however long they
+            // are.
+            .with_row_selection_policy(RowSelectionPolicy::Selectors)
+            .with_batch_size(at_once)
+            .build()?;
 
-        let flags = wanted.decoded_row_mask().clone();
-        let mut at = 0;
+        let mask = wanted.decoded_row_mask().clone();
+        let mut offset = 0;
         Ok(std::iter::from_fn(move || {
-            let left = flags.len().checked_sub(at).filter(|left| *left > 0)?;
-            let next = reader.next().transpose().map_err(Into::into).and_then(|batch| {
-                let batch = batch.filter(|batch| (1..=left).contains(&batch.num_rows()));
-                batch.ok_or_else(|| {
-                    exec_datafusion_err!("a file's row count differs from its metadata")
-                })
-            });
-            let rows = next.as_ref().map_or(left, RecordBatch::num_rows);
-            at += rows;
-            Some(next.map(|batch| DecodedBatch { batch, selection: flags.slice(at - rows, rows) }))
+            let rows_left = mask.len().saturating_sub(offset);
+            if rows_left == 0 {
+                return None;
+            }
+
+            let batch: Result<RecordBatch> = match reader.next() {
+                Some(Ok(batch)) if (1..=rows_left).contains(&batch.num_rows()) => Ok(batch),
+                Some(Err(error)) => Err(error.into()),
+                _ => Err(exec_datafusion_err!("a file's row count differs from its metadata")),
+            };
+
+            // An error uses up the remaining rows, and so ends the iterator.
+            let row_count = batch.as_ref().map_or(rows_left, RecordBatch::num_rows);
+            let selection = mask.slice(offset, row_count);
+            offset += row_count;
+            Some(batch.map(|batch| DecodedBatch { batch, selection }))
         }))
     }
 

@@ -38,28 +38,29 @@ pub async fn measure_join_input_sizes(
     state: &SessionState,
 ) -> Result<JoinMeasurement> {
     let mut plan = state.optimize(plan)?;
-    let mut scales = JoinMeasurer { state: state.clone(), row_bytes: 1 };
-    scales.state.config_mut().options_mut().optimizer.join_reordering = false;
+    let mut measurer = JoinMeasurer { state: state.clone(), row_bytes: 1 };
+    measurer.state.config_mut().options_mut().optimizer.join_reordering = false;
 
-    for place in 0.. {
+    for join_index in 0.. {
+        // Replace the join with itself, only to get a copy of it.
         let mut found = None;
-        plan = replace_nth_join(plan, place, |join| {
-            Ok(LogicalPlan::Join(found.insert(join).clone()))
+        plan = replace_nth_join(plan, join_index, |join| {
+            found = Some(join.clone());
+            Ok(LogicalPlan::Join(join))
         })?;
         let Some(join) = found else { break };
-        match scales.smaller_side_if_fits_memory(&join).await {
-            Ok(None) => return Ok(JoinMeasurement { plan: None, row_bytes: scales.row_bytes }),
-            Ok(Some(BuildSide::Right)) if !join.null_aware => {
-                plan = replace_nth_join(plan, place, swap_sides)?
-            }
-            Ok(Some(_)) | Err(_) => {}
+
+        let Ok(smaller_side) = measurer.smaller_side_if_fits_memory(&join).await else { continue };
+        let Some(smaller_side) = smaller_side else {
+            return Ok(JoinMeasurement { plan: None, row_bytes: measurer.row_bytes });
+        };
+        if matches!(smaller_side, BuildSide::Right) && !join.null_aware {
+            plan = replace_nth_join(plan, join_index, swap_sides)?;
         }
     }
 
-    Ok(JoinMeasurement {
-        plan: Some(scales.plan_locally(&plan).await?),
-        row_bytes: scales.row_bytes,
-    })
+    let physical_plan = measurer.plan_locally(&plan).await?;
+    Ok(JoinMeasurement { plan: Some(physical_plan), row_bytes: measurer.row_bytes })
 }
 
 /// Replaces the join at position `place` in a post-order traversal.

@@ -45,27 +45,32 @@ fn pin_table_scan(
     mut scan: TableScan,
     now: &mut Option<Arc<LakeSnapshot>>,
 ) -> Result<Transformed<LogicalPlan>> {
-    let provider = source_as_provider(&scan.source).ok();
-    if let Some(barrier) = provider.as_ref().and_then(|it| it.downcast_ref::<SecurityBarrier>()) {
-        let behind = pin_scans_to_snapshot(barrier.inner_plan().clone(), now)?;
-        if behind.transformed {
-            scan.source = provider_as_source(Arc::new(SecurityBarrier::new(behind.data)));
+    let Ok(provider) = source_as_provider(&scan.source) else {
+        return Ok(Transformed::no(LogicalPlan::TableScan(scan)));
+    };
+
+    if let Some(barrier) = provider.downcast_ref::<SecurityBarrier>() {
+        let inner = pin_scans_to_snapshot(barrier.inner_plan().clone(), now)?;
+        if inner.transformed {
+            scan.source = provider_as_source(Arc::new(SecurityBarrier::new(inner.data)));
         }
-        return Ok(Transformed::new_transformed(LogicalPlan::TableScan(scan), behind.transformed));
+        return Ok(Transformed::new_transformed(LogicalPlan::TableScan(scan), inner.transformed));
     }
 
-    let files = provider.as_ref().and_then(|provider| provider.downcast_ref::<LakeTableProvider>());
+    let Some(table) = provider.downcast_ref::<LakeTableProvider>() else {
+        return Ok(Transformed::no(LogicalPlan::TableScan(scan)));
+    };
     // A scan that already has a snapshot was pinned earlier, together with the rest of the
     // statement.
-    let Some((files, lake)) = files.and_then(|files| Some((files, files.lake_unless_pinned()?)))
-    else {
+    let Some(lake) = table.lake_unless_pinned() else {
         return Ok(Transformed::no(LogicalPlan::TableScan(scan)));
     };
 
     let snapshot = match now {
-        Some(now) => Arc::clone(now),
-        None => Arc::clone(now.insert(Arc::new(lake.snapshot().map_err(from_store_error)?))),
+        Some(snapshot) => Arc::clone(snapshot),
+        None => Arc::new(lake.snapshot().map_err(from_store_error)?),
     };
-    scan.source = provider_as_source(Arc::new(files.pinned_to(snapshot)));
+    *now = Some(Arc::clone(&snapshot));
+    scan.source = provider_as_source(Arc::new(table.pinned_to(snapshot)));
     Ok(Transformed::yes(LogicalPlan::TableScan(scan)))
 }

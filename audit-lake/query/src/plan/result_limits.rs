@@ -288,32 +288,27 @@ impl ScalarUDFImpl for SizeLimitedUdf {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let rows = match (self.call.name(), args.args.first()) {
-            (functions::GROWING_UDF_NAME, Some(ColumnarValue::Scalar(descriptor)))
-                if functions::is_generate_series_call(descriptor) =>
-            {
-                args.number_rows
-            }
+        let is_growing = self.call.name() == functions::GROWING_UDF_NAME;
+        let rows = if is_growing
+            && let Some(ColumnarValue::Scalar(descriptor)) = args.args.first()
+            && functions::is_generate_series_call(descriptor)
+        {
+            args.number_rows
+        } else {
             // Files without long values are read in larger batches than the others.
-            _ => args.config_options.execution.batch_size.get().max(args.number_rows),
+            args.config_options.execution.batch_size.get().max(args.number_rows)
         };
 
-        let result = match self.call.name() {
+        let result = if is_growing {
             // These enforce the limit while they build the result.
-            functions::GROWING_UDF_NAME => {
-                functions::evaluate_call_on_batch(&args, self.bytes_max)?
-            }
+            functions::evaluate_call_on_batch(&args, self.bytes_max)?
+        } else {
             // The DataFusion functions that auditors can call return about as many bytes as they
             // receive.
-            _ => {
-                self.check_size(
-                    args.args
-                        .iter()
-                        .map(|arg| columnar_value_size_bytes(arg, rows))
-                        .fold(0, usize::saturating_add),
-                )?;
-                self.call.invoke_with_args(args)?
-            }
+            let argument_sizes = args.args.iter().map(|arg| columnar_value_size_bytes(arg, rows));
+            let input_bytes = argument_sizes.fold(0, usize::saturating_add);
+            self.check_size(input_bytes)?;
+            self.call.invoke_with_args(args)?
         };
 
         self.check_size(columnar_value_size_bytes(&result, rows))?;

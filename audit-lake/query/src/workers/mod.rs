@@ -113,26 +113,31 @@ impl WorkerRoster {
     ) -> impl Future<Output = ()> + Send + use<F> {
         let mut identity = followed.identity.clone();
         let mut config = followed.config.clone();
-        let of = |team: &watch::Receiver<WorkerPoolConfig>,
-                  identity: &watch::Receiver<Arc<NodeIdentity>>,
-                  keys| {
+        let build_roster = |team: &watch::Receiver<WorkerPoolConfig>,
+                            identity: &watch::Receiver<Arc<NodeIdentity>>,
+                            keys| {
             let NodeIdentity { certificate_pem, key_pem, ca_pem, .. } =
                 (**identity.borrow()).clone();
             Self { team: team.borrow().clone(), certificate_pem, key_pem, ca_pem, keys }
         };
 
-        let mut current = of(&team, &identity, enrolled_key_digests(&config.borrow()));
+        let mut current = build_roster(&team, &identity, enrolled_key_digests(&config.borrow()));
         tell(current.clone());
 
         async move {
-            while tokio::select! {
-                changed = identity.changed() => changed.is_ok(),
-                changed = config.changed() => changed.is_ok(),
-                Ok(()) = team.changed() => true,
-            } {
-                let now = of(&team, &identity, enrolled_key_digests(&config.borrow()));
-                if now != current {
-                    current = now;
+            loop {
+                let is_following = tokio::select! {
+                    changed = identity.changed() => changed.is_ok(),
+                    changed = config.changed() => changed.is_ok(),
+                    Ok(()) = team.changed() => true,
+                };
+                if !is_following {
+                    break;
+                }
+
+                let latest = build_roster(&team, &identity, enrolled_key_digests(&config.borrow()));
+                if latest != current {
+                    current = latest;
                     tell(current.clone());
                 }
             }

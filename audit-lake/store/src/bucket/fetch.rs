@@ -31,51 +31,38 @@ pub fn fetch(
     directory: &Path,
     progress: ProgressCallback<'_>,
 ) -> Result<Vec<Finding>, StoreError> {
-    let key = bucket.read_public_key()?;
-    let public = keys::public_key_path(Path::new(CHECKPOINT_KEY_FILE));
-    layout::store_download(directory, &public.to_string_lossy(), key.as_bytes())?;
+    let key_text = bucket.read_public_key()?;
+    let key_path = keys::public_key_path(Path::new(CHECKPOINT_KEY_FILE));
+    layout::store_download(directory, &key_path.to_string_lossy(), key_text.as_bytes())?;
 
     let lake = directory.join(TABLES_DIRECTORY);
-    let key: Option<PublicKey> = key.parse().ok();
+    let key: Option<PublicKey> = key_text.parse().ok();
     // The derived tables come first, so that the records cover them.
-    let tables = key.map(|key| publication::fetch_tables(bucket, &lake, key)).transpose()?;
-    let mut unsigned = BTreeSet::from_iter(tables.into_iter().flatten());
+    let mut unsigned = BTreeSet::new();
+    if let Some(key) = key {
+        let unsigned_tables = publication::fetch_tables(bucket, &lake, key)?;
+        unsigned.extend(unsigned_tables);
+    }
 
-    let mut copy = |name: &str| {
+    let mut copy_if_present = |name: &str| -> Result<bool, StoreError> {
         let Some(object) = bucket.get(name)? else { return Ok(false) };
         // Data files are verified by their commits.
-        if layout::parse_data_file_range(name).is_none()
-            && !key.is_some_and(|key| object.is_signed_by(name, key))
-        {
+        let is_data_file = layout::parse_data_file_range(name).is_some();
+        if !is_data_file && !key.is_some_and(|key| object.is_signed_by(name, key)) {
             unsigned.insert(name.to_owned());
         }
-        layout::store_download(&lake, name, &object.bytes).map(|()| true)
+        layout::store_download(&lake, name, &object.bytes)?;
+        Ok(true)
     };
 
-    for read in 1..=DOWNLOAD_ATTEMPTS_MAX {
-        if read > 1 {
-            for path in
-                [CHECKPOINTS, LOG_HEADS_DIRECTORY, SNAPSHOTS, RECORDS_FILE].map(|it| lake.join(it))
-            {
+    for attempt in 1..=DOWNLOAD_ATTEMPTS_MAX {
+        if attempt > 1 {
+            for subdirectory in [CHECKPOINTS, LOG_HEADS_DIRECTORY, SNAPSHOTS, RECORDS_FILE] {
+                let path = lake.join(subdirectory);
                 std::fs::remove_dir_all(&path).map_err(file_error(&path))?;
             }
         }
-
-        // List in the verifier's order: a running lake never refers to anything uncommitted.
-        let mut names = Vec::new();
-        for below in [CHECKPOINTS, LOG_HEADS_DIRECTORY, SNAPSHOTS, DELTA_LOG_DIRECTORY] {
-            let path = lake.join(below);
-            std::fs::create_dir_all(&path).map_err(file_error(&path))?;
-            let listed = bucket.list(below)?;
-            if below == LOG_HEADS_DIRECTORY {
-                listed.iter().try_for_each(|name| copy(name).map(drop))?;
-            } else {
-                names.extend(listed);
-            }
-        }
-
-        let copied = names.iter().map(|name| copy(name)).collect::<Result<Vec<_>, _>>()?;
-        if !copied.contains(&false) {
+        if copy_metadata(bucket, &lake, &mut copy_if_present)? {
             break;
         }
     }
@@ -83,9 +70,9 @@ pub fn fetch(
     let log = log::replay(&lake.join(RECORDS_FILE), |_| ());
     let log = log.map_err(|log::FileError { path, source }| StoreError::File { path, source })?;
     // Fetch the checkpoints that were written in the meantime and that commits refer to.
-    for name in (1..=log.checkpoint).rev().map(checkpoints::file_name) {
-        let name = format!("{CHECKPOINTS}/{name}");
-        if lake.join(&name).exists() || !copy(&name)? {
+    for number in (1..=log.checkpoint).rev() {
+        let name = format!("{CHECKPOINTS}/{}", checkpoints::file_name(number));
+        if lake.join(&name).exists() || !copy_if_present(&name)? {
             break;
         }
     }
@@ -95,8 +82,36 @@ pub fn fetch(
     names.retain(|name| !layout::direct_child_name(RECORDS_FILE, name).is_some_and(is_merged));
     for (done, name) in names.iter().enumerate() {
         progress(done as u64, names.len() as u64);
-        copy(name)?;
+        copy_if_present(name)?;
     }
 
     Ok(unsigned.into_iter().map(|name| Finding::Unsigned { name }).collect())
+}
+
+/// Copies everything but the data files. Returns false if a listed object has disappeared.
+fn copy_metadata(
+    bucket: &Bucket,
+    lake: &Path,
+    copy_if_present: &mut impl FnMut(&str) -> Result<bool, StoreError>,
+) -> Result<bool, StoreError> {
+    // List in the verifier's order: a running lake never refers to anything uncommitted.
+    let mut names: Vec<String> = Vec::new();
+    for subdirectory in [CHECKPOINTS, LOG_HEADS_DIRECTORY, SNAPSHOTS, DELTA_LOG_DIRECTORY] {
+        let path = lake.join(subdirectory);
+        std::fs::create_dir_all(&path).map_err(file_error(&path))?;
+        let listed = bucket.list(subdirectory)?;
+        if subdirectory == LOG_HEADS_DIRECTORY {
+            for name in &listed {
+                copy_if_present(name.as_str())?;
+            }
+        } else {
+            names.extend(listed);
+        }
+    }
+
+    let mut is_complete = true;
+    for name in &names {
+        is_complete &= copy_if_present(name.as_str())?;
+    }
+    Ok(is_complete)
 }

@@ -21,29 +21,26 @@ pub fn copy_from_bucket(
 ) -> Result<u64, StoreError> {
     let mirror = BucketMirror::attach(Arc::clone(bucket), lake.to_owned(), Arc::clone(key), None)?;
     let names = mirror.remote_names();
-    if !names.iter().any(|name| layout::parse_commit_version(name).is_some()) {
+    let has_commits = names.iter().any(|name| layout::parse_commit_version(name).is_some());
+    if !has_commits {
         return Ok(0);
     }
 
     let table = lake.join(RECORDS_FILE);
     let log = log::open(&table)
         .map_err(|log::FileError { path, source }| StoreError::File { path, source })?;
-    if let Some(finding) =
-        log.findings.iter().find(|it| !matches!(it, crate::verify::Finding::LogForeign { .. }))
-    {
-        return Err(StoreError::State(finding.to_string()));
+    for finding in &log.findings {
+        if !matches!(finding, crate::verify::Finding::LogForeign { .. }) {
+            return Err(StoreError::State(finding.to_string()));
+        }
     }
 
     mirror.download_data_files(&log)?;
-    mirror.download(
-        names
-            .iter()
-            .filter(|name| layout::is_mutable(name))
-            .map(|name| (name.as_str(), None))
-            .collect(),
-    )?;
+    let mutable_names = names.iter().filter(|name| layout::is_mutable(name));
+    let without_hashes = mutable_names.map(|name| (name.as_str(), None)).collect();
+    mirror.download(without_hashes)?;
 
-    let files: Vec<_> = log.files.values().map(|it| it.file.clone()).collect();
+    let files: Vec<_> = log.files.values().map(|listed| listed.file.clone()).collect();
     remove_redundant_data_files(&table, &files)?;
 
     let records = log.position.frontier.size();

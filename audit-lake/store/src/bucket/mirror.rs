@@ -146,27 +146,28 @@ impl BucketMirror {
         there: &BTreeSet<String>,
     ) -> Result<(), StoreError> {
         let is_commit = |name: &&String| layout::parse_commit_version(name).is_some();
-        if !here.iter().any(|name| is_commit(&name)) || !there.iter().any(|name| is_commit(&name)) {
-            return Ok(());
-        }
+        let Some(last_local) = here.iter().rfind(is_commit) else { return Ok(()) };
+        let Some(first_remote) = there.iter().find(is_commit) else { return Ok(()) };
 
-        let reason = match here.intersection(there).filter(is_commit).last() {
-            Some(name)
-                if self.bucket.get(name)?.map(|it| it.bytes) == self.read_lake_file(name)? =>
-            {
+        let last_common = here.intersection(there).filter(is_commit).last();
+        let reason = if let Some(name) = last_common {
+            let remote_bytes = self.bucket.get(name)?.map(|object| object.bytes);
+            let local_bytes = self.read_lake_file(name)?;
+            if remote_bytes == local_bytes {
                 return Ok(());
             }
-            Some(name) => format!("its {name} differs from the one in {}", self.lake.display()),
-            None if here.iter().rfind(is_commit) < there.iter().find(is_commit)
-                && self.has_latest_local_checkpoint(there)? =>
-            {
+            format!("its {name} differs from the one in {}", self.lake.display())
+        } else {
+            let is_directory_behind = last_local < first_remote;
+            if is_directory_behind && self.has_latest_local_checkpoint(there)? {
                 return Ok(());
             }
-            None => format!("it has no commit in common with {}", self.lake.display()),
+            format!("it has no commit in common with {}", self.lake.display())
         };
+
         Err(self.bucket.setup_error(format!(
-            "{reason}; to use the bucket's data, move that directory away; to use the directory's data, configure an empty bucket"
-        )))
+        "{reason}; to use the bucket's data, move that directory away; to use the directory's data, configure an empty bucket"
+    )))
     }
 
     /// Copies missing data files in both directions, and uploads all other files that the bucket
@@ -300,40 +301,42 @@ impl BucketMirror {
         &self,
         changing: &mut BTreeMap<String, Bytes>,
     ) -> Result<BTreeSet<String>, StoreError> {
-        let here = layout::list_local_metadata(&self.lake)?;
-        let (changes, mut both): (BTreeSet<_>, _) =
-            here.into_iter().partition(|name| layout::is_mutable(name));
+        let first_listing = layout::list_local_metadata(&self.lake)?;
+        let (mutable_names, mut immutable_names): (BTreeSet<_>, _) =
+            first_listing.into_iter().partition(|name| layout::is_mutable(name));
+
         // Mutable files refer to the others, so read them before listing the others, and upload
         // them last.
-        let read = changes.into_iter().map(|name| Ok((self.read_lake_file(&name)?, name)));
-        let changes = read.collect::<Result<Vec<_>, StoreError>>()?;
-
-        both.extend(
-            layout::list_local_metadata(&self.lake)?
-                .into_iter()
-                .filter(|name| !layout::is_mutable(name)),
-        );
-        let lacks: Vec<String> = both.difference(&self.remote_objects.lock()).cloned().collect();
-        for name in lacks {
-            match self.read_lake_file(&name)? {
-                Some(bytes) => self.sign_and_upload_new_object(name, bytes)?,
-                None => drop(both.remove(&name)),
+        let mut mutable_files = Vec::new();
+        for name in mutable_names {
+            if let Some(bytes) = self.read_lake_file(&name)? {
+                mutable_files.push((name, bytes));
             }
         }
 
-        for (bytes, name) in changes {
-            let Some(bytes) = bytes.filter(|bytes| changing.get(&name) != Some(bytes)) else {
+        let second_listing = layout::list_local_metadata(&self.lake)?;
+        immutable_names.extend(second_listing.into_iter().filter(|name| !layout::is_mutable(name)));
+        let missing: Vec<String> =
+            immutable_names.difference(&self.remote_objects.lock()).cloned().collect();
+        for name in missing {
+            let Some(bytes) = self.read_lake_file(&name)? else {
+                immutable_names.remove(&name);
                 continue;
             };
-            self.bucket.put(
-                &name,
-                &SignedObject::sign(&name, bytes.clone(), &self.key),
-                PutMode::Overwrite,
-            )?;
+            self.sign_and_upload_new_object(name, bytes)?;
+        }
+
+        for (name, bytes) in mutable_files {
+            let is_unchanged = changing.get(&name) == Some(&bytes);
+            if is_unchanged {
+                continue;
+            }
+            let object = SignedObject::sign(&name, bytes.clone(), &self.key);
+            self.bucket.put(&name, &object, PutMode::Overwrite)?;
             changing.insert(name, bytes);
         }
 
-        Ok(both)
+        Ok(immutable_names)
     }
 
     /// Asks the bucket whether this lake is still the writer. Fails if it is not, or if the bucket does not answer.

@@ -202,23 +202,32 @@ pub(super) fn fetch_tables(
     lake: &Path,
     key: PublicKey,
 ) -> Result<Vec<String>, StoreError> {
-    let mut latest = bucket.read_latest_publication(key)?;
+    let mut pending = bucket.read_latest_publication(key)?;
     let mut verified = BTreeSet::new();
-    while let Some(current) = latest.take() {
-        if !current.download_files(bucket, lake)?.is_empty() {
+    while let Some(current) = pending.take() {
+        let unusable_files = current.download_files(bucket, lake)?;
+        if !unusable_files.is_empty() {
             // A running lake may have replaced the file. Otherwise the verifier reports it.
-            latest = bucket.read_latest_publication(key)?.filter(|it| it.version > current.version);
+            let latest = bucket.read_latest_publication(key)?;
+            pending = latest.filter(|latest| latest.version > current.version);
         }
         current.store_manifest(lake)?;
         verified = file_object_names(&current.manifest.derived);
     }
 
-    let directories = DerivedTable::all().flat_map(|it| [table_directory(it), log_directory(it)]);
+    let directories =
+        DerivedTable::all().flat_map(|table| [table_directory(table), log_directory(table)]);
     let mut unsigned = Vec::new();
     for directory in directories.chain([VERSIONS_DIRECTORY.to_owned()]) {
-        for name in bucket.list(&directory)?.into_iter().filter(|it| !verified.contains(it)) {
-            unsigned
-                .extend(bucket.get(&name)?.filter(|it| !it.is_signed_by(&name, key)).map(|_| name));
+        let names = bucket.list(&directory)?;
+        for name in names {
+            if verified.contains(&name) {
+                continue;
+            }
+            let Some(object) = bucket.get(&name)? else { continue };
+            if !object.is_signed_by(&name, key) {
+                unsigned.push(name);
+            }
         }
     }
 

@@ -161,15 +161,18 @@ impl TablePublisher {
     ) -> Result<(), StoreError> {
         if state.latest.is_none() && (may_shrink || manifest.derived_end_index() > 0) {
             let latest = self.bucket.read_latest_publication(self.key.public_key())?;
-            latest.iter().try_for_each(|it| self.write_delta_logs(it))?;
+            if let Some(latest) = &latest {
+                self.write_delta_logs(latest)?;
+            }
             state.latest = latest;
         }
 
-        let is_due = match state.latest.as_ref().map(|it| &it.manifest.derived) {
-            // While the lake rebuilds its tables, other engines keep the complete ones.
-            Some(published) => {
-                published != manifest
-                    && (may_shrink || manifest.derived_end_index() >= published.derived_end_index())
+        let is_due = match &state.latest {
+            Some(latest) => {
+                let published = &latest.manifest.derived;
+                // While the lake rebuilds its tables, other engines keep the complete ones.
+                let has_caught_up = manifest.derived_end_index() >= published.derived_end_index();
+                published != manifest && (may_shrink || has_caught_up)
             }
             None => !manifest.parts.is_empty(),
         };
@@ -182,7 +185,8 @@ impl TablePublisher {
 
         let next = self.next_publication(state.latest.take(), manifest, now)?;
         let name = publication::version_object_name(next.version);
-        if !self.bucket.put_signed_json(&name, &next, &self.key)? {
+        let is_created = self.bucket.put_signed_json(&name, &next, &self.key)?;
+        if !is_created {
             return Err(self.bucket.setup_error(format!(
                 "{name} exists already; if this repeats, run `writ audit verify`"
             )));
@@ -224,35 +228,30 @@ impl TablePublisher {
     /// Writes each table's commit and checkpoint for `current`, unless they exist.
     fn write_delta_logs(&self, current: &Publication) -> Result<(), StoreError> {
         self.mirror.confirm_term()?;
-        let previous = current
-            .version
-            .checked_sub(1)
-            .map(|it| self.bucket.read_publication(it, self.key.public_key()));
-        let previous = previous.transpose()?.flatten();
+        let previous = match current.version.checked_sub(1) {
+            Some(version) => self.bucket.read_publication(version, self.key.public_key())?,
+            None => None,
+        };
 
         for table in DerivedTable::OF_PARTS {
             let directory = publication::log_directory(table);
-            let in_log = |file: &str| format!("{directory}/{file}");
             let present = self.bucket.list(&directory)?;
             let actions = current.checkpoint_actions(table);
-            let commit = (
-                log::commit_name(current.version),
-                current.commit_text(table, previous.as_ref()).into(),
-            );
+            let commit_text = current.commit_text(table, previous.as_ref());
+            let commit = (log::commit_name(current.version), commit_text.into());
+            let checkpoint = delta_checkpoints::encode(current.version, &actions)?;
 
-            for (file, bytes) in [commit, delta_checkpoints::encode(current.version, &actions)?] {
+            for (file, bytes) in [commit, checkpoint] {
+                let name = format!("{directory}/{file}");
                 // MinIO closes the connection after it has refused an upload, which would fail the next one.
-                if !present.contains(&in_log(&file)) {
-                    self.put(&in_log(&file), bytes, PutMode::Create)?;
+                if !present.contains(&name) {
+                    self.put(&name, bytes, PutMode::Create)?;
                 }
             }
 
+            let pointer_name = format!("{directory}/{}", delta_checkpoints::LAST_CHECKPOINT_FILE);
             let pointer = json!({ "version": current.version, "size": actions.len() });
-            self.put(
-                &in_log(delta_checkpoints::LAST_CHECKPOINT_FILE),
-                pointer.to_string().into(),
-                PutMode::Overwrite,
-            )?;
+            self.put(&pointer_name, pointer.to_string().into(), PutMode::Overwrite)?;
         }
 
         Ok(())
@@ -286,20 +285,25 @@ impl TablePublisher {
         manifest: &DerivedManifest,
         ttl: Duration,
     ) -> Result<(), StoreError> {
-        let published =
-            state.latest.as_ref().map(|it| publication::file_object_names(&it.manifest.derived));
-        // Only an erasure cannot wait for a first version.
-        let Some(published) = published.or(ttl.is_zero().then(BTreeSet::new)) else {
-            return Ok(());
+        let published = match &state.latest {
+            Some(latest) => publication::file_object_names(&latest.manifest.derived),
+            // Only an erasure cannot wait for a first version.
+            None if ttl.is_zero() => BTreeSet::new(),
+            None => return Ok(()),
         };
-
         let used = &published | &publication::file_object_names(manifest);
+
         let remote = self.remote_files(state)?;
         let mut expired = Vec::new();
         for (name, unused_since) in remote.iter_mut() {
-            *unused_since =
-                (!used.contains(name)).then(|| unused_since.unwrap_or_else(Instant::now));
-            expired.extend(unused_since.filter(|it| it.elapsed() >= ttl).map(|_| name.clone()));
+            if used.contains(name) {
+                *unused_since = None;
+                continue;
+            }
+            let since = unused_since.get_or_insert_with(Instant::now);
+            if since.elapsed() >= ttl {
+                expired.push(name.clone());
+            }
         }
 
         if !expired.is_empty() {

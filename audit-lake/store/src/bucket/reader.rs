@@ -58,8 +58,9 @@ impl BucketReader {
     }
 
     async fn verify_and_get_etag(&self, name: &str) -> Result<String> {
-        let key =
-            *self.key.get().ok_or_else(|| request_error("no lake has accepted this worker yet"))?;
+        let Some(&key) = self.key.get() else {
+            return Err(request_error("no lake has accepted this worker yet"));
+        };
         if let Some(client) = &self.bucket.versions
             && let Some(etag) = client.etag_if_signed(name, key).await
         {
@@ -71,19 +72,23 @@ impl BucketReader {
                 "{name} in the bucket is not as the lake signed it; run `writ audit verify`"
             ))
         };
-        let whole = self.bucket.store.get(&Path::parse(name)?).await?;
-        if whole.meta.size > OBJECT_BYTES_MAX {
+        let path = Path::parse(name)?;
+        let response = self.bucket.store.get(&path).await?;
+        if response.meta.size > OBJECT_BYTES_MAX {
             return Err(unsigned());
         }
-        let etag = whole.meta.e_tag.clone().ok_or_else(unsigned)?;
+        let etag = response.meta.e_tag.clone().ok_or_else(unsigned)?;
 
-        let signature =
-            whole.attributes.get(&SIGNATURE_ATTRIBUTE).map(|it| it.to_string()).unwrap_or_default();
-        self.read_bytes.fetch_add(whole.meta.size, Ordering::Relaxed);
-        SignedObject { bytes: whole.bytes().await?, signature }
-            .is_signed_by(name, key)
-            .then_some(etag)
-            .ok_or_else(unsigned)
+        let attribute = response.attributes.get(&SIGNATURE_ATTRIBUTE);
+        let signature = attribute.map(|value| value.to_string()).unwrap_or_default();
+        self.read_bytes.fetch_add(response.meta.size, Ordering::Relaxed);
+        let bytes = response.bytes().await?;
+
+        let object = SignedObject { bytes, signature };
+        if !object.is_signed_by(name, key) {
+            return Err(unsigned());
+        }
+        Ok(etag)
     }
 }
 
@@ -100,28 +105,30 @@ fn refused<T>() -> Result<T> {
 #[async_trait]
 impl ObjectStore for BucketReader {
     async fn get_opts(&self, file: &Path, options: GetOptions) -> Result<GetResult> {
-        let data_file = Some(format!("{RECORDS_FILE}/{file}"))
-            .filter(|it| layout::parse_data_file_range(it).is_some());
-        let Some(name) = data_file.or_else(|| publication::file_object_name(file.as_ref())) else {
+        let data_file_name = format!("{RECORDS_FILE}/{file}");
+        let name = if layout::parse_data_file_range(&data_file_name).is_some() {
+            data_file_name
+        } else if let Some(derived_name) = publication::file_object_name(file.as_ref()) {
+            derived_name
+        } else {
             return refused();
         };
 
-        let known = self.verified.lock().get(&name).cloned();
-        let etag = match known {
+        let cached_etag = self.verified.lock().get(&name).cloned();
+        let etag = match cached_etag {
             Some(etag) => etag,
             None => self.verify_and_get_etag(&name).await?,
         };
 
-        let result = self
-            .bucket
-            .store
-            .get_opts(&Path::parse(&name)?, GetOptions { if_match: Some(etag.clone()), ..options })
-            .await;
+        let path = Path::parse(&name)?;
+        let options = GetOptions { if_match: Some(etag.clone()), ..options };
+        let result = self.bucket.store.get_opts(&path, options).await;
 
         let mut verified = self.verified.lock();
         if verified.len() >= VERIFIED_FILES_MAX {
             verified.clear();
         }
+        // The ETag stays cached only if the read succeeds.
         verified.remove(&name);
         let part = result?;
         // A store may ignore the condition.

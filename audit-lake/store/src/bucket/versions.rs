@@ -134,37 +134,38 @@ impl VersionClient {
     ) -> object_store::Result<Vec<ObjectVersion>> {
         let root = self.key("");
         let prefix = self.key(&format!("{directory}/"));
-        let mut marker = (format!("{prefix}{from}"), None::<String>);
         let end = format!("{prefix}{to}");
-        let mut all = Vec::new();
+        let mut key_marker = format!("{prefix}{from}");
+        let mut version_marker: Option<String> = None;
 
+        let mut versions = Vec::new();
         loop {
-            let mut query = vec![("versions", ""), ("prefix", &prefix), ("key-marker", &marker.0)];
-            query.extend(marker.1.as_deref().map(|id| ("version-id-marker", id)));
-            let body = self
-                .send("GET", "", &query)
-                .await?
-                .into_body()
-                .bytes()
-                .await
-                .map_err(request_error)?;
+            let mut query =
+                vec![("versions", ""), ("prefix", &prefix), ("key-marker", &key_marker)];
+            if let Some(id) = version_marker.as_deref() {
+                query.push(("version-id-marker", id));
+            }
+            let response = self.send("GET", "", &query).await?;
+            let body = response.into_body().bytes().await.map_err(request_error)?;
             let page: VersionPage = quick_xml::de::from_reader(&*body).map_err(request_error)?;
 
             // MinIO gives a delete marker an empty ETag.
-            let markers =
-                page.delete_marker.into_iter().map(|it| ObjectVersion { e_tag: None, ..it });
-            let wanted = page.version.into_iter().chain(markers).filter(|it| it.key < end);
-            all.extend(wanted.map(|it| ObjectVersion {
-                key: it.key.strip_prefix(&root).unwrap_or_default().to_owned(),
-                ..it
-            }));
-
-            match page.next_key_marker.filter(|key| page.is_truncated && *key < end) {
-                Some(key) => {
-                    marker = (key, page.next_version_id_marker.filter(|it| !it.is_empty()))
+            let delete_markers = page
+                .delete_marker
+                .into_iter()
+                .map(|marker| ObjectVersion { e_tag: None, ..marker });
+            for version in page.version.into_iter().chain(delete_markers) {
+                if version.key < end {
+                    let key = version.key.strip_prefix(&root).unwrap_or_default().to_owned();
+                    versions.push(ObjectVersion { key, ..version });
                 }
-                None => return Ok(all),
             }
+
+            key_marker = match page.next_key_marker {
+                Some(next_key) if page.is_truncated && next_key < end => next_key,
+                _ => return Ok(versions),
+            };
+            version_marker = page.next_version_id_marker.filter(|id| !id.is_empty());
         }
     }
 }
@@ -190,39 +191,42 @@ impl Bucket {
     /// Returns a finding for each commit, checkpoint, snapshot or writer's term that a delete marker or other content hides (L2). The commits vouch for
     /// the data files. Returns `None` if the bucket keeps no versions.
     pub fn find_hidden_objects(&self) -> Result<Option<Vec<Finding>>, StoreError> {
+        let superseding_before = self.list_superseding_files()?;
+        let first_names = superseding_before.first_needed_names();
+
         let mut by_name: BTreeMap<String, Vec<ObjectVersion>> = BTreeMap::new();
-        for (directory, from) in self
-            .list_superseding_files()?
-            .first_needed_names()
-            .into_iter()
-            .chain([(layout::WRITERS, String::new())])
-        {
+        for (directory, from) in first_names.into_iter().chain([(layout::WRITERS, String::new())]) {
             // The names are numbers, and a colon follows the digits.
-            for version in self.list_versions(directory, from, ":".to_owned())? {
+            let versions = self.list_versions(directory, from, ":".to_owned())?;
+            for version in versions {
                 by_name.entry(version.key.clone()).or_default().push(version);
             }
         }
 
-        if by_name.values().flatten().all(|it| it.version_id == UNVERSIONED_ID) {
+        if by_name.values().flatten().all(|version| version.version_id == UNVERSIONED_ID) {
             return Ok(None);
         }
 
         // A running lake deletes a file only after it has uploaded the one that supersedes it.
         let superseding = self.list_superseding_files()?;
-        let finding = |(name, versions): (String, Vec<ObjectVersion>)| {
-            let latest = versions.iter().find(|it| it.is_latest)?;
+        let mut findings = Vec::new();
+        for (name, versions) in by_name {
+            let Some(latest) = versions.iter().find(|version| version.is_latest) else { continue };
+            let is_deleted = latest.e_tag.is_none();
             let contents: BTreeSet<&String> =
-                versions.iter().filter_map(|it| it.e_tag.as_ref()).collect();
-            let by = if latest.e_tag.is_none() { "a delete marker" } else { "a newer version" };
-            let is_hidden = contents.len() > usize::from(latest.e_tag.is_some());
-            let is_deleted_by_lake = latest.e_tag.is_none() && superseding.supersedes(&name);
-            (is_hidden
-                && !is_deleted_by_lake
-                && (layout::is_history_file(&name) || layout::parse_term_number(&name).is_some()))
-            .then(|| Finding::Hidden { name, by, at: latest.last_modified.clone() })
-        };
+                versions.iter().filter_map(|version| version.e_tag.as_ref()).collect();
 
-        Ok(Some(by_name.into_iter().filter_map(finding).collect()))
+            let is_hidden = if is_deleted { !contents.is_empty() } else { contents.len() > 1 };
+            let is_deleted_by_lake = is_deleted && superseding.supersedes(&name);
+            let is_protected =
+                layout::is_history_file(&name) || layout::parse_term_number(&name).is_some();
+            if is_hidden && is_protected && !is_deleted_by_lake {
+                let by = if is_deleted { "a delete marker" } else { "a newer version" };
+                findings.push(Finding::Hidden { name, by, at: latest.last_modified.clone() });
+            }
+        }
+
+        Ok(Some(findings))
     }
 
     /// Returns the old versions of the data files that hold any of the sorted lake `indexes`, and of the derived files that were written after
@@ -235,50 +239,47 @@ impl Bucket {
     ) -> Result<RemainingVersions, StoreError> {
         let Some(client) = &self.versions else { return Ok(RemainingVersions::default()) };
 
-        let name = crate::records::data_files::name_prefix;
-        let holds_index = |(first, count): (u64, u64)| {
-            indexes
-                .get(indexes.partition_point(|it| *it < first))
-                .is_some_and(|it| it - first < count)
+        let holds_index = |(file_start, count): (u64, u64)| {
+            let position = indexes.partition_point(|index| *index < file_start);
+            indexes.get(position).is_some_and(|index| index - file_start < count)
         };
-        let mut versions = self.list_versions(
-            RECORDS_FILE,
-            name(first),
-            name(indexes.last().map_or(0, |last| last + 1)),
-        )?;
-        versions.retain(|it| layout::parse_data_file_range(&it.key).is_some_and(holds_index));
+        let end = indexes.last().map_or(0, |last| last + 1);
+        let name_prefix = crate::records::data_files::name_prefix;
+        let mut versions =
+            self.list_versions(RECORDS_FILE, name_prefix(first), name_prefix(end))?;
+        versions
+            .retain(|version| layout::parse_data_file_range(&version.key).is_some_and(holds_index));
 
         for table in DerivedTable::all() {
             let from = format!("{}-{}", table.name(), ulid::Ulid::from_parts(since_ms, 0));
-            versions.extend(self.list_versions(
-                &publication::table_directory(table),
-                from,
-                format!("{}.", table.name()),
-            )?);
+            let to = format!("{}.", table.name());
+            let derived_versions =
+                self.list_versions(&publication::table_directory(table), from, to)?;
+            versions.extend(derived_versions);
         }
+        versions.retain(|version| !version.is_latest && version.e_tag.is_some());
 
         let mut remaining = RemainingVersions::default();
-        for ObjectVersion { key, version_id, .. } in
-            versions.into_iter().filter(|it| !it.is_latest && it.e_tag.is_some())
-        {
-            remaining.derived += u64::from(layout::parse_data_file_range(&key).is_none());
+        for ObjectVersion { key, version_id, .. } in versions {
             let full_key = client.key(&key);
             let client = client.clone();
-            let head = self.run_request(&key, async move |_, _| {
-                Ok(client
-                    .send("HEAD", &full_key, &[("versionId", &version_id)])
-                    .await?
-                    .into_parts()
-                    .0
-                    .headers)
+            let headers = self.run_request(&key, async move |_, _| {
+                let response =
+                    client.send("HEAD", &full_key, &[("versionId", &version_id)]).await?;
+                let (head, _body) = response.into_parts();
+                Ok(head.headers)
             })?;
 
-            let header = |name: &str| head.get(name).and_then(|it| it.to_str().ok());
-            let until = header("x-amz-object-lock-retain-until-date").map(str::to_owned);
+            let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+            let locked_until = header("x-amz-object-lock-retain-until-date").map(str::to_owned);
+            let is_held = header("x-amz-object-lock-legal-hold") == Some("ON");
+            let is_derived = layout::parse_data_file_range(&key).is_none();
+
             remaining.count += 1;
-            remaining.locked += u64::from(until.is_some());
-            remaining.held += u64::from(header("x-amz-object-lock-legal-hold") == Some("ON"));
-            remaining.locked_until = remaining.locked_until.max(until);
+            remaining.derived += u64::from(is_derived);
+            remaining.held += u64::from(is_held);
+            remaining.locked += u64::from(locked_until.is_some());
+            remaining.locked_until = remaining.locked_until.max(locked_until);
         }
 
         Ok(remaining)

@@ -57,17 +57,18 @@ impl BundleLine {
     /// so must start a new bundle.
     fn encode_delta(before: Option<&Checkpoint>, this: &SignedCheckpoint) -> Option<Self> {
         let Checkpoint { lake, number, tree_size, root, heads, at, previous } = &this.content;
-        let follows = |before: &Checkpoint| {
+        if let Some(before) = before {
             let sources: HashSet<&str> = heads.iter().map(|head| head.source.as_str()).collect();
-            let kept = |head: &SourceHead| sources.contains(head.source.as_str());
-            *previous == Some(before.hash())
-                && *lake == before.lake
-                && before.heads.iter().all(kept)
-        };
-        if before.is_some_and(|before| !follows(before)) {
-            return None;
+            let keeps_all_sources =
+                before.heads.iter().all(|head| sources.contains(head.source.as_str()));
+            let is_successor = *previous == Some(before.hash()) && *lake == before.lake;
+            if !is_successor || !keeps_all_sources {
+                return None;
+            }
         }
 
+        // Later entries take the lake and the previous hash from the entry before them.
+        let starts_bundle = before.is_none();
         let is_new = |head: &&SourceHead| before.is_none_or(|before| !before.heads.contains(head));
         Some(Self {
             number: *number,
@@ -77,8 +78,8 @@ impl BundleLine {
             heads: heads.iter().filter(is_new).map(SourceHeadJson::from_source_head).collect(),
             key: this.key.to_string(),
             signature: hex::encode(&this.signature),
-            lake: before.is_none().then(|| lake.clone()),
-            previous: if before.is_none() { previous.map(|hash| hash.to_string()) } else { None },
+            lake: if starts_bundle { Some(lake.clone()) } else { None },
+            previous: if starts_bundle { previous.map(|hash| hash.to_string()) } else { None },
         })
     }
 
@@ -309,42 +310,47 @@ pub fn read_latest(lake: &Path) -> Result<Option<SignedCheckpoint>, StoreError> 
 
 /// Moves older checkpoints into bundles, once there are enough of them.
 pub(crate) fn bundle_old_checkpoints(lake: &Path) -> Result<(), StoreError> {
+    let files = list_checkpoint_files(lake)?;
     let (singles, bundles): (Vec<CheckpointFileRange>, Vec<CheckpointFileRange>) =
-        list_checkpoint_files(lake)?
-            .into_iter()
-            .partition(CheckpointFileRange::is_single_checkpoint);
+        files.into_iter().partition(CheckpointFileRange::is_single_checkpoint);
     if singles.len() < UNBUNDLED_FILES_KEPT + BUNDLE_THRESHOLD_FILES {
         return Ok(());
     }
 
-    let mut old = singles[..singles.len() - UNBUNDLED_FILES_KEPT].to_vec();
-    let mut packing = BundleWriter::new(lake.join(DIRECTORY));
+    let old_singles = &singles[..singles.len() - UNBUNDLED_FILES_KEPT];
+    let mut obsolete = old_singles.to_vec();
+    let mut writer = BundleWriter::new(lake.join(DIRECTORY));
+
+    // Continue the newest bundle if it has room.
     let newest = bundles.iter().max_by_key(|bundle| *bundle.numbers.end());
-    let size = |part: &CheckpointFileRange| {
-        std::fs::metadata(&part.path).map_or(u64::MAX, |file| file.len())
-    };
-    if let Some(newest) = newest.filter(|newest| size(newest) < BUNDLE_BYTES_MAX) {
-        for signed in open_file(&newest.path).map_err(file_error(&newest.path))? {
-            packing.append_checkpoint(&signed?)?;
+    if let Some(newest) = newest
+        && std::fs::metadata(&newest.path).is_ok_and(|file| file.len() < BUNDLE_BYTES_MAX)
+    {
+        let bundled = open_file(&newest.path).map_err(file_error(&newest.path))?;
+        for signed in bundled {
+            writer.append_checkpoint(&signed?)?;
         }
-        old.push(newest.clone());
+        obsolete.push(newest.clone());
     }
 
-    let bundled = newest.map_or(0, |newest| *newest.numbers.end());
-    for single in
-        old.iter().filter(|part| part.is_single_checkpoint() && *part.numbers.start() > bundled)
-    {
-        packing.append_checkpoint(&checkpoints::read(&single.path)?)?;
+    let last_bundled = newest.map_or(0, |newest| *newest.numbers.end());
+    for single in old_singles {
+        if *single.numbers.start() > last_bundled {
+            let signed = checkpoints::read(&single.path)?;
+            writer.append_checkpoint(&signed)?;
+        }
     }
-    packing.finish_bundle()?;
+    writer.finish_bundle()?;
 
     // A crash may have left a bundle that a larger one supersedes.
-    let is_inside =
-        |part: &&CheckpointFileRange| newest.is_some_and(|newest| part.is_covered_by(newest));
-    old.extend(bundles.iter().filter(is_inside).cloned());
+    if let Some(newest) = newest {
+        obsolete.extend(bundles.iter().filter(|bundle| bundle.is_covered_by(newest)).cloned());
+    }
     // Their checkpoints are now durable in the new bundles.
-    for part in old.iter().filter(|part| !packing.written.contains(&part.path)) {
-        std::fs::remove_file(&part.path).map_err(file_error(&part.path))?;
+    for file in &obsolete {
+        if !writer.written.contains(&file.path) {
+            std::fs::remove_file(&file.path).map_err(file_error(&file.path))?;
+        }
     }
 
     Ok(())

@@ -161,32 +161,32 @@ fn replay_remaining_commits(
     mut check: impl FnMut(&mut DeltaLog),
 ) -> Result<DeltaLog, FileError> {
     let directory = table.join(DIRECTORY);
-    let mut next = 0;
-    let mut ahead = Vec::new();
+    let mut next_version = 0;
     if log.last_commit_hash.is_some() {
-        next = log.version + 1;
+        next_version = log.version + 1;
         check(&mut log);
     }
 
-    for name in sorted_file_names(&directory)
-        .map_err(|source| FileError { path: directory.clone(), source })?
-    {
+    let names = sorted_file_names(&directory)
+        .map_err(|source| FileError { path: directory.clone(), source })?;
+    let mut checkpoint_names = Vec::new();
+    for name in names {
         let Some(version) = version_from_name(&name) else {
             if is_leftover_temp_file(&name) {
                 log.leftovers.push(format!("{DIRECTORY}/{name}"));
             } else if delta_checkpoints::is_checkpoint_file(&name) {
-                ahead.push(name);
+                checkpoint_names.push(name);
             } else {
                 log.findings.push(Finding::LogForeign { name });
             }
             continue;
         };
 
-        if version < next {
+        if version < next_version {
             continue;
         }
-        for version in (next..version).take(MISSING_COMMITS_LISTED_MAX) {
-            log.findings.push(Finding::CommitMissing { version });
+        for missing in (next_version..version).take(MISSING_COMMITS_LISTED_MAX) {
+            log.findings.push(Finding::CommitMissing { version: missing });
             log.last_commit_hash = None;
         }
 
@@ -194,12 +194,16 @@ fn replay_remaining_commits(
         let bytes = std::fs::read(&path).map_err(|source| FileError { path, source })?;
         log.replay_commit(version, &bytes);
         check(&mut log);
-        next = version + 1;
+        next_version = version + 1;
     }
 
     // Readers would mistake a checkpoint beyond the last commit for the current state.
-    ahead.retain(|name| delta_checkpoints::version_from_name(name).is_some_and(|at| at >= next));
-    log.findings.extend(ahead.into_iter().map(|name| Finding::LogForeign { name }));
+    for name in checkpoint_names {
+        let version = delta_checkpoints::version_from_name(&name);
+        if version.is_some_and(|version| version >= next_version) {
+            log.findings.push(Finding::LogForeign { name });
+        }
+    }
     Ok(log)
 }
 
@@ -239,9 +243,9 @@ impl DeltaLog {
     ) -> Result<(), String> {
         let info = actions.iter().find_map(|action| action.get("commitInfo"));
         let info = info.ok_or("it has no commitInfo")?;
-        let repeats = info.get(PREVIOUS_HASH_FIELD).and_then(Value::as_str);
-        let repeats = repeats.ok_or("it lacks the hash of the previous commit")?;
-        if previous.is_some_and(|previous| previous != repeats) {
+        let stated_previous = info.get(PREVIOUS_HASH_FIELD).and_then(Value::as_str);
+        let stated_previous = stated_previous.ok_or("it lacks the hash of the previous commit")?;
+        if previous.is_some_and(|previous| previous != stated_previous) {
             let altered =
                 Finding::CommitAltered { version: version.saturating_sub(1), next: version };
             self.findings.push(altered);
@@ -251,41 +255,43 @@ impl DeltaLog {
         self.checkpoint = self.checkpoint.max(checkpoint);
 
         actions::check_action_kinds(actions, &KNOWN_ACTION_KINDS)?;
-        if let Some(retired) = info.get(RETENTION_PROOF_FIELD) {
-            return self.apply_retention_commit(parse_retention_proof(retired)?, actions);
+        if let Some(encoded) = info.get(RETENTION_PROOF_FIELD) {
+            let proof = parse_retention_proof(encoded)?;
+            return self.apply_retention_commit(proof, actions);
         }
 
-        let mut adds = actions.iter().filter_map(|action| action.get("add"));
-        let (Some(add), None) = (adds.next(), adds.next()) else {
+        let adds: Vec<&Value> = actions.iter().filter_map(|action| action.get("add")).collect();
+        let [add] = adds[..] else {
             return Err("it does not add exactly one file".to_owned());
         };
-        let listed = actions::parse_add_action(add)?;
+        let added = actions::parse_add_action(add)?;
 
         let removes: Vec<&Value> =
             actions.iter().filter_map(|action| action.get("remove")).collect();
         let erasure = info.get(ERASURE_ORDER_FIELD).map(SignedErasure::deserialize).transpose();
         let erasure = erasure.map_err(|error| format!("its erasure order: {error}"))?;
-        let data_change = removes.is_empty() || erasure.is_some();
-        let written = actions::build_add_action(
-            &listed,
-            action_timestamp(add, "modificationTime"),
-            data_change,
-        );
-        // Report this last, so that the rest of the commit is still checked.
-        let as_written = check_matches_expected(add, &written["add"]);
+        let is_data_change = removes.is_empty() || erasure.is_some();
+        let modified_at = action_timestamp(add, "modificationTime");
+        let expected = actions::build_add_action(&added, modified_at, is_data_change);
 
-        if !removes.is_empty() {
-            let is_new = |erasure: &SignedErasure| self.erasures.last() != Some(erasure);
-            let new = erasure.filter(is_new);
-            self.erasures.extend(new);
-            return self.apply_merge_or_erasure(listed, &removes, data_change).and(as_written);
+        if removes.is_empty() {
+            let position = info.get(POSITION_FIELD).and_then(LakePosition::from_json);
+            let position = position.ok_or("it lacks the lake's position")?;
+            actions::check_txn_versions_match_heads(&position, actions)?;
+            self.apply_source_environments(info)?;
+            self.apply_append(added, position)?;
+        } else {
+            // An erasure repeats its order in the commit for each file.
+            if let Some(erasure) = erasure
+                && self.erasures.last() != Some(&erasure)
+            {
+                self.erasures.push(erasure);
+            }
+            self.apply_merge_or_erasure(added, &removes, is_data_change)?;
         }
 
-        let position = info.get(POSITION_FIELD).and_then(LakePosition::from_json);
-        let position = position.ok_or("it lacks the lake's position")?;
-        actions::check_txn_versions_match_heads(&position, actions)?;
-        self.apply_source_environments(info)?;
-        self.apply_append(listed, position).and(as_written)
+        // Report this last, so that the rest of the commit is still checked.
+        check_matches_expected(add, &expected["add"])
     }
 
     /// Applies the environments that a commit records for the first time for a source.
@@ -335,49 +341,51 @@ impl DeltaLog {
     ) -> Result<(), String> {
         let position = LakePosition::from_retention_proof(&signed.content)
             .ok_or("its retention proof is invalid")?;
-        let end = position.frontier.size();
-        let gone: Vec<DataFile> =
-            self.files.range(..end).map(|(_, listed)| listed.file.clone()).collect();
-        let cut = gone.last().map_or(end, DataFile::end_index);
+        let proof_end = position.frontier.size();
+        let expired_files: Vec<DataFile> =
+            self.files.range(..proof_end).map(|(_, listed)| listed.file.clone()).collect();
+        let files_end = expired_files.last().map_or(proof_end, DataFile::end_index);
 
         let mut removes = actions.iter().filter_map(|action| action.get("remove"));
-        for file in &gone {
-            let remove =
-                removes.next().ok_or_else(|| format!("it does not remove `{}`", file.path))?;
-            let written = actions::build_remove_action(
-                file,
-                action_timestamp(remove, "deletionTimestamp"),
-                true,
-            );
-            check_matches_expected(remove, &written["remove"])?;
+        for file in &expired_files {
+            let Some(remove) = removes.next() else {
+                return Err(format!("it does not remove `{}`", file.path));
+            };
+            let deleted_at = action_timestamp(remove, "deletionTimestamp");
+            let expected = actions::build_remove_action(file, deleted_at, true);
+            check_matches_expected(remove, &expected["remove"])?;
         }
+        let has_extra_removes = removes.next().is_some();
 
+        // If the last file reaches beyond the proof, one new file holds its remaining records.
         let adds: Vec<&Value> = actions.iter().filter_map(|action| action.get("add")).collect();
-        let is_odd = gone.is_empty() || cut < end || removes.next().is_some();
-        if is_odd || adds.len() != usize::from(cut > end) {
+        let expected_adds = usize::from(files_end > proof_end);
+        let covers_proof = !expired_files.is_empty() && files_end >= proof_end;
+        if !covers_proof || has_extra_removes || adds.len() != expected_adds {
             return Err("the files that it removes do not match its retention proof".to_owned());
         }
 
-        for file in gone {
+        for file in expired_files {
             self.files.remove(&file.first);
             self.replaced_files.push(file.path);
         }
-        self.steps = self.steps.split_off(&(end + 1));
+        self.steps = self.steps.split_off(&(proof_end + 1));
         self.retirement = Some(signed);
 
         let Some(add) = adds.first() else { return Ok(()) };
-        let left = actions::parse_add_action(add)?;
-        let written =
-            actions::build_add_action(&left, action_timestamp(add, "modificationTime"), true);
-        let first = left.file.first;
-        let last = left.file.end_index();
-        self.files.insert(first, left);
-        if (first, last) != (end, cut) {
+        let remainder = actions::parse_add_action(add)?;
+        let modified_at = action_timestamp(add, "modificationTime");
+        let expected = actions::build_add_action(&remainder, modified_at, true);
+        let first = remainder.file.first;
+        let last = remainder.file.end_index();
+        self.files.insert(first, remainder);
+
+        if first != proof_end || last != files_end {
             return Err(format!(
-                "records {end} to {cut} should remain, but its file has {first} to {last}"
+                "records {proof_end} to {files_end} should remain, but its file has {first} to {last}"
             ));
         }
-        check_matches_expected(add, &written["add"])
+        check_matches_expected(add, &expected["add"])
     }
 
     /// Applies a merge or an erasure. The new file must cover exactly the records of the removed
@@ -388,36 +396,34 @@ impl DeltaLog {
         removes: &[&Value],
         data_change: bool,
     ) -> Result<(), String> {
-        let mut next = listed.file.first;
+        let start = listed.file.first;
+        let mut end = start;
         for remove in removes {
             let path = remove.get("path").and_then(Value::as_str).unwrap_or("");
-            match self.files.get(&next) {
-                Some(old) if old.file.path == path => {
-                    let at = action_timestamp(remove, "deletionTimestamp");
-                    let written = actions::build_remove_action(&old.file, at, data_change);
-                    check_matches_expected(remove, &written["remove"])?;
-                    next = old.file.end_index();
-                }
-                _ => {
-                    return Err(format!(
-                        "it removes `{path}`, whose records are not in its new file"
-                    ));
-                }
-            }
+            let Some(old) = self.files.get(&end).filter(|old| old.file.path == path) else {
+                return Err(format!("it removes `{path}`, whose records are not in its new file"));
+            };
+
+            let deleted_at = action_timestamp(remove, "deletionTimestamp");
+            let expected = actions::build_remove_action(&old.file, deleted_at, data_change);
+            check_matches_expected(remove, &expected["remove"])?;
+            end = old.file.end_index();
         }
 
-        if next != listed.file.end_index() {
+        if end != listed.file.end_index() {
             return Err(
                 "its file does not have exactly the records of the files that it removes".into()
             );
         }
 
-        let gone: Vec<u64> = self.files.range(listed.file.first..next).map(|(at, _)| *at).collect();
-        for at in gone {
-            self.replaced_files.extend(self.files.remove(&at).map(|old| old.file.path));
+        let old_starts: Vec<u64> = self.files.range(start..end).map(|(first, _)| *first).collect();
+        for old_start in old_starts {
+            if let Some(old) = self.files.remove(&old_start) {
+                self.replaced_files.push(old.file.path);
+            }
         }
-        self.collapse_merged_positions(listed.file.first, next);
-        self.files.insert(listed.file.first, listed);
+        self.collapse_merged_positions(start, end);
+        self.files.insert(start, listed);
         Ok(())
     }
 

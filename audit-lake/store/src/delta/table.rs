@@ -373,6 +373,7 @@ impl RecordsTable {
         checkpoint: u64,
         millis: i64,
     ) -> Vec<Value> {
+        let mut actions = Vec::new();
         match change {
             TableChange::Append { added, position, sources, new_environments } => {
                 let mut info = self.build_commit_info("WRITE", checkpoint, millis);
@@ -380,52 +381,48 @@ impl RecordsTable {
                 if !new_environments.is_empty() {
                     info[log::ENVIRONMENTS_FIELD] = json!(new_environments);
                 }
+                actions.push(json!({ "commitInfo": info }));
 
-                let mut actions = vec![json!({ "commitInfo": info })];
-                for (source, head) in
-                    position.heads.iter().filter(|(name, _)| sources.contains(*name))
-                {
-                    let txn =
-                        json!({ "appId": source, "version": head.seq, "lastUpdated": millis });
-                    actions.push(json!({ "txn": txn }));
+                for (source, head) in &position.heads {
+                    if sources.contains(source) {
+                        let txn =
+                            json!({ "appId": source, "version": head.seq, "lastUpdated": millis });
+                        actions.push(json!({ "txn": txn }));
+                    }
                 }
                 actions.push(actions::build_add_action(added, millis, true));
-                actions
             }
             TableChange::Merge { added, replaced } => {
                 let info = self.build_commit_info("OPTIMIZE", checkpoint, millis);
-                let mut actions = vec![json!({ "commitInfo": info })];
-                actions.extend(
-                    replaced.iter().map(|file| actions::build_remove_action(file, millis, false)),
-                );
+                actions.push(json!({ "commitInfo": info }));
+
+                for file in replaced.iter() {
+                    actions.push(actions::build_remove_action(file, millis, false));
+                }
                 actions.push(actions::build_add_action(added, millis, false));
-                actions
             }
             TableChange::Retire { retirement, remainder, replaced } => {
                 let mut info = self.build_commit_info("DELETE", checkpoint, millis);
                 info[log::RETENTION_PROOF_FIELD] = hex::encode(retirement.to_bytes()).into();
-                let mut actions = vec![json!({ "commitInfo": info })];
-                actions.extend(
-                    replaced.iter().map(|file| actions::build_remove_action(file, millis, true)),
-                );
-                actions.extend(
-                    remainder
-                        .iter()
-                        .map(|remainder| actions::build_add_action(remainder, millis, true)),
-                );
-                actions
+                actions.push(json!({ "commitInfo": info }));
+
+                for file in replaced.iter() {
+                    actions.push(actions::build_remove_action(file, millis, true));
+                }
+                if let Some(remainder) = remainder {
+                    actions.push(actions::build_add_action(remainder, millis, true));
+                }
             }
             TableChange::Erase { erasure, added, replaced } => {
                 let mut info = self.build_commit_info("UPDATE", checkpoint, millis);
                 info[log::ERASURE_ORDER_FIELD] = erasure.to_json();
-                let removed = actions::build_remove_action(replaced, millis, true);
-                vec![
-                    json!({ "commitInfo": info }),
-                    removed,
-                    actions::build_add_action(added, millis, true),
-                ]
+                actions.push(json!({ "commitInfo": info }));
+
+                actions.push(actions::build_remove_action(replaced, millis, true));
+                actions.push(actions::build_add_action(added, millis, true));
             }
         }
+        actions
     }
 
     fn apply_own_commit(&mut self, text: &str) {

@@ -1,6 +1,7 @@
 //! Merges adjacent derived parts, to keep the file count low as the lake ages. Rows keep the order
 //! in which they were derived, so merging needs no sort memory and the verifier can reproduce it.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 
@@ -46,25 +47,26 @@ pub(super) fn merge_parts_if_due(
     derived: &mut DerivedManifest,
 ) -> Result<Vec<DerivedFile>, StoreError> {
     let Some(due) = next_parts_to_merge(&derived.parts) else { return Ok(Vec::new()) };
-    let later = derived.parts.split_off(due.end);
-    let mut run = derived.parts.split_off(due.start);
+    let later_parts = derived.parts.split_off(due.end);
+    let mut old_parts = derived.parts.split_off(due.start);
 
-    let steps = run.iter().flat_map(|part| part.steps.iter().copied()).collect();
-    let newest = run.iter().map(|part| part.newest).max().unwrap_or_default();
-    let one = |table: DerivedTable| {
-        let files: Vec<&DerivedFile> =
-            run.iter().filter_map(|part| part.files.get(&table)).collect();
-        Ok((table, concatenate_files(directory, table, &files)?))
-    };
-    let files = DerivedTable::OF_PARTS.into_iter().map(one).collect::<Result<_, StoreError>>()?;
+    let steps = old_parts.iter().flat_map(|part| part.steps.iter().copied()).collect();
+    let newest = old_parts.iter().map(|part| part.newest).max().unwrap_or_default();
+    let mut files = BTreeMap::new();
+    for table in DerivedTable::OF_PARTS {
+        let old_files: Vec<&DerivedFile> =
+            old_parts.iter().filter_map(|part| part.files.get(&table)).collect();
+        let merged_file = concatenate_files(directory, table, &old_files)?;
+        files.insert(table, merged_file);
+    }
 
-    let first = run.first_mut();
-    let (open_at_start, set_aside_count) =
-        first.map(|part| (part.open_at_start.take(), part.set_aside_count)).unwrap_or_default();
+    // The merged part starts in the same state as the first part that it replaces.
+    let open_at_start = old_parts.first_mut().and_then(|part| part.open_at_start.take());
+    let set_aside_count = old_parts.first().map_or(0, |part| part.set_aside_count);
     derived.parts.push(DerivedPart { steps, newest, open_at_start, set_aside_count, files });
-    derived.parts.extend(later);
+    derived.parts.extend(later_parts);
 
-    Ok(run.iter().flat_map(DerivedPart::all_files).cloned().collect())
+    Ok(old_parts.iter().flat_map(DerivedPart::all_files).cloned().collect())
 }
 
 fn concatenate_files(
@@ -75,23 +77,21 @@ fn concatenate_files(
     let mut schema: Option<SchemaRef> = None;
     let mut readers = Vec::new();
     for file in files {
-        let reader = open_batch_reader(directory, file)?;
-        schema.get_or_insert_with(|| storage_schema(&reader.0));
-        readers.push(reader.1);
+        let (file_schema, reader) = open_batch_reader(directory, file)?;
+        if schema.is_none() {
+            schema = Some(storage_schema(&file_schema));
+        }
+        readers.push(reader);
     }
 
     let schema = schema.unwrap_or_else(crate::records::columns::schema);
-    let again = |batch: RecordBatch| {
+    let with_schema = |batch: RecordBatch| {
         RecordBatch::try_new(schema.clone(), batch.columns().to_vec()).map_err(StoreError::from)
     };
-    let batches = readers.into_iter().flatten().map(|batch| again(batch?));
-    write_batches(
-        directory,
-        table,
-        files.iter().map(|file| file.rows).sum(),
-        schema.clone(),
-        batches,
-    )
+    let batches = readers.into_iter().flatten().map(|batch| with_schema(batch?));
+
+    let row_count = files.iter().map(|file| file.rows).sum();
+    write_batches(directory, table, row_count, schema.clone(), batches)
 }
 
 /// Opens a file for reading in batches that fit in memory, however long its statements are.

@@ -207,23 +207,27 @@ impl DerivedManifest {
             return Vec::new();
         }
 
-        let gone = self.parts.partition_point(|part| part.end_index() <= first);
-        let begin =
-            gone.checked_sub(1).and_then(|last| self.parts.get(last)).map(DerivedPart::end_index);
-        if begin != Some(first) {
+        let dropped_count = self.parts.partition_point(|part| part.end_index() <= first);
+        let last_dropped = dropped_count.checked_sub(1).and_then(|index| self.parts.get(index));
+        if last_dropped.map(DerivedPart::end_index) != Some(first) {
             // The deleted range does not end at a part boundary, so rebuild everything.
-            let all = std::mem::replace(self, Self { begin: first, ..Self::default() });
-            return all.all_files().cloned().collect();
+            let old_manifest = std::mem::replace(self, Self { begin: first, ..Self::default() });
+            return old_manifest.all_files().cloned().collect();
         }
 
-        let parts: Vec<DerivedPart> = self.parts.drain(..gone).collect();
+        let dropped_parts: Vec<DerivedPart> = self.parts.drain(..dropped_count).collect();
         let mut files: Vec<DerivedFile> =
-            parts.iter().flat_map(DerivedPart::all_files).cloned().collect();
-        let newer = self.set_aside_count
-            - self.parts.first().map_or(self.set_aside_count, |part| part.set_aside_count);
+            dropped_parts.iter().flat_map(DerivedPart::all_files).cloned().collect();
+
+        let set_aside_since = match self.parts.first() {
+            Some(first_kept) => self.set_aside_count - first_kept.set_aside_count,
+            None => 0,
+        };
         // The last file holds the currently open records.
-        let kept = usize::try_from(newer).unwrap_or(usize::MAX).saturating_add(1);
-        files.extend(self.open.drain(..self.open.len().saturating_sub(kept)));
+        let kept_file_count =
+            usize::try_from(set_aside_since).unwrap_or(usize::MAX).saturating_add(1);
+        let dropped_file_count = self.open.len().saturating_sub(kept_file_count);
+        files.extend(self.open.drain(..dropped_file_count));
 
         self.begin = first;
         files
@@ -357,10 +361,15 @@ pub fn derive_next_part(
 
     let from = derived.derived_end_index();
     let is_late = patience.is_some_and(|DeriveTimes { started_at, now, delay_us }| {
-        derived.parts.last().map_or(started_at, |part| part.newest) < now.saturating_sub(delay_us)
+        let waiting_since = derived.parts.last().map_or(started_at, |part| part.newest);
+        waiting_since < now.saturating_sub(delay_us)
     });
-    let all = || files.last().map(DataFile::end_index).filter(|end| is_late && *end > from);
-    let Some(end) = next_step_end_index(files, from, bytes).or_else(all) else {
+    let mut step_end = next_step_end_index(files, from, bytes);
+    if step_end.is_none() && is_late {
+        // The records have waited too long for a full step, so take all that there are.
+        step_end = files.last().map(DataFile::end_index).filter(|end| *end > from);
+    }
+    let Some(end) = step_end else {
         if !replaced.is_empty() {
             write_manifest(&directory, &derived, key)?;
             remove_stale_files(&directory, &derived, replaced)?;
@@ -378,26 +387,31 @@ pub fn derive_next_part(
     // The clock may have been ahead when the records arrived.
     let newest = patience.map_or(newest, |patience| newest.min(patience.now));
 
-    let put = |(table, rows): (DerivedTable, RecordBatch)| {
-        Ok((table, write_batch(&directory, table, rows)?))
-    };
-    let files = parts.into_iter().map(put).collect::<Result<_, StoreError>>()?;
+    let mut part_files = BTreeMap::new();
+    for (table, rows) in parts {
+        let file = write_batch(&directory, table, rows)?;
+        part_files.insert(table, file);
+    }
     derived.parts.push(DerivedPart {
         steps: vec![end],
         newest,
         open_at_start,
         set_aside_count: derived.set_aside_count,
-        files,
+        files: part_files,
     });
 
     let schema = open.schema();
-    derived.open.push(put((DerivedTable::Open, open))?.1);
+    let open_file = write_batch(&directory, DerivedTable::Open, open)?;
+    derived.open.push(open_file);
     if is_set_aside {
         derived.set_aside_count += 1;
-        derived.open.push(put((DerivedTable::Open, RecordBatch::new_empty(schema)))?.1);
+        let no_rows = RecordBatch::new_empty(schema);
+        let empty_file = write_batch(&directory, DerivedTable::Open, no_rows)?;
+        derived.open.push(empty_file);
     }
 
-    replaced.extend(merging::merge_parts_if_due(&directory, &mut derived)?);
+    let merged_files = merging::merge_parts_if_due(&directory, &mut derived)?;
+    replaced.extend(merged_files);
     before_visible(&derived);
     write_manifest(&directory, &derived, key)?;
     remove_stale_files(&directory, &derived, replaced)?;
@@ -484,21 +498,24 @@ fn remove_stale_files(
     derived: &DerivedManifest,
     replaced: Vec<DerivedFile>,
 ) -> Result<(), StoreError> {
-    let written_at = |path: &Path| {
+    let modified_time = |path: &Path| {
         std::fs::metadata(path).and_then(|file| file.modified()).map_err(file_error(path))
     };
-    let now = written_at(&directory.join(MANIFEST_FILE))?;
+    let now = modified_time(&directory.join(MANIFEST_FILE))?;
 
-    for replaced in replaced {
+    for replaced_file in replaced {
         // The file's grace period starts now.
-        let path = directory.join(replaced.path);
+        let path = directory.join(replaced_file.path);
         let file = std::fs::File::options().write(true).open(&path).map_err(file_error(&path))?;
         file.set_modified(now).map_err(file_error(&path))?;
     }
 
-    let kept = Duration::from_millis(REPLACED_FILE_TTL.0);
-    for path in unreferenced_files(directory, derived)? {
-        if now.duration_since(written_at(&path)?).is_ok_and(|age| age > kept) {
+    let grace_period = Duration::from_millis(REPLACED_FILE_TTL.0);
+    let unreferenced = unreferenced_files(directory, derived)?;
+    for path in unreferenced {
+        let modified_at = modified_time(&path)?;
+        let is_stale = now.duration_since(modified_at).is_ok_and(|age| age > grace_period);
+        if is_stale {
             std::fs::remove_file(&path).map_err(file_error(&path))?;
         }
     }
@@ -537,21 +554,19 @@ pub fn truncate_tables_from_index(
 ) -> Result<(), StoreError> {
     let directory = lake.join(DIRECTORY);
     let mut derived = manifest_or_empty(lake, key.public_key());
-    let gone =
-        derived.parts.split_off(derived.parts.partition_point(|part| part.end_index() <= from));
-    match (derived.parts.first(), gone.into_iter().next()) {
-        (None, _) => {
-            derived = DerivedManifest { begin: derived.begin, ..DerivedManifest::default() }
-        }
-        (Some(first), Some(next)) => {
-            // Restore the open files as they were when the next part was built.
-            derived.open.truncate(
-                usize::try_from(next.set_aside_count - first.set_aside_count).unwrap_or(usize::MAX),
-            );
-            derived.open.extend(next.open_at_start);
-            derived.set_aside_count = next.set_aside_count;
-        }
-        (Some(_), None) => {}
+    let kept_count = derived.parts.partition_point(|part| part.end_index() <= from);
+    let removed_parts = derived.parts.split_off(kept_count);
+
+    if derived.parts.is_empty() {
+        derived = DerivedManifest { begin: derived.begin, ..DerivedManifest::default() };
+    } else if let Some(first) = derived.parts.first()
+        && let Some(next) = removed_parts.into_iter().next()
+    {
+        // Restore the open files as they were when the next part was built.
+        let set_aside_files = next.set_aside_count - first.set_aside_count;
+        derived.open.truncate(usize::try_from(set_aside_files).unwrap_or(usize::MAX));
+        derived.open.extend(next.open_at_start);
+        derived.set_aside_count = next.set_aside_count;
     }
 
     write_manifest(&directory, &derived, key)?;

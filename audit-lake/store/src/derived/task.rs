@@ -66,23 +66,26 @@ impl DeriveTask {
 
         while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
             let task = Arc::clone(&task);
-            let next = move || task.run_step(bytes, started_at);
-            let error = match tokio::task::spawn_blocking(|| run_at_low_priority(next)).await {
-                Ok(Ok(is_more)) => {
-                    bytes = STEP_BYTES;
-                    pause = if is_more { Duration::ZERO } else { STEP_CHECK_INTERVAL };
-                    continue;
-                }
-                Ok(Err(error)) => error.to_string(),
-                Err(error) => error.to_string(),
+            let step = move || task.run_step(bytes, started_at);
+            let joined = tokio::task::spawn_blocking(|| run_at_low_priority(step)).await;
+            let outcome = match joined {
+                Ok(outcome) => outcome.map_err(|error| error.to_string()),
+                Err(error) => Err(error.to_string()),
             };
 
-            if bytes > STEP_BYTES_MIN {
-                bytes /= 2;
-                tracing::warn!(%error, "could not update the derived tables; retrying with a smaller step");
-            } else {
-                pause = FAILURE_RETRY_DELAY;
-                tracing::error!(%error, "could not update the derived tables; queries will be slower; retrying in a minute");
+            match outcome {
+                Ok(is_more) => {
+                    bytes = STEP_BYTES;
+                    pause = if is_more { Duration::ZERO } else { STEP_CHECK_INTERVAL };
+                }
+                Err(error) if bytes > STEP_BYTES_MIN => {
+                    bytes /= 2;
+                    tracing::warn!(%error, "could not update the derived tables; retrying with a smaller step");
+                }
+                Err(error) => {
+                    pause = FAILURE_RETRY_DELAY;
+                    tracing::error!(%error, "could not update the derived tables; queries will be slower; retrying in a minute");
+                }
             }
         }
     }
@@ -97,9 +100,11 @@ impl DeriveTask {
         };
 
         let upload = |next: &DerivedManifest| {
-            publisher.iter().for_each(|it| it.upload_ahead_of_queries(next))
+            if let Some(publisher) = publisher {
+                publisher.upload_ahead_of_queries(next);
+            }
         };
-        let is_more = derive_next_part(
+        let step_result = derive_next_part(
             &lake.directory,
             &lake.files(),
             bytes,
@@ -111,7 +116,9 @@ impl DeriveTask {
 
         let manifest = manifest_or_empty(&lake.directory, key.public_key());
         lake.set_derived_end_index(manifest.derived_end_index());
-        publisher.iter().for_each(|it| it.publish_if_due(&manifest, *delay, clock()));
-        is_more
+        if let Some(publisher) = publisher {
+            publisher.publish_if_due(&manifest, *delay, clock());
+        }
+        step_result
     }
 }

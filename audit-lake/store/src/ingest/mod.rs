@@ -380,21 +380,26 @@ impl IngestWriter {
             return Ok(());
         };
 
-        let there = Some(head).filter(|head| head.seq == last.seq).map(|head| head.chain);
-        match there.or_else(|| self.sources.chain_hash_at(source, last.seq)) {
-            Some(there) if there == last.chain => Ok(()),
-            Some(there) => Err(IngestError::Forked {
+        let stored_chain = if head.seq == last.seq {
+            Some(head.chain)
+        } else {
+            self.sources.chain_hash_at(source, last.seq)
+        };
+        let Some(stored_chain) = stored_chain else {
+            // Too old to compare here. The source compares it when it calls `resume`.
+            let error = ChainError::Hole { expected: head.seq + 1, found: last.seq };
+            return Err(IngestError::Chain { source_name: source.to_owned(), error });
+        };
+
+        if stored_chain != last.chain {
+            return Err(IngestError::Forked {
                 source_name: source.to_owned(),
                 seq: last.seq,
-                committed: there,
+                committed: stored_chain,
                 shipped: last.chain,
-            }),
-            // Too old to compare here. The source compares it when it calls `resume`.
-            None => {
-                let error = ChainError::Hole { expected: head.seq + 1, found: last.seq };
-                Err(IngestError::Chain { source_name: source.to_owned(), error })
-            }
+            });
         }
+        Ok(())
     }
 
     /// Drops the records that the lake already has, and validates the rest.
@@ -462,20 +467,27 @@ impl IngestWriter {
         let mut rows = std::mem::take(&mut self.rows);
 
         let now = self.retention.clock_mut().corrected_receive_time((self.clock)());
-        if now.0.abs_diff(self.received_at.0) > CLOCK_JUMP_THRESHOLD_US {
-            // A checkpoint's time is the receive time of its last records, and must be valid for
-            // all that it seals.
-            self.write_checkpoint().inspect_err(|_| self.checkpoint_at = Some(Instant::now()))?;
+        let has_clock_jumped = now.0.abs_diff(self.received_at.0) > CLOCK_JUMP_THRESHOLD_US;
+        // A checkpoint's time is the receive time of its last records, and must be valid for
+        // all that it seals.
+        if has_clock_jumped && let Err(error) = self.write_checkpoint() {
+            self.checkpoint_at = Some(Instant::now());
+            return Err(error);
         }
 
         self.received_at = now;
-        rows.iter_mut().for_each(|row| row.received_at = Some(self.received_at.0));
+        for row in &mut rows {
+            row.received_at = Some(now.0);
+        }
         let added = self.table.write_data_file(self.committed.frontier.size(), &rows)?;
 
-        let before = &self.committed.heads;
-        let moved =
-            self.staged.heads.iter().filter(|(name, head)| before.get(*name) != Some(*head));
-        let sources = moved.map(|(name, _)| name.clone()).collect();
+        let committed_heads = &self.committed.heads;
+        let moved_heads = self
+            .staged
+            .heads
+            .iter()
+            .filter(|(name, head)| committed_heads.get(*name) != Some(*head));
+        let sources = moved_heads.map(|(name, _)| name.clone()).collect();
         let position = self.staged.clone();
         let new_environments = self.sources.uncommitted_environments().clone();
 

@@ -176,14 +176,14 @@ pub(crate) fn write_batches(
     parts: impl IntoIterator<Item = Result<RecordBatch, StoreError>>,
 ) -> Result<WrittenFile, StoreError> {
     let mut parts = parts.into_iter().peekable();
-    let is_long = |part: &RecordBatch| !LongValueSizes::from_batch(part).is_empty();
-    let is_few = rows < COMPRESSION_ROWS_MIN
-        && !parts.peek().is_some_and(|part| part.as_ref().is_ok_and(is_long));
-    let mut writer = ArrowWriter::try_new(
-        HashingWriter::create(path)?,
-        schema,
-        Some(writer_properties(is_few)?),
-    )?;
+    let mut is_small = rows < COMPRESSION_ROWS_MIN;
+    if is_small && let Some(Ok(first_part)) = parts.peek() {
+        is_small = LongValueSizes::from_batch(first_part).is_empty();
+    }
+
+    let file = HashingWriter::create(path)?;
+    let properties = writer_properties(is_small)?;
+    let mut writer = ArrowWriter::try_new(file, schema, Some(properties))?;
 
     let mut record_bytes = 0;
     let mut long_values = LongValueSizes::default();
@@ -191,13 +191,17 @@ pub(crate) fn write_batches(
         let part = part?;
         record_bytes += total_record_bytes(&part);
         long_values = long_values.combine(LongValueSizes::from_batch(&part));
-        writer.write(&pad_empty_buffers(&part)?)?;
+
+        let padded = pad_empty_buffers(&part)?;
+        writer.write(&padded)?;
         if writer.memory_size() > ROW_GROUP_BYTES_MAX {
             writer.flush()?;
         }
     }
 
-    Ok(WrittenFile { long_values, record_bytes, ..writer.into_inner()?.finish(path)? })
+    let file = writer.into_inner()?;
+    let written = file.finish(path)?;
+    Ok(WrittenFile { long_values, record_bytes, ..written })
 }
 
 /// The row groups of files with the same schema that are large enough to be copied without

@@ -364,6 +364,7 @@ impl RecordRow {
         self.functions = comma_separated(functions);
         let opaque = opaque.iter().map(|part| format!("{}({})", part.reason, part.detail));
         self.opaque = comma_separated(opaque);
+
         self.decision = Some(decision.as_str());
         self.rules = comma_separated(rules);
         self.reason = Some(reason.clone());
@@ -372,8 +373,12 @@ impl RecordRow {
         self.rewritten = Some(*rewritten);
 
         let mut access = Vec::new();
-        reads.iter().for_each(|relation| push_column_accesses(relation, "read", &mut access));
-        writes.iter().for_each(|relation| push_column_accesses(relation, "write", &mut access));
+        for relation in reads {
+            push_column_accesses(relation, "read", &mut access);
+        }
+        for relation in writes {
+            push_column_accesses(relation, "write", &mut access);
+        }
         self.access = Some(access);
     }
 
@@ -427,36 +432,34 @@ impl RecordRow {
     /// column has everything.
     fn fill_approval_event(&mut self, payload: &Value) {
         let text = |path: &str| payload.pointer(path).and_then(Value::as_str).map(str::to_owned);
-        let texts = |path: &str| {
-            comma_separated(payload.pointer(path)?.as_array()?.iter().filter_map(Value::as_str))
-        };
 
         self.approval_id = text("/id");
-        self.reason =
-            text("/reason").or_else(|| text("/vote/reason")).or_else(|| text("/request/reason"));
-        self.principal = text("/request/principal").or_else(|| text("/vote/approver"));
-        self.on_behalf_of = texts("/request/on_behalf_of");
+        self.reason = first_text_at(payload, &["/reason", "/vote/reason", "/request/reason"]);
+        self.principal = first_text_at(payload, &["/request/principal", "/vote/approver"]);
+        self.on_behalf_of = joined_texts_at(payload, "/request/on_behalf_of");
         self.delegation_id = text("/request/delegation/id");
         self.purpose = text("/request/delegation/purpose");
         self.ticket = text("/request/ticket");
 
-        let either = |one: &str, other: &str| text(one).or_else(|| text(other));
-        self.session_id = either("/request/session", "/session/session");
-        self.statement_id = either("/request/idempotency_key", "/session/idempotency_key")
-            .or_else(|| text("/key").filter(|key| !key.is_empty()));
+        self.session_id = first_text_at(payload, &["/request/session", "/session/session"]);
+        self.statement_id =
+            first_text_at(payload, &["/request/idempotency_key", "/session/idempotency_key"]);
+        if self.statement_id.is_none() {
+            self.statement_id = text("/key").filter(|key| !key.is_empty());
+        }
         self.environment = text("/request/environment");
         self.database_name = text("/request/database");
-        self.client_address = either("/request/client_address", "/session/client_address");
-        self.application_name = either("/request/application_name", "/session/application_name");
+        self.client_address =
+            first_text_at(payload, &["/request/client_address", "/session/client_address"]);
+        self.application_name =
+            first_text_at(payload, &["/request/application_name", "/session/application_name"]);
 
         self.statement_text = text("/request/statement_text");
-        self.statement_kinds = texts("/request/kinds");
-        self.rules = texts("/request/rules");
+        self.statement_kinds = joined_texts_at(payload, "/request/kinds");
+        self.rules = joined_texts_at(payload, "/request/rules");
         self.epoch = payload.pointer("/request/epoch").and_then(Value::as_i64);
-        self.decision = payload
-            .pointer("/vote/approve")
-            .and_then(Value::as_bool)
-            .map(|approve| if approve { "approve" } else { "deny" });
+        let is_approval = payload.pointer("/vote/approve").and_then(Value::as_bool);
+        self.decision = is_approval.map(|is_approval| if is_approval { "approve" } else { "deny" });
     }
 }
 
@@ -516,4 +519,16 @@ fn format_bind_values(binds: &BindValues) -> Option<String> {
         BindValues::Redacted(count) => Some(format!("({count} redacted)")),
         BindValues::Sealed(bytes) => Some(format!("(sealed, {} bytes)", bytes.len())),
     }
+}
+
+/// Returns the string at the first of `paths` that has one.
+fn first_text_at(payload: &Value, paths: &[&str]) -> Option<String> {
+    let text = paths.iter().find_map(|path| payload.pointer(path)?.as_str())?;
+    Some(text.to_owned())
+}
+
+/// Joins the strings of the array at `path` with commas.
+fn joined_texts_at(payload: &Value, path: &str) -> Option<String> {
+    let items = payload.pointer(path)?.as_array()?;
+    comma_separated(items.iter().filter_map(Value::as_str))
 }

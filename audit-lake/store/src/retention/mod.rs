@@ -114,13 +114,12 @@ impl RetentionJob {
     pub(crate) fn prepare_deletion(self) -> Result<Option<TableChange>, StoreError> {
         let lake = self.table.parent().unwrap_or(&self.table);
         let parts = derived::manifest_or_empty(lake, self.key.public_key()).parts;
-        let ends = parts
-            .iter()
-            .take_while(|part| part.newest < self.cutoff.0)
-            .map(|part| part.end_index());
-        let Some(end) = ends.last().filter(|end| *end > self.start_position.frontier.size()) else {
+        let expired_parts = parts.iter().take_while(|part| part.newest < self.cutoff.0);
+        let Some(last_expired) = expired_parts.last() else { return Ok(None) };
+        let end = last_expired.end_index();
+        if end <= self.start_position.frontier.size() {
             return Ok(None);
-        };
+        }
 
         if !self.is_sealed_before_cutoff(lake, end)? {
             tracing::error!(
@@ -133,16 +132,21 @@ impl RetentionJob {
         let position = advance_position(&self.table, &self.files, self.start_position, end)?;
         let replaced: Vec<DataFile> =
             self.files.iter().take_while(|file| file.first < end).cloned().collect();
-        let remainder = match replaced.last() {
-            Some(cut) if cut.end_index() > end => {
-                let parts = data_files::read_batches(&self.table, std::slice::from_ref(cut));
-                let rest = parts.filter_map(|part| {
-                    part.map(|part| rows_at_or_after_index(&part, end)).transpose()
-                });
-                Some(data_files::write(&self.table, end, cut.end_index() - end, rest)?)
-            }
-            _ => None,
-        };
+
+        // The last file may also hold records that have not expired. They move to a new file.
+        let mut remainder = None;
+        if let Some(last_file) = replaced.last()
+            && last_file.end_index() > end
+        {
+            let batches = data_files::read_batches(&self.table, std::slice::from_ref(last_file));
+            let kept_batches = batches.filter_map(|batch| match batch {
+                Ok(batch) => rows_at_or_after_index(&batch, end).map(Ok),
+                Err(error) => Some(Err(error)),
+            });
+            let kept_count = last_file.end_index() - end;
+            let new_file = data_files::write(&self.table, end, kept_count, kept_batches)?;
+            remainder = Some(new_file);
+        }
 
         let retirement = Retirement {
             lake: self.lake,
@@ -186,18 +190,18 @@ fn advance_position(
     mut position: LakePosition,
     end: u64,
 ) -> Result<LakePosition, StoreError> {
-    let gone = files.partition_point(|file| file.first < end);
-    for part in data_files::read_batches(table, files.get(..gone).unwrap_or_default()) {
-        let part = part?;
-        let missing = || StoreError::State("a file has no records".to_owned());
-        let sources = typed_column::<StringArray>(&part, "source");
-        let seqs = typed_column(&part, "seq");
-        let (sources, seqs): (_, &Int64Array) = sources.zip(seqs).ok_or_else(missing)?;
-        let records = typed_column::<BinaryArray>(&part, RECORD_COLUMN);
-        let chains = typed_column::<BinaryArray>(&part, "chain");
-        let (records, chains) = records.zip(chains).ok_or_else(missing)?;
+    let missing = || StoreError::State("a file has no records".to_owned());
+    let file_count = files.partition_point(|file| file.first < end);
+    let files_before_end = files.get(..file_count).unwrap_or_default();
 
-        for row in 0..part.num_rows() {
+    for batch in data_files::read_batches(table, files_before_end) {
+        let batch = batch?;
+        let sources = typed_column::<StringArray>(&batch, "source").ok_or_else(missing)?;
+        let seqs = typed_column::<Int64Array>(&batch, "seq").ok_or_else(missing)?;
+        let records = typed_column::<BinaryArray>(&batch, RECORD_COLUMN).ok_or_else(missing)?;
+        let chains = typed_column::<BinaryArray>(&batch, "chain").ok_or_else(missing)?;
+
+        for row in 0..batch.num_rows() {
             if position.frontier.size() == end {
                 break;
             }

@@ -103,35 +103,37 @@ impl RetentionClock {
 
     /// Advances towards the system time `now`, and returns a time that has certainly passed.
     pub(crate) fn advance(&mut self, uptime: Duration, now: Timestamp) -> Timestamp {
-        let mut clock = minus_safety_margin(now);
+        let mut target = minus_safety_margin(now);
         if let Some(source_time) = self.source_time.take() {
-            let most = Timestamp(source_time.0.saturating_add(CLOCK_AHEAD_US_MAX));
-            if most < now {
+            let latest_plausible = Timestamp(source_time.0.saturating_add(CLOCK_AHEAD_US_MAX));
+            let latest_known = now.max(source_time);
+            if latest_plausible < now {
                 let days = (now.0 - source_time.0) / DAY_US;
                 tracing::warn!(
                     days,
                     "the system clock is ahead of all sources; retention ignores it"
                 );
                 // The records may just be late, so this never moves the clock back.
-                clock = clock.min(minus_safety_margin(most).max(self.reached));
-            } else if now.max(source_time) < self.reached {
+                let limit = minus_safety_margin(latest_plausible).max(self.reached);
+                target = target.min(limit);
+            } else if latest_known < self.reached {
                 // The system clock and all sources are earlier, so the clock was wrong when this
                 // lake started.
-                self.reached = minus_safety_margin(now.max(source_time));
+                self.reached = minus_safety_margin(latest_known);
             }
         }
 
-        let lived =
-            i64::try_from(uptime.saturating_sub(self.last_advance).as_micros()).unwrap_or(i64::MAX);
-        let most = lived.saturating_mul(CATCH_UP_RATE_MAX);
-        let step = clock.0.saturating_sub(self.reached.0).clamp(-most, most);
+        let elapsed = uptime.saturating_sub(self.last_advance);
+        let elapsed_us = i64::try_from(elapsed.as_micros()).unwrap_or(i64::MAX);
+        let step_max = elapsed_us.saturating_mul(CATCH_UP_RATE_MAX);
+        let step = target.0.saturating_sub(self.reached.0).clamp(-step_max, step_max);
         self.reached = Timestamp(self.reached.0.saturating_add(step));
         self.last_advance = uptime;
 
         if let Err(error) = self.save_state() {
             tracing::warn!(%error, path = %self.path.display(), "could not save the retention clock; records will be kept longer after a restart");
         }
-        self.reached.min(clock)
+        self.reached.min(target)
     }
 
     fn save_state(&self) -> io::Result<()> {

@@ -86,9 +86,11 @@ impl TrustedCheckpoints {
         name: String,
         keys: &[PublicKey],
     ) -> Result<(), VerifyError> {
-        let file_error = |source| VerifyError::File { path: path.to_owned(), source };
-        let mut expected = checkpoint_bundles::parse_checkpoint_range(&name);
-        for signed in checkpoint_bundles::open_file(path).map_err(file_error)? {
+        let mut expected_numbers = checkpoint_bundles::parse_checkpoint_range(&name);
+        let checkpoints = checkpoint_bundles::open_file(path)
+            .map_err(|source| VerifyError::File { path: path.to_owned(), source })?;
+
+        for signed in checkpoints {
             let signed = match signed {
                 Ok(signed) => signed,
                 Err(error) => {
@@ -99,7 +101,8 @@ impl TrustedCheckpoints {
             };
 
             let number = signed.content.number;
-            if expected.as_mut().and_then(Iterator::next) != Some(number) {
+            let expected_number = expected_numbers.as_mut().and_then(Iterator::next);
+            if expected_number != Some(number) {
                 let reason = format!("it holds checkpoint {number}: it was renamed or copied");
                 self.findings.push(Finding::CheckpointDamaged { name, reason });
                 return Ok(());
@@ -113,7 +116,9 @@ impl TrustedCheckpoints {
             }
         }
 
-        if let Some(number) = expected.and_then(|mut left| left.next()) {
+        if let Some(mut missing_numbers) = expected_numbers
+            && let Some(number) = missing_numbers.next()
+        {
             let reason = format!("checkpoint {number} and all later ones were removed from it");
             self.findings.push(Finding::CheckpointDamaged { name, reason });
         }
@@ -218,8 +223,10 @@ impl TrustedCheckpoints {
         findings: &mut Vec<Finding>,
     ) {
         let size = at.frontier.size();
-        let numbers = self.by_size.get(&size).into_iter().flatten();
-        for checkpoint in numbers.filter_map(|number| self.trusted.get(number)) {
+        let Some(numbers) = self.by_size.get(&size) else { return };
+
+        for number in numbers {
+            let Some(checkpoint) = self.trusted.get(number) else { continue };
             let number = checkpoint.number;
             if checkpoint.root != at.frontier.root() {
                 let last = size.saturating_sub(1);
@@ -228,14 +235,12 @@ impl TrustedCheckpoints {
             }
 
             let heads = at.source_heads();
-            let differing = checkpoint
-                .heads
-                .iter()
-                .filter(|head| !heads.contains(head))
-                .chain(heads.iter().filter(|head| !checkpoint.heads.contains(head)));
-            let mut sources: Vec<String> = differing.map(|head| head.source.clone()).collect();
-            sources.dedup();
-            for source_name in sources {
+            let only_in_checkpoint = checkpoint.heads.iter().filter(|head| !heads.contains(head));
+            let only_in_records = heads.iter().filter(|head| !checkpoint.heads.contains(head));
+            let mut differing_sources: Vec<String> =
+                only_in_checkpoint.chain(only_in_records).map(|head| head.source.clone()).collect();
+            differing_sources.dedup();
+            for source_name in differing_sources {
                 findings.push(Finding::Head { number, source_name });
             }
 

@@ -32,62 +32,57 @@ pub fn check(
     derive: Deriver,
     findings: &mut Vec<Finding>,
 ) {
-    let mut altered = |name: &str, reason| {
+    let mut report_altered = |name: &str, reason| {
         findings.push(Finding::DerivedAltered { path: format!("{DIRECTORY}/{name}"), reason });
     };
     let mut manifest = match manifest {
         Ok(manifest) => manifest,
-        Err(reason) => return altered(MANIFEST_FILE, reason),
+        Err(reason) => return report_altered(MANIFEST_FILE, reason),
     };
 
     let files: Vec<DataFile> = log.files.values().map(|listed| listed.file.clone()).collect();
-    if manifest.derived_end_index() > files.last().map_or(0, DataFile::end_index) {
-        return altered(
-            MANIFEST_FILE,
-            format!("it covers {} records, more than the lake has", manifest.derived_end_index()),
-        );
+    let derived_end = manifest.derived_end_index();
+    let lake_end = files.last().map_or(0, DataFile::end_index);
+    if derived_end > lake_end {
+        let reason = format!("it covers {derived_end} records, more than the lake has");
+        return report_altered(MANIFEST_FILE, reason);
     }
 
     let first = files.first().map_or(0, |file| file.first);
     if manifest.begin > first {
-        return altered(
-            MANIFEST_FILE,
-            format!("it begins at record {}, the lake at {first}", manifest.begin),
-        );
+        let reason = format!("it begins at record {}, the lake at {first}", manifest.begin);
+        return report_altered(MANIFEST_FILE, reason);
     }
 
     // Retention deletes the records first, and their derived parts later.
     manifest.drop_parts_before(first);
-    let older =
-        manifest.parts.iter().map(DerivedPart::end_index).take_while(|end| *end <= begun).last();
-    manifest.drop_parts_before(older.unwrap_or(0));
+    let part_ends = manifest.parts.iter().map(DerivedPart::end_index);
+    let skipped_end = part_ends.take_while(|end| *end <= begun).last().unwrap_or(0);
+    manifest.drop_parts_before(skipped_end);
 
-    let mut again = match DerivedVerifier::from_manifest(lake, Arc::new(files), &manifest) {
-        Ok(again) => again,
-        Err((path, reason)) => return altered(&path, reason),
+    let mut verifier = match DerivedVerifier::from_manifest(lake, Arc::new(files), &manifest) {
+        Ok(verifier) => verifier,
+        Err((path, reason)) => return report_altered(&path, reason),
     };
     for part in &manifest.parts {
-        if let Err(error) = again.verify_part(part, derive, &mut altered) {
-            return altered(
-                MANIFEST_FILE,
-                format!("it cannot be compared with the records: {error}"),
-            );
+        if let Err(error) = verifier.verify_part(part, derive, &mut report_altered) {
+            let reason = format!("it cannot be compared with the records: {error}");
+            return report_altered(MANIFEST_FILE, reason);
         }
     }
 
-    if manifest.open.len() != again.open.len() {
-        let text = format!(
-            "it has an unexpected number of files of open records: {}",
-            manifest.open.len()
-        );
-        return altered(MANIFEST_FILE, text);
+    let open_count = manifest.open.len();
+    if open_count != verifier.open.len() {
+        let reason = format!("it has an unexpected number of files of open records: {open_count}");
+        return report_altered(MANIFEST_FILE, reason);
     }
-    for (stored, expected) in manifest.open.iter().zip(&again.open) {
-        if let Err(reason) = compare_file_with_expected_rows(lake, stored, expected)
-            // A running lake may have replaced and removed the file in the meantime.
-            && derived::read_verified_manifest(lake, keys).is_ok_and(|now| now.open.contains(stored))
-        {
-            altered(&stored.path, reason);
+    for (stored, expected) in manifest.open.iter().zip(&verifier.open) {
+        let Err(reason) = compare_file_with_expected_rows(lake, stored, expected) else { continue };
+
+        // A running lake may have replaced and removed the file in the meantime.
+        let current_manifest = derived::read_verified_manifest(lake, keys);
+        if current_manifest.is_ok_and(|current| current.open.contains(stored)) {
+            report_altered(&stored.path, reason);
         }
     }
 }
@@ -134,13 +129,14 @@ impl<'a> DerivedVerifier<'a> {
         altered: &mut impl FnMut(&str, String),
     ) -> Result<(), crate::error::StoreError> {
         // A later verification starts from this file, once the earlier records are deleted.
-        if let (Some(before), Some(expected)) = (&part.open_at_start, self.open.last())
-            && let Err(reason) = compare_file_with_expected_rows(self.lake, before, expected)
+        if let Some(open_file) = &part.open_at_start
+            && let Some(expected) = self.open.last()
+            && let Err(reason) = compare_file_with_expected_rows(self.lake, open_file, expected)
         {
-            altered(&before.path, reason);
+            altered(&open_file.path, reason);
         }
 
-        let mut stored: BTreeMap<DerivedTable, FileComparison> = BTreeMap::new();
+        let mut comparisons: BTreeMap<DerivedTable, FileComparison> = BTreeMap::new();
         for end in &part.steps {
             let records = self.open.pop().into_iter().collect();
             let open = OpenRecords { records, has_set_aside: self.has_set_aside };
@@ -148,23 +144,27 @@ impl<'a> DerivedVerifier<'a> {
                 derive(self.lake, &self.files, self.from..*end, open)?;
             self.from = *end;
 
-            let none = RecordBatch::new_empty(open.schema());
+            let schema = open.schema();
             self.open.push(open);
-            self.open.extend(is_set_aside.then_some(none));
-            self.has_set_aside |= is_set_aside;
+            if is_set_aside {
+                self.open.push(RecordBatch::new_empty(schema));
+                self.has_set_aside = true;
+            }
 
             for (table, expected) in parts {
                 let Some(file) = part.files.get(&table) else { continue };
-                let read = || FileComparison {
-                    rows: read_verified_file(self.lake, file, &expected.schema()),
-                    checked: 0,
-                };
-                stored.entry(table).or_insert_with(read).compare_next_rows(&expected);
+                let comparison = comparisons.entry(table).or_insert_with(|| {
+                    let rows = read_verified_file(self.lake, file, &expected.schema());
+                    FileComparison { rows, checked: 0 }
+                });
+                comparison.compare_next_rows(&expected);
             }
         }
 
-        for (table, found) in stored {
-            if let (Some(file), Err(reason)) = (part.files.get(&table), found.finish()) {
+        for (table, comparison) in comparisons {
+            if let Err(reason) = comparison.finish()
+                && let Some(file) = part.files.get(&table)
+            {
                 altered(&file.path, reason);
             }
         }

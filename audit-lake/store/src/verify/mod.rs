@@ -173,7 +173,7 @@ pub fn verify_lake(
 
     let table = lake.join(table::DIRECTORY);
     // Checkpoints first: a running lake may commit meanwhile, but it never seals what is not committed.
-    let mut seals = retry_if_files_vanish(|| checkpoint_chain::read(lake, keys))?;
+    let mut checkpoints = retry_if_files_vanish(|| checkpoint_chain::read(lake, keys))?;
     let manifest =
         crate::derived::read_verified_manifest(lake, keys).map_err(|error| error.to_string());
     let heads = retry_if_files_vanish(|| log_heads::read(lake))?;
@@ -183,44 +183,47 @@ pub fn verify_lake(
         let log = log::replay(&table, |log| check_log_snapshots(&table, log));
         log.map_err(|log::FileError { path, source }| VerifyError::File { path, source })
     })?;
-    for version in snapshots.into_iter().filter(|version| *version > log.version) {
-        let reason =
-            "the log has no such commit, but a lake would start from this snapshot".to_owned();
-        log.findings.push(Finding::SnapshotDamaged { version, reason });
+    for version in snapshots {
+        if version > log.version {
+            let reason =
+                "the log has no such commit, but a lake would start from this snapshot".to_owned();
+            log.findings.push(Finding::SnapshotDamaged { version, reason });
+        }
     }
-    seals.load_rest_and_check_links(lake, log.checkpoint, keys, external)?;
+    checkpoints.load_rest_and_check_links(lake, log.checkpoint, keys, external)?;
 
     let mut report = VerifyReport {
         lake: std::mem::take(&mut log.lake),
         leftovers: std::mem::take(&mut log.leftovers),
         findings: std::mem::take(&mut log.findings),
         files: log.files.len() as u64,
-        checkpoints: seals.count(),
+        checkpoints: checkpoints.count(),
         ..VerifyReport::default()
     };
 
-    report.findings.append(&mut seals.findings);
-    seals.check_against_log(log.checkpoint, &report.lake, &mut report.findings);
+    report.findings.append(&mut checkpoints.findings);
+    checkpoints.check_against_log(log.checkpoint, &report.lake, &mut report.findings);
     check_retention_proof(&log, keys, &mut report);
     check_erasure_orders(&mut log, keys, &mut report);
 
-    let from = since.map_or(0, |since| seals.records_sealed_at(since));
-    let begun = records::verify_files(&table, &log, &seals, heads, from, progress, &mut report);
-    report.roots = tree_sizes
-        .iter()
-        .filter(|it| **it <= report.sealed)
-        .filter_map(|it| Some((*it, seals.root_at(*it)?)))
-        .collect();
+    let from = since.map_or(0, |since| checkpoints.records_sealed_at(since));
+    let first_read =
+        records::verify_files(&table, &log, &checkpoints, heads, from, progress, &mut report);
+    let sealed_sizes = tree_sizes.iter().copied().filter(|size| *size <= report.sealed);
+    report.roots =
+        sealed_sizes.filter_map(|size| Some((size, checkpoints.root_at(size)?))).collect();
     report.removed = log.first_retained_position().frontier.size();
-    report.skipped = begun - report.removed;
+    report.skipped = first_read - report.removed;
 
-    derived::check(lake, manifest, keys, &log, begun, derive, &mut report.findings);
-    report.leftovers.extend(unreferenced_files(&table, &log)?);
+    derived::check(lake, manifest, keys, &log, first_read, derive, &mut report.findings);
+    let unreferenced = unreferenced_files(&table, &log)?;
+    report.leftovers.extend(unreferenced);
 
     // Commits are sequential, so a file that is being written is newer than the last commit.
-    let committed =
-        modified_time(&table, &format!("{}/{}", log::DIRECTORY, log::commit_name(log.version)));
-    let is_new = |name: &String| modified_time(&table, name).is_none_or(|at| Some(at) >= committed);
+    let last_commit = format!("{}/{}", log::DIRECTORY, log::commit_name(log.version));
+    let committed_at = modified_time(&table, &last_commit);
+    let is_new =
+        |name: &String| modified_time(&table, name).is_none_or(|at| Some(at) >= committed_at);
     (report.uncommitted, report.leftovers) = report.leftovers.into_iter().partition(is_new);
     Ok(report)
 }

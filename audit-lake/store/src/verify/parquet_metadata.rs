@@ -71,25 +71,27 @@ fn check_structure(
     schema: &Schema,
     expected: &Schema,
 ) -> Result<(), String> {
-    let parquet = ArrowSchemaConverter::new().convert(expected).map_err(|e| e.to_string())?;
+    let expected_parquet =
+        ArrowSchemaConverter::new().convert(expected).map_err(|error| error.to_string())?;
     let file = metadata.file_metadata();
-    if schema.fields() != expected.fields() || *file.schema_descr() != parquet {
+    if schema.fields() != expected.fields() || *file.schema_descr() != expected_parquet {
         return Err("its schema is not that of the lake".to_owned());
     }
 
-    let entries = file.key_value_metadata().into_iter().flatten();
-    if let Some(entry) = entries.into_iter().find(|entry| entry.key != ARROW_SCHEMA_KEY) {
+    if let Some(entries) = file.key_value_metadata()
+        && let Some(entry) = entries.iter().find(|entry| entry.key != ARROW_SCHEMA_KEY)
+    {
         return Err(format!("it has an entry `{}`, which the lake does not write", entry.key));
     }
 
-    let foreign = |column: &ColumnChunkMetaData| {
+    let is_foreign = |column: &ColumnChunkMetaData| {
         column.bloom_filter_offset().is_some() || column.file_path().is_some()
     };
-    let mut groups = metadata.row_groups().iter();
-    if groups.any(|group| group.sorting_columns().is_some() || group.columns().iter().any(foreign))
-    {
-        let text = "it has a Bloom filter, a sort order or external columns, which the lake does not write";
-        return Err(text.to_owned());
+    for group in metadata.row_groups() {
+        if group.sorting_columns().is_some() || group.columns().iter().any(is_foreign) {
+            let text = "it has a Bloom filter, a sort order or external columns, which the lake does not write";
+            return Err(text.to_owned());
+        }
     }
 
     Ok(())
@@ -164,46 +166,48 @@ fn column_statistics(
         nulls: converter.row_group_null_counts(groups)?,
     };
 
-    let mut all = Vec::new();
-    let mut first = 0;
+    let mut statistics = Vec::new();
+    let mut group_start = 0;
     for (index, group) in groups.iter().enumerate() {
-        let rows =
-            usize::try_from(group.num_rows()).map_err(|e| ParquetError::External(e.into()))?;
-        all.push(by_group.statistics_for_row_range(index, first..first + rows));
-        if let (Some(columns), Some(offsets)) = (metadata.column_index(), metadata.offset_index()) {
-            let this = [index];
+        let group_rows = usize::try_from(group.num_rows())
+            .map_err(|error| ParquetError::External(error.into()))?;
+        let group_end = group_start + group_rows;
+        statistics.push(by_group.statistics_for_row_range(index, group_start..group_end));
+
+        if let Some(columns) = metadata.column_index()
+            && let Some(offsets) = metadata.offset_index()
+        {
+            let this_group = [index];
             let by_page = RangeStatistics {
-                mins: converter.data_page_mins(columns, offsets, &this)?,
-                maxes: converter.data_page_maxes(columns, offsets, &this)?,
-                nulls: converter.data_page_null_counts(columns, offsets, &this)?,
+                mins: converter.data_page_mins(columns, offsets, &this_group)?,
+                maxes: converter.data_page_maxes(columns, offsets, &this_group)?,
+                nulls: converter.data_page_null_counts(columns, offsets, &this_group)?,
             };
 
-            let row_counts = converter.data_page_row_counts(offsets, groups, &this)?;
-            let row_counts: Vec<usize> = row_counts
-                .iter()
-                .flatten()
-                .flatten()
-                .filter_map(|n| usize::try_from(n).ok())
-                .collect();
-            let column = converter.parquet_column_index().map(|column| group.column(column));
-            if column.map(|column| page_row_counts(file, column, rows)).transpose()?
-                != Some(row_counts.clone())
-            {
-                return Err(ParquetError::General(
-                    "its page index does not match its pages".to_owned(),
-                ));
+            let claimed_counts = converter.data_page_row_counts(offsets, groups, &this_group)?;
+            let claimed_counts = claimed_counts.iter().flatten().flatten();
+            let claimed_counts: Vec<usize> =
+                claimed_counts.filter_map(|count| usize::try_from(count).ok()).collect();
+
+            let mismatch =
+                || ParquetError::General("its page index does not match its pages".to_owned());
+            let column_index = converter.parquet_column_index().ok_or_else(mismatch)?;
+            let actual_counts = page_row_counts(file, group.column(column_index), group_rows)?;
+            if actual_counts != claimed_counts {
+                return Err(mismatch());
             }
 
-            let mut at = first;
-            for (page, rows) in row_counts.into_iter().enumerate() {
-                all.push(by_page.statistics_for_row_range(page, at..at + rows));
-                at += rows;
+            let mut page_start = group_start;
+            for (page, page_rows) in claimed_counts.into_iter().enumerate() {
+                let page_end = page_start + page_rows;
+                statistics.push(by_page.statistics_for_row_range(page, page_start..page_end));
+                page_start = page_end;
             }
         }
-        first += rows;
+        group_start = group_end;
     }
 
-    Ok(all)
+    Ok(statistics)
 }
 
 /// Returns the row count of each page, from the page headers.

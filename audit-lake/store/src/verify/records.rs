@@ -102,23 +102,26 @@ fn find_start_position(
     from: u64,
 ) -> (usize, LakePosition) {
     let mut position = log.first_retained_position();
-    let mut begin = (0, position.clone());
+    let mut skipped_files = 0;
+    let mut start_position = position.clone();
 
-    for (place, listed) in files.iter().enumerate() {
+    for (index, listed) in files.iter().enumerate() {
         let first = listed.file.first;
         let end = listed.file.end_index();
         if end > from {
             break;
         }
 
-        let steps = log.steps.range((Bound::Excluded(first), Bound::Included(end)));
-        steps.for_each(|(_, step)| position.advance(step));
+        for (_, step) in log.steps.range((Bound::Excluded(first), Bound::Included(end))) {
+            position.advance(step);
+        }
         if position.frontier.size() == end && seals.has_checkpoint_for_position(&position) {
-            begin = (place + 1, position.clone());
+            skipped_files = index + 1;
+            start_position.clone_from(&position);
         }
     }
 
-    begin
+    (skipped_files, start_position)
 }
 
 /// Runs `make` on all items in parallel with bounded lookahead, and passes the results to `take` in
@@ -131,23 +134,25 @@ fn parallel_map_ordered<T: Sync, R: Send>(
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let make = &make;
     std::thread::scope(|scope| {
-        let begin = |first: usize| {
-            let (done, next) = mpsc::sync_channel(1);
+        // The workers take the items in turn, so reading them in turn restores the order.
+        let mut workers: Vec<mpsc::Receiver<R>> = Vec::with_capacity(cores);
+        for first in 0..cores {
+            let (sender, receiver) = mpsc::sync_channel(1);
             scope.spawn(move || {
                 for item in items.iter().skip(first).step_by(cores) {
-                    if done.send(make(item)).is_err() {
+                    let result = make(item);
+                    if sender.send(result).is_err() {
                         return;
                     }
                 }
             });
-            next
-        };
+            workers.push(receiver);
+        }
 
-        let workers: Vec<mpsc::Receiver<R>> = (0..cores).map(begin).collect();
         for (item, worker) in items.iter().zip(workers.iter().cycle()) {
             // If a worker panicked, the scope propagates the panic.
-            let Ok(made) = worker.recv() else { return };
-            take(item, made);
+            let Ok(result) = worker.recv() else { return };
+            take(item, result);
         }
     });
 }
@@ -221,18 +226,21 @@ impl RecordVerifier<'_> {
         CommittedFile { file, .. }: &CommittedFile,
         FileReadResult { rows, findings }: FileReadResult,
     ) {
-        let before = self.report.findings.len();
+        let findings_before = self.report.findings.len();
         self.report.findings.extend(findings);
         if let Some(batches) = rows {
             self.verify_file_records(file, &batches);
         }
 
-        let steps =
-            self.log.steps.range((Bound::Excluded(file.first), Bound::Included(file.end_index())));
-        steps.for_each(|(_, step)| self.committed.advance(step));
-        if self.log.steps.contains_key(&file.end_index()) && self.position != self.committed {
+        let file_range = (Bound::Excluded(file.first), Bound::Included(file.end_index()));
+        for (_, step) in self.log.steps.range(file_range) {
+            self.committed.advance(step);
+        }
+
+        let ends_at_commit = self.log.steps.contains_key(&file.end_index());
+        if ends_at_commit && self.position != self.committed {
             // Skip this if a record, a column or the file itself was already reported.
-            if self.report.findings.len() == before {
+            if self.report.findings.len() == findings_before {
                 self.report.findings.push(Finding::Commit {
                     path: file.path.clone(),
                     first: file.first,
@@ -288,19 +296,17 @@ impl RecordVerifier<'_> {
     }
 
     fn verify_batch(&mut self, file: &DataFile, batch: &RecordBatch) {
-        let (Some(sources), Some(chains), Some(records)) = (
-            typed_column::<StringArray>(batch, "source"),
-            binary_column(batch, "chain"),
-            binary_column(batch, "record"),
-        ) else {
-            return self.report_altered_file(
-                file,
-                "it lacks the columns source, chain or record".to_owned(),
-            );
+        let sources = typed_column::<StringArray>(batch, "source");
+        let chains = binary_column(batch, "chain");
+        let records = binary_column(batch, "record");
+        let (Some(sources), Some(chains), Some(records)) = (sources, chains, records) else {
+            let reason = "it lacks the columns source, chain or record".to_owned();
+            self.report_altered_file(file, reason);
+            return;
         };
 
         let received = typed_column::<TimestampMicrosecondArray>(batch, columns::RECEIVED_COLUMN);
-        let mut rows = Vec::with_capacity(batch.num_rows());
+        let mut expected_rows = Vec::with_capacity(batch.num_rows());
         for row in 0..batch.num_rows() {
             let index = self.position.frontier.size();
             // A merged file has checkpoints inside; the one at its end is checked after it.
@@ -308,44 +314,38 @@ impl RecordVerifier<'_> {
                 self.check_checkpoints_at_position();
             }
 
-            let place = RecordLocation { file, index };
+            let location = RecordLocation { file, index };
             let bytes = records.value(row);
-            let chain = chains.value(row);
             self.position.frontier.push(merkle::leaf_hash(bytes));
-            let Some(chain) = ChainHash::from_slice(chain) else {
-                self.report_bad_record(
-                    &place,
-                    sources.value(row),
-                    0,
-                    "its chain hash was edited".to_owned(),
-                );
+            let Some(chain) = ChainHash::from_slice(chains.value(row)) else {
+                let reason = "its chain hash was edited".to_owned();
+                self.report_bad_record(&location, sources.value(row), 0, reason);
                 continue;
             };
-
-            match Record::decode(bytes) {
-                Ok(record) => {
-                    let mut orders = self.log.erasures.iter().map(|erasure| &erasure.order);
-                    if detachable::is_detachable_stripped(bytes)
-                        && !orders.any(|order| order.covers(index, &record))
-                    {
-                        let what =
-                            "its text and values were removed without an erasure order".to_owned();
-                        self.report_bad_record(&place, &record.source, record.seq, what);
-                    }
-                    self.check_chain_link(&place, &record, bytes, chain);
-                    let mut new = RecordRow::new(place.index, &record, bytes.to_vec(), &chain.0);
-                    new.received_at =
-                        received.map(|times| self.receive_time_if_plausible(index, times, row));
-                    rows.push(new);
-                }
+            let record = match Record::decode(bytes) {
+                Ok(record) => record,
                 Err(error) => {
-                    self.report_bad_record(&place, sources.value(row), 0, error.to_string())
+                    self.report_bad_record(&location, sources.value(row), 0, error.to_string());
+                    continue;
                 }
+            };
+
+            if detachable::is_detachable_stripped(bytes)
+                && !self.log.erasures.iter().any(|erasure| erasure.order.covers(index, &record))
+            {
+                let reason = "its text and values were removed without an erasure order".to_owned();
+                self.report_bad_record(&location, &record.source, record.seq, reason);
             }
+            self.check_chain_link(&location, &record, bytes, chain);
+
+            let mut expected_row = RecordRow::new(index, &record, bytes.to_vec(), &chain.0);
+            expected_row.received_at =
+                received.map(|times| self.receive_time_if_plausible(index, times, row));
+            expected_rows.push(expected_row);
         }
 
-        if rows.len() == batch.num_rows() {
-            self.check_columns_match_records(file, batch, &rows);
+        if expected_rows.len() == batch.num_rows() {
+            self.check_columns_match_records(file, batch, &expected_rows);
         }
     }
 
@@ -420,23 +420,24 @@ impl RecordVerifier<'_> {
             Err(error) => return self.report_altered_file(file, error.to_string()),
         };
 
-        let names = |batch: &RecordBatch| -> Vec<String> {
+        let column_names = |batch: &RecordBatch| -> Vec<String> {
             batch.schema().fields().iter().map(|field| field.name().clone()).collect()
         };
-        if names(batch) != names(&expected) {
-            return self
-                .report_altered_file(file, "its columns are not those of the lake".to_owned());
+        let expected_names = column_names(&expected);
+        if column_names(batch) != expected_names {
+            self.report_altered_file(file, "its columns are not those of the lake".to_owned());
+            return;
         }
 
-        for ((position, found), name) in batch.columns().iter().enumerate().zip(names(&expected)) {
-            let expected = expected.column(position);
-            if found == expected {
+        for (position, name) in expected_names.iter().enumerate() {
+            let found_column = batch.column(position);
+            let expected_column = expected.column(position);
+            if found_column == expected_column {
                 continue;
             }
 
-            let differs = |row: &usize| found.slice(*row, 1) != expected.slice(*row, 1);
-            for row in (0..rows.len()).filter(differs) {
-                if let Some(row) = rows.get(row) {
+            for (offset, row) in rows.iter().enumerate() {
+                if found_column.slice(offset, 1) != expected_column.slice(offset, 1) {
                     self.report.findings.push(Finding::Column {
                         path: file.path.clone(),
                         index: u64::try_from(row.lake_index).unwrap_or(0),

@@ -140,8 +140,9 @@ impl WitnessingState {
         may_repeat: bool,
     ) -> bool {
         let Some(progress) = self.witnesses.get_mut(&witness.name) else { return false };
-        let Some(note) = self.notes.iter_mut().find(|it| Some(it.size) == progress.pending_size())
-        else {
+        let pending_size = progress.pending_size();
+        let pending_note = self.notes.iter_mut().find(|note| Some(note.size) == pending_size);
+        let Some(note) = pending_note else {
             progress.pending = None;
             return false;
         };
@@ -149,7 +150,8 @@ impl WitnessingState {
         let mut problem = reply.describe_failure();
         match reply {
             WitnessReply::Cosigned(lines) => {
-                if let cosigned_at @ Some(_) = note.add_cosignature(&witness.key, &lines) {
+                let cosigned_at = note.add_cosignature(&witness.key, &lines);
+                if cosigned_at.is_some() {
                     let tree = progress.pending.take().unwrap_or_default();
                     *progress = WitnessProgress {
                         size: note.size,
@@ -194,26 +196,27 @@ impl WitnessingState {
         lake: &Path,
         now: Timestamp,
     ) -> Result<(), StoreError> {
-        let cosigned =
-            self.notes.iter().filter(|it| policy.has_quorum(it)).max_by_key(|it| it.size);
-        self.quorum_size = cosigned.map(|it| it.size);
+        let latest_with_quorum =
+            self.notes.iter().filter(|note| policy.has_quorum(note)).max_by_key(|note| note.size);
+        self.quorum_size = latest_with_quorum.map(|note| note.size);
 
         let is_archive_due =
             self.archived_at.is_none_or(|at| at.0.abs_diff(now.0) >= ARCHIVE_INTERVAL_US);
-        if is_archive_due && let Some(note) = cosigned {
+        if is_archive_due && let Some(note) = latest_with_quorum {
             // The time makes the name unique, and the bucket's copy is immutable.
-            write_file(
-                lake,
-                &format!("{:020}-{}{NOTE_SUFFIX}", note.size, now.0),
-                &note.to_string(),
-            )?;
+            let name = format!("{:020}-{}{NOTE_SUFFIX}", note.size, now.0);
+            write_file(lake, &name, &note.to_string())?;
             self.archived_at = Some(now);
         }
 
-        let of_witnesses =
-            self.witnesses.values().flat_map(|it| [Some(it.size), it.pending_size()]);
-        let needed: BTreeSet<u64> = of_witnesses.chain([self.quorum_size]).flatten().collect();
-        self.notes.retain(|it| needed.contains(&it.size));
+        let mut needed_sizes: BTreeSet<u64> = BTreeSet::new();
+        for progress in self.witnesses.values() {
+            needed_sizes.insert(progress.size);
+            needed_sizes.extend(progress.pending_size());
+        }
+        needed_sizes.extend(self.quorum_size);
+        self.notes.retain(|note| needed_sizes.contains(&note.size));
+
         self.write(lake)
     }
 }

@@ -65,7 +65,9 @@ impl CheckpointSubmitter {
             if !state.witnesses.is_empty() {
                 // The entries stay, so that removing the witnesses raises the same alert as losing them.
                 let problem = "is no longer asked: the lake has no `witness_policy`";
-                state.witnesses.values_mut().for_each(|it| it.give_up(problem, clock()));
+                for progress in state.witnesses.values_mut() {
+                    progress.give_up(problem, clock());
+                }
                 state.write(&lake.directory)?;
             }
             return Ok(None);
@@ -74,20 +76,23 @@ impl CheckpointSubmitter {
         let origin = config
             .policy
             .lake_with_key(key.public_key())
-            .map_err(|it| StoreError::Witnesses(it.to_string()))?
+            .map_err(|error| StoreError::Witnesses(error.to_string()))?
             .clone();
-        if state.notes.iter().any(|it| !it.is_signed_by(&origin)) {
+        let has_foreign_note = state.notes.iter().any(|note| !note.is_signed_by(&origin));
+        if has_foreign_note {
             state = WitnessingState::default();
         }
 
-        let mut known = std::mem::take(&mut state.witnesses);
+        // Only the witnesses that the policy names keep their progress.
+        let mut stored_progress = std::mem::take(&mut state.witnesses);
         for Witness { name, submission_url, .. } in config.policy.witnesses() {
             if submission_url.is_none() {
                 return Err(StoreError::Witnesses(format!(
                     "witness {name} has no URL; add it at the end of its line in the policy"
                 )));
             }
-            state.witnesses.insert(name.clone(), known.remove(name).unwrap_or_default());
+            let progress = stored_progress.remove(name).unwrap_or_default();
+            state.witnesses.insert(name.clone(), progress);
         }
 
         state.write(&lake.directory)?;
@@ -128,44 +133,34 @@ impl CheckpointSubmitter {
         self.state.start_round(tree, note);
         run_blocking(|| {
             self.state.write(&self.lake.directory)?;
-            self.mirror.as_ref().map_or(Ok(()), |it| it.sync_bucket(&self.lake))
+            match &self.mirror {
+                Some(mirror) => mirror.sync_bucket(&self.lake),
+                None => Ok(()),
+            }
         })?;
 
         let policy = self.config.policy.clone();
         let mut waiting: Vec<&Witness> = policy.witnesses().iter().collect();
         for attempts_left in (0..REQUESTS_PER_ROUND).rev() {
             let requests = run_blocking(|| self.build_requests(&waiting, stop));
-            let submit =
-                async |(witness, request): (&Witness, Result<String, String>)| match request {
-                    Ok(request) => {
-                        let url = witness.submission_url.as_deref().unwrap_or_default();
-                        WitnessReply::from_response(
-                            http_client::post_text(
-                                url,
-                                request,
-                                WitnessReply::TIMEOUT,
-                                WitnessReply::BYTES_MAX,
-                            )
-                            .await
-                            .map_err(|error| error.to_string()),
-                        )
-                    }
-                    Err(reason) => WitnessReply::Failed(reason),
-                };
-
             let mut calls = Vec::new();
-            for call in waiting.iter().copied().zip(requests) {
-                calls.push(submit(call));
+            for (witness, request) in waiting.iter().copied().zip(requests) {
+                calls.push(submit_to_witness(witness, request));
             }
-            let mut replies = futures::future::join_all(calls).await.into_iter();
+            let replies = futures::future::join_all(calls).await;
 
             let records = tree.size();
             let now = (self.clock)();
-            waiting.retain(|witness| {
-                replies.next().is_some_and(|reply| {
-                    self.state.apply_reply(witness, reply, records, now, attempts_left > 0)
-                })
-            });
+            let may_repeat = attempts_left > 0;
+            let mut still_waiting = Vec::new();
+            for (witness, reply) in waiting.into_iter().zip(replies) {
+                let should_repeat =
+                    self.state.apply_reply(witness, reply, records, now, may_repeat);
+                if should_repeat {
+                    still_waiting.push(witness);
+                }
+            }
+            waiting = still_waiting;
         }
 
         run_blocking(|| self.state.finish_round(&policy, &self.lake.directory, (self.clock)()))
@@ -178,24 +173,41 @@ impl CheckpointSubmitter {
         stop: &CancellationToken,
     ) -> Vec<Result<String, String>> {
         // Witnesses usually need the same proof.
-        let mut proofs = BTreeMap::new();
-        let mut build = |witness: &Witness| {
-            let (progress, note) =
-                self.state.pending_note(witness).ok_or("has no checkpoint to cosign")?;
-            let prove = || {
-                proofs::prove_consistency(
-                    &self.lake,
-                    progress.known_tree(),
-                    progress.size,
-                    note.size,
-                    stop,
-                )
-            };
-            let proof: &Result<_, String> =
-                proofs.entry((progress.size, note.size)).or_insert_with(prove);
-            Ok(note.submission(progress.size, proof.as_ref().map_err(String::clone)?))
-        };
+        let mut proofs_by_sizes = BTreeMap::new();
+        let mut requests = Vec::new();
 
-        witnesses.iter().map(|it| build(it)).collect()
+        for witness in witnesses {
+            let Some((progress, note)) = self.state.pending_note(witness) else {
+                requests.push(Err("has no checkpoint to cosign".to_owned()));
+                continue;
+            };
+
+            let old_size = progress.size;
+            let proof: &Result<_, String> =
+                proofs_by_sizes.entry((old_size, note.size)).or_insert_with(|| {
+                    let known_tree = progress.known_tree();
+                    proofs::prove_consistency(&self.lake, known_tree, old_size, note.size, stop)
+                });
+            let request = match proof {
+                Ok(proof) => Ok(note.submission(old_size, proof)),
+                Err(reason) => Err(reason.clone()),
+            };
+            requests.push(request);
+        }
+
+        requests
     }
+}
+
+/// Sends `request` to the witness. A request that could not be built counts as a failed reply.
+async fn submit_to_witness(witness: &Witness, request: Result<String, String>) -> WitnessReply {
+    let request = match request {
+        Ok(request) => request,
+        Err(reason) => return WitnessReply::Failed(reason),
+    };
+
+    let url = witness.submission_url.as_deref().unwrap_or_default();
+    let response =
+        http_client::post_text(url, request, WitnessReply::TIMEOUT, WitnessReply::BYTES_MAX).await;
+    WitnessReply::from_response(response.map_err(|error| error.to_string()))
 }

@@ -32,24 +32,23 @@ pub(super) fn prove_consistency(
 
     let removed = lake
         .retirement()
-        .and_then(|it| MerkleFrontier::from_bytes(&it.content.frontier).ok())
+        .and_then(|retirement| MerkleFrontier::from_bytes(&retirement.content.frontier).ok())
         .unwrap_or_default();
     if removed.size() > old {
         return Err("is so far behind that retention has deleted the records for its proof; give the lake a new origin".to_owned());
     }
 
-    let mut tree = if (removed.size()..=old).contains(&known.size()) { known } else { removed };
-    let mut prove = || {
-        read_leaves(lake, tree.size()..old, stop, |leaf| tree.push(leaf))?;
-        let mut prover = ConsistencyProver::new(&tree, new);
-        read_leaves(lake, old..new, stop, |leaf| prover.push(leaf))?;
-        Ok::<_, StoreError>(if tree.size() == old { prover.finish() } else { None })
+    let is_known_usable = (removed.size()..=old).contains(&known.size());
+    let start_tree = if is_known_usable { known } else { removed };
+    let proof = match read_proof(lake, start_tree, old, new, stop) {
+        Ok(proof) => proof,
+        Err(error) => {
+            tracing::error!(%error, "could not read the records for a witness's proof");
+            None
+        }
     };
 
-    let proof = prove().inspect_err(
-        |error| tracing::error!(%error, "could not read the records for a witness's proof"),
-    );
-    proof.ok().flatten().ok_or_else(|| {
+    proof.ok_or_else(|| {
         "was not asked, because the lake could not read the records for its proof".to_owned()
     })
 }
@@ -65,32 +64,55 @@ fn read_leaves(
     while next < range.end && !stop.is_cancelled() {
         // A long read outlasts the files that a merge replaces, so each file comes from the current list.
         let files = lake.files();
-        let Some(file) = files
-            .get(files.partition_point(|it| it.end_index() <= next))
-            .filter(|it| it.first <= next)
-        else {
+        let file_index = files.partition_point(|file| file.end_index() <= next);
+        let Some(file) = files.get(file_index) else { break };
+        if file.first > next {
             break;
-        };
+        }
+
+        let end = file.end_index().min(range.end);
+        let row_offset = usize::try_from(next - file.first).unwrap_or(usize::MAX);
+        let row_count = usize::try_from(end - next).unwrap_or(usize::MAX);
 
         let path = lake.directory.join(table::DIRECTORY).join(&file.path);
-        let end = file.end_index().min(range.end);
-        let reader = ParquetRecordBatchReaderBuilder::try_new(
-            std::fs::File::open(&path).map_err(file_error(&path))?,
-        )?;
-        let column = ProjectionMask::columns(reader.parquet_schema(), [RECORD_COLUMN]);
-        let rows = |count| usize::try_from(count).unwrap_or(usize::MAX);
-        let reader = reader
-            .with_projection(column)
-            .with_offset(rows(next - file.first))
-            .with_limit(rows(end - next));
+        let opened = std::fs::File::open(&path).map_err(file_error(&path))?;
+        let builder = ParquetRecordBatchReaderBuilder::try_new(opened)?;
+        let record_column = ProjectionMask::columns(builder.parquet_schema(), [RECORD_COLUMN]);
+        let reader = builder
+            .with_projection(record_column)
+            .with_offset(row_offset)
+            .with_limit(row_count)
+            .with_batch_size(records_per_read_batch(file))
+            .build()?;
 
-        for batch in reader.with_batch_size(records_per_read_batch(file)).build()? {
+        for batch in reader {
             let batch = batch?;
-            let records = batch.columns().first().and_then(|it| it.as_binary_opt::<i32>());
-            records.into_iter().flatten().flatten().for_each(|record| take(leaf_hash(record)));
+            let Some(column) = batch.columns().first() else { continue };
+            let Some(records) = column.as_binary_opt::<i32>() else { continue };
+            for record in records.iter().flatten() {
+                take(leaf_hash(record));
+            }
         }
         next = end;
     }
 
     Ok(())
+}
+
+/// Builds the proof from the records after `tree`. Returns `None` if not all of them were read.
+fn read_proof(
+    lake: &LakeState,
+    mut tree: MerkleFrontier,
+    old: u64,
+    new: u64,
+    stop: &CancellationToken,
+) -> Result<Option<Vec<MerkleHash>>, StoreError> {
+    read_leaves(lake, tree.size()..old, stop, |leaf| tree.push(leaf))?;
+    let mut prover = ConsistencyProver::new(&tree, new);
+    read_leaves(lake, old..new, stop, |leaf| prover.push(leaf))?;
+
+    if tree.size() != old {
+        return Ok(None);
+    }
+    Ok(prover.finish())
 }
