@@ -63,7 +63,9 @@ impl EdgeRoute {
         engine: DatabaseEngine,
         edge: Option<&str>,
     ) -> Result<Self> {
-        edge.map(split_edge_address).transpose()?;
+        if let Some(edge) = edge {
+            split_edge_address(edge)?;
+        }
         let credentials = token_exchange::for_database(settings, database).await?;
         let engine = credentials.engine.unwrap_or(engine);
 

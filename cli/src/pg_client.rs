@@ -36,35 +36,37 @@ pub(crate) struct PgTarget {
 impl PgTarget {
     /// Parses a libpq URL. Only the parameters that Writ itself writes are supported.
     pub(crate) fn parse(text: &str) -> Result<Self> {
-        let bad = |what: &str| {
+        let invalid = |what: &str| {
             Failure::usage(format!(
                 "the URL {what}; use postgresql://USER:PASSWORD@HOST:PORT/DB?sslmode=verify-full&sslrootcert=FILE"
             ))
         };
 
-        let url = url::Url::parse(text).map_err(|_| bad("cannot be parsed"))?;
+        let url = url::Url::parse(text).map_err(|_| invalid("cannot be parsed"))?;
         if !matches!(url.scheme(), "postgresql" | "postgres") {
-            return Err(bad("is not for PostgreSQL"));
+            return Err(invalid("is not for PostgreSQL"));
         }
 
-        let query = |name: &str| {
+        let host = url.host_str().ok_or_else(|| invalid("names no host"))?.to_owned();
+        let port = url.port().unwrap_or(5432);
+        let user =
+            percent_decode(url.username()).ok_or_else(|| invalid("has an invalid user name"))?;
+        let password = percent_decode(url.password().unwrap_or_default())
+            .ok_or_else(|| invalid("has an invalid password"))?;
+        let dbname = percent_decode(url.path().trim_start_matches('/'))
+            .ok_or_else(|| invalid("has an invalid database name"))?;
+
+        let parameter = |name: &str| {
             url.query_pairs().find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
         };
-        let tls = !matches!(query("sslmode").as_deref(), Some("disable"));
-        Ok(Self {
-            host: url.host_str().ok_or_else(|| bad("names no host"))?.to_owned(),
-            port: url.port().unwrap_or(5432),
-            user: percent_decode(url.username()).ok_or_else(|| bad("has an invalid user name"))?,
-            password: percent_decode(url.password().unwrap_or_default())
-                .ok_or_else(|| bad("has an invalid password"))?,
-            dbname: percent_decode(url.path().trim_start_matches('/'))
-                .ok_or_else(|| bad("has an invalid database name"))?,
-            ca: if tls {
-                Some(query("sslrootcert").ok_or_else(|| bad("has no sslrootcert"))?.into())
-            } else {
-                None
-            },
-        })
+        let ca = if parameter("sslmode").as_deref() == Some("disable") {
+            None
+        } else {
+            let path = parameter("sslrootcert").ok_or_else(|| invalid("has no sslrootcert"))?;
+            Some(path.into())
+        };
+
+        Ok(Self { host, port, user, password, dbname, ca })
     }
 
     /// The libpq URL of this target.

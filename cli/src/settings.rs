@@ -250,45 +250,57 @@ impl ClientSettings {
         if let Some(token) = &self.token {
             // A pipe can be read only once.
             let file = self.token_file.as_deref().filter(|path| path.is_file());
-            return file.map_or_else(|| Ok(token.clone()), read_private_file);
+            return match file {
+                Some(path) => read_private_file(path),
+                None => Ok(token.clone()),
+            };
         }
 
         if let Some(workload) = &self.workload {
             let mut session = self.workload_session.lock().await;
-            let known = session.clone().and_then(|token| Some((decode_claims(&token)?, token)));
-            if let Some((_, token)) =
-                known.as_ref().filter(|(claims, _)| claims.is_before_half_lifetime())
+            if let Some(token) = session.as_ref()
+                && decode_claims(token).is_some_and(|claims| claims.is_before_half_lifetime())
             {
                 return Ok(token.clone());
             }
-            return match workload.log_in(self).await {
-                Ok(token) => Ok(session.insert(token).clone()),
-                Err(failure) => known
-                    .filter(|(claims, _)| claims.is_unexpired())
-                    .map(|(_, token)| token)
-                    .ok_or(failure),
+
+            let failure = match workload.log_in(self).await {
+                Ok(token) => {
+                    *session = Some(token.clone());
+                    return Ok(token);
+                }
+                Err(failure) => failure,
             };
+
+            // If the renewal fails, the old token is used until it expires.
+            if let Some(token) = session.as_ref()
+                && decode_claims(token).is_some_and(|claims| claims.is_unexpired())
+            {
+                return Ok(token.clone());
+            }
+            return Err(failure);
         }
 
         if self.saved_login.refresh_token.is_some() {
             return federated_login::current_token(self, &self.saved_login).await;
         }
 
-        let kept = self.saved_login.token.as_ref();
+        let saved_token = self.saved_login.token.as_ref();
         let Some((principal, key)) = self.principal_and_key() else {
-            let nobody = || missing_setting_error("token", "WRIT_TOKEN", "--token-file");
-            return kept.cloned().ok_or_else(nobody);
+            let missing = || missing_setting_error("token", "WRIT_TOKEN", "--token-file");
+            return saved_token.cloned().ok_or_else(missing);
         };
 
-        let lasts = |token: &&String| {
-            let ends = decode_claims(token).map_or(0, |claimed| claimed.exp);
-            ends.saturating_mul(1_000_000) > now_micros().saturating_add(TOKEN_REMAINING_MICROS_MIN)
-        };
-        if let Some(kept) = kept.filter(lasts) {
-            return Ok(kept.clone());
+        if let Some(token) = saved_token {
+            let expires_at = decode_claims(token).map_or(0, |claims| claims.exp);
+            let needed_until_micros = now_micros().saturating_add(TOKEN_REMAINING_MICROS_MIN);
+            if expires_at.saturating_mul(1_000_000) > needed_until_micros {
+                return Ok(token.clone());
+            }
         }
 
-        let reply = login_key::log_in(self, principal, &LoginKey::from_hex(key)?).await?;
+        let key = LoginKey::from_hex(key)?;
+        let reply = login_key::log_in(self, principal, &key).await?;
         SavedLogin { token: Some(reply.token.clone()), ..self.saved_login.clone() }.save()?;
         Ok(reply.token)
     }

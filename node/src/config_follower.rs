@@ -170,7 +170,7 @@ pub fn start_follower(
     let (contact_sender, contact_receiver) = watch::channel(LastContact::never());
     let (removed, removed_seen) = watch::channel(None);
     let (commands, commands_seen) = mpsc::channel(QUEUED_COMMANDS_MAX);
-    let (give, answers) = mpsc::channel(QUEUED_REPLIES_MAX);
+    let (reply_sender, replies) = mpsc::channel(QUEUED_REPLIES_MAX);
 
     let mut follower = ConfigFollower {
         node,
@@ -185,7 +185,7 @@ pub fn start_follower(
         last_contact: contact_sender,
         removed,
         commands,
-        replies: answers,
+        replies,
         renew_at,
     };
 
@@ -197,30 +197,30 @@ pub fn start_follower(
         last_contact: contact_receiver,
         removed: removed_seen,
         commands: commands_seen,
-        replies: CommandReplies(give),
+        replies: CommandReplies(reply_sender),
         task,
     })
 }
 
 impl ConfigFollower {
     fn restore_saved_state(&mut self) -> Result<(), NodeError> {
-        match NodeRemoval::load(&self.node.data_dir)? {
-            Some(removal) if self.is_removal_still_in_effect(removal) => {
+        if let Some(removal) = NodeRemoval::load(&self.node.data_dir)? {
+            if self.is_removal_still_in_effect(removal) {
                 self.stop_serving_after_removal(removal);
                 return Ok(());
             }
-            Some(_) => NodeRemoval::delete_saved(&self.node.data_dir)?,
-            None => {}
+            NodeRemoval::delete_saved(&self.node.data_dir)?;
         }
 
         let Some(bytes) = files::read(&self.last_known_good)? else { return Ok(()) };
-        let loaded = v1::Snapshot::decode(bytes.as_slice())
-            .map_err(|e| StoreError::Decode(e.to_string()).to_string())
-            .and_then(|snapshot| {
+        let loaded = match v1::Snapshot::decode(bytes.as_slice()) {
+            Ok(snapshot) => {
                 let issued_at = snapshot_issue_time(&snapshot);
-                self.verify_and_apply_config(|store| store.accept_snapshot(snapshot))
-                    .map(|()| issued_at)
-            });
+                let applied = self.verify_and_apply_config(|store| store.accept_snapshot(snapshot));
+                applied.map(|()| issued_at)
+            }
+            Err(error) => Err(StoreError::Decode(error.to_string()).to_string()),
+        };
 
         match loaded {
             Ok(issued_at) => {
@@ -332,33 +332,40 @@ impl ConfigFollower {
             .into_inner();
 
         self.has_sent_config = false;
-        let mut beat = tokio::time::interval(HEARTBEAT_INTERVAL);
-        let mut joined = ChunkAssembler::default();
+        let mut heartbeat_timer = tokio::time::interval(HEARTBEAT_INTERVAL);
+        let mut assembler = ChunkAssembler::default();
         // Discard replies to requests from the previous connection.
         while self.replies.try_recv().is_ok() {}
 
         loop {
             tokio::select! {
-                message = incoming.next() => match message {
-                    None => return Ok(()),
-                    Some(Err(status)) => {
-                        self.handle_removal_status(&status);
-                        return Err(format_error_chain(&status));
-                    }
-                    Some(Ok(v1::ControlToEdge { message: Some(FromControl::Chunk(part)) })) => {
-                        if let Some(whole) = joined.add(&part).map_err(|error| error.to_string())? {
+                received = incoming.next() => {
+                    let Some(received) = received else { return Ok(()) };
+                    let v1::ControlToEdge { message } = match received {
+                        Ok(envelope) => envelope,
+                        Err(status) => {
+                            self.handle_removal_status(&status);
+                            return Err(format_error_chain(&status));
+                        }
+                    };
+
+                    if let Some(FromControl::Chunk(chunk)) = message {
+                        let assembled = assembler.add(&chunk).map_err(|error| error.to_string())?;
+                        if let Some(whole) = assembled {
                             self.handle_message(whole.message, &send).await?;
                         }
+                    } else {
+                        self.handle_message(message, &send).await?;
                     }
-                    Some(Ok(v1::ControlToEdge { message })) => self.handle_message(message, &send).await?,
-                },
+                }
                 Some(answer) = self.replies.recv() => send_to_control(&send, answer).await?,
-                _ = beat.tick() => {
+                _ = heartbeat_timer.tick() => {
                     let now_micros = (self.ports.clock)().0;
                     let heartbeat = v1::EdgeHeartbeat { now_micros, ..(self.ports.heartbeat)() };
                     send_to_control(&send, ToControl::Heartbeat(heartbeat)).await?;
                     self.persist_and_ack(&send).await?;
-                    if self.renew_certificate_if_due().await || self.is_removed() {
+                    let is_renewed = self.renew_certificate_if_due().await;
+                    if is_renewed || self.is_removed() {
                         return Ok(()); // connects again with the new certificate
                     }
                 }
@@ -374,17 +381,16 @@ impl ConfigFollower {
         self.fail_if_signing_key_changed(message.as_ref())?;
 
         let mut is_newest = false;
-        let answer = match message {
+        let update_outcome = match message {
             Some(FromControl::Snapshot(snapshot)) => {
                 let offered = snapshot.signed.as_ref().map_or(0, offered_epoch);
-                Some((
-                    offered,
-                    self.verify_and_apply_config(|store| store.accept_snapshot(snapshot)),
-                ))
+                let applied = self.verify_and_apply_config(|store| store.accept_snapshot(snapshot));
+                Some((offered, applied))
             }
             Some(FromControl::Delta(delta)) => {
                 let offered = delta.signed.as_ref().map_or(0, offered_epoch);
-                Some((offered, self.apply_delta(delta)))
+                let applied = self.apply_delta(delta);
+                Some((offered, applied))
             }
             Some(FromControl::Keepalive(keepalive)) => {
                 is_newest = self.handle_keepalive(keepalive, send).await?;
@@ -399,14 +405,20 @@ impl ConfigFollower {
                 self.forward_revocation(revocation).await;
                 None
             }
-            Some(FromControl::ListSessions(it)) => {
-                self.forward(NodeCommand::ListSessions(it)).await
+            Some(FromControl::ListSessions(command)) => {
+                self.forward(NodeCommand::ListSessions(command)).await
             }
-            Some(FromControl::EndSession(it)) => self.forward(NodeCommand::EndSession(it)).await,
-            Some(FromControl::Drain(it)) => self.forward(NodeCommand::Drain(it)).await,
-            Some(FromControl::Templates(it)) => self.forward(NodeCommand::Templates(it)).await,
-            Some(FromControl::Usage(it)) => self.forward(NodeCommand::Usage(it)).await,
-            Some(FromControl::QueryOffer(it)) => self.forward(NodeCommand::OfferQuery(it)).await,
+            Some(FromControl::EndSession(command)) => {
+                self.forward(NodeCommand::EndSession(command)).await
+            }
+            Some(FromControl::Drain(command)) => self.forward(NodeCommand::Drain(command)).await,
+            Some(FromControl::Templates(command)) => {
+                self.forward(NodeCommand::Templates(command)).await
+            }
+            Some(FromControl::Usage(command)) => self.forward(NodeCommand::Usage(command)).await,
+            Some(FromControl::QueryOffer(command)) => {
+                self.forward(NodeCommand::OfferQuery(command)).await
+            }
             Some(FromControl::Chunk(_)) | None => {
                 return Err(
                     "the control plane sent a message that this version does not know".into()
@@ -414,7 +426,7 @@ impl ConfigFollower {
             }
         };
 
-        self.ack_or_reject_epoch(answer, is_newest, send).await
+        self.ack_or_reject_epoch(update_outcome, is_newest, send).await
     }
 
     /// Passes a command to the node. Returns `None`, because a command has no epoch to acknowledge.

@@ -308,9 +308,8 @@ impl ConfigStore {
         if statement.epoch < self.epoch.0 {
             return Err(StoreError::Older { found: statement.epoch, current: self.epoch.0 });
         }
-        if statement.root
-            != root_hash_from_digests(resources.iter().map(|(key, its)| (&**key, its.digest)))
-        {
+        let digests = resources.iter().map(|(key, resource)| (&**key, resource.digest));
+        if statement.root != root_hash_from_digests(digests) {
             return Err(StoreError::Root(statement.epoch));
         }
 
@@ -394,15 +393,20 @@ fn add_resource(config: &mut EdgeConfig, resource: v1::Resource) -> Result<(), C
         Kind::Node(v1::EnrolledNode { name, key, environment }) => {
             let id = |field| move |source| ConvertError::Id { field, source };
             let name = name.parse().map_err(id("node.name"))?;
-            let environment = (!environment.is_empty()).then(|| environment.parse()).transpose();
-            let environment = environment.map_err(id("node.environment"))?;
-            config.nodes.insert(name, EnrolledNode { key: parse_node_key(&key)?, environment });
+            let environment = if environment.is_empty() {
+                None
+            } else {
+                Some(environment.parse().map_err(id("node.environment"))?)
+            };
+            let key = parse_node_key(&key)?;
+            config.nodes.insert(name, EnrolledNode { key, environment });
         }
         Kind::DepartedNode(v1::DepartedNode { name, key }) => {
             let name = name
                 .parse()
                 .map_err(|source| ConvertError::Id { field: "departed_node.name", source })?;
-            config.departed_nodes.insert((name, parse_node_key(&key)?));
+            let key = parse_node_key(&key)?;
+            config.departed_nodes.insert((name, key));
         }
     }
 

@@ -57,14 +57,7 @@ where
         if is_only {
             return attempt.await.map_err(|reason| NoAnswer::Failed(vec![reason]));
         }
-        running.push(async move {
-            let result = tokio::time::timeout(ANSWER_TIMEOUT, attempt)
-                .await
-                .unwrap_or_else(|_| Err("no answer".to_owned()));
-            result.map_err(|reason| {
-                if reason.starts_with(&address) { reason } else { format!("{address}: {reason}") }
-            })
-        });
+        running.push(attempt_with_timeout(address, attempt));
     }
 
     while let Some(result) = running.next().await {
@@ -175,6 +168,19 @@ impl Service<http::Uri> for FailoverConnector {
 
     fn call(&mut self, _: http::Uri) -> Self::Future {
         Box::pin(self.clone().connect_first_reachable())
+    }
+}
+
+/// Runs one of several attempts. The reason for a failure starts with `address`.
+async fn attempt_with_timeout<T>(
+    address: String,
+    attempt: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
+    let outcome = tokio::time::timeout(ANSWER_TIMEOUT, attempt).await;
+    match outcome.unwrap_or_else(|_| Err("no answer".to_owned())) {
+        Ok(answer) => Ok(answer),
+        Err(reason) if reason.starts_with(&address) => Err(reason),
+        Err(reason) => Err(format!("{address}: {reason}")),
     }
 }
 

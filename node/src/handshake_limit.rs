@@ -41,25 +41,25 @@ impl HandshakeLimiter {
         &mut self,
         handshake: F,
     ) -> impl Future<Output = Option<F::Output>> + use<F> {
-        let give_way = Arc::new(Notify::new());
+        let eviction = Arc::new(Notify::new());
         if self.in_progress.len() >= self.capacity {
             // Most have ended by now.
-            self.in_progress.retain(|known| known.strong_count() > 0);
+            self.in_progress.retain(|signal| signal.strong_count() > 0);
         }
         if self.in_progress.len() >= self.capacity
             && let Some(oldest) = self.in_progress.pop_front().and_then(|oldest| oldest.upgrade())
         {
             oldest.notify_one();
         }
-        self.in_progress.push_back(Arc::downgrade(&give_way));
+        self.in_progress.push_back(Arc::downgrade(&eviction));
 
         async move {
-            let done = tokio::select! {
-                done = tokio::time::timeout(HANDSHAKE_DURATION_MAX, handshake) => done.ok(),
-                () = give_way.notified() => None,
+            let output = tokio::select! {
+                output = tokio::time::timeout(HANDSHAKE_DURATION_MAX, handshake) => output.ok(),
+                () = eviction.notified() => None,
             };
-            drop(give_way);
-            done
+            drop(eviction);
+            output
         }
     }
 }

@@ -67,35 +67,37 @@ impl RetryingChannel {
         self,
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, StdError> {
-        let Self { channel: preferred, channel_factory: others } = self;
+        let Self { channel: preferred, channel_factory } = self;
         let mut channel = preferred.lock().clone();
-        let Some(others) = others else { return send_once(&mut channel, request).await };
+        let Some(new_channel) = channel_factory else {
+            return send_once(&mut channel, request).await;
+        };
 
         let (mut parts, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
-        parts
-            .headers
-            .insert(REQUEST_ID_HEADER, http::HeaderValue::from_str(&random_request_id()?)?);
+        let request_id = random_request_id()?;
+        let request_id = http::HeaderValue::from_str(&request_id)?;
+        parts.headers.insert(REQUEST_ID_HEADER, request_id);
 
-        let give_up = Instant::now() + RETRY_WINDOW;
-        let mut fate = RetryOutcome::default();
+        let deadline = Instant::now() + RETRY_WINDOW;
+        let mut outcome = RetryOutcome::default();
         loop {
             let body = Body::new(Full::new(body.clone()));
-            let answer =
-                send_once(&mut channel, http::Request::from_parts(parts.clone(), body)).await;
+            let attempt = http::Request::from_parts(parts.clone(), body);
+            let answer = send_once(&mut channel, attempt).await;
             let answer = answer.unwrap_or_else(|error| transport_error_status(&*error).into_http());
             if !is_retryable(&answer) {
                 *preferred.lock() = channel;
                 return Ok(answer);
             }
 
-            fate.record_failure(&answer);
-            if Instant::now() >= give_up {
-                return Ok(fate.final_response(answer));
+            outcome.record_failure(&answer);
+            if Instant::now() >= deadline {
+                return Ok(outcome.final_response(answer));
             }
 
             tokio::time::sleep(RETRY_DELAY).await;
-            channel = others().unwrap_or(channel);
+            channel = new_channel().unwrap_or(channel);
         }
     }
 }

@@ -202,17 +202,13 @@ fn lazy_tls_channel(
     let endpoint = Endpoint::from_shared(first).map_err(|e| unreachable(e.to_string()))?;
 
     let failed = |error: PeerTlsError| NodeError::Certificate(format_error_chain(&error));
-    let endpoint = peer::configure_tls(
-        endpoint,
-        ca_pem,
-        expected.into().with_hosts_from(endpoints::split_urls(list)),
-        own,
-    )
-    .map_err(failed)?
-    .connect_timeout(CONNECT_TIMEOUT)
-    .tcp_nodelay(true)
-    .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-    .keep_alive_while_idle(true);
+    let expected = expected.into().with_hosts_from(endpoints::split_urls(list));
+    let endpoint = peer::configure_tls(endpoint, ca_pem, expected, own).map_err(failed)?;
+    let endpoint = endpoint
+        .connect_timeout(CONNECT_TIMEOUT)
+        .tcp_nodelay(true)
+        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
+        .keep_alive_while_idle(true);
 
     Ok(endpoints::connect_lazily(&endpoint, list, places))
 }

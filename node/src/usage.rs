@@ -156,32 +156,34 @@ impl UsageTable {
     }
 
     fn merge_count(&mut self, count: UsageKey, usage: Usage) {
-        let known = self.counts.get(&count).copied();
+        let stored = self.counts.get(&count).copied();
         let (is_bits, node) = count.quota_key();
-        match known {
-            Some((before, _)) if max_usage(before, usage) == before => return,
+        match stored {
+            Some((previous_usage, _)) if max_usage(previous_usage, usage) == previous_usage => {
+                return;
+            }
             Some((_, change)) => {
                 self.changes.remove(&change);
             }
             None => {
-                let all: usize = self
+                let total: usize = self
                     .quota_usage
                     .iter()
                     .filter(|((kind, _), _)| *kind == is_bits)
-                    .map(|(_, n)| n)
+                    .map(|(_, node_total)| node_total)
                     .sum();
-                let of_node = self.quota_usage.entry((is_bits, node.to_owned())).or_default();
-                if *of_node >= COUNTS_PER_NODE_MAX || all >= COUNTS_MAX {
+                let node_total = self.quota_usage.entry((is_bits, node.to_owned())).or_default();
+                if *node_total >= COUNTS_PER_NODE_MAX || total >= COUNTS_MAX {
                     return;
                 }
-                *of_node += 1;
+                *node_total += 1;
             }
         }
 
         self.last_change += 1;
         self.changes.insert(self.last_change, count.clone());
-        let before = known.map(|(usage, _)| usage).unwrap_or_default();
-        self.counts.insert(count, (max_usage(before, usage), self.last_change));
+        let previous_usage = stored.map(|(usage, _)| usage).unwrap_or_default();
+        self.counts.insert(count, (max_usage(previous_usage, usage), self.last_change));
     }
 
     /// Drops the counts that have left their budget's time window.

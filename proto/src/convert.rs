@@ -219,45 +219,47 @@ impl TryFrom<v1::Database> for Database {
             engine,
         } = wire;
 
+        let name = parse_id("database.name", &name)?;
+        let environment = parse_id("database.environment", &environment)?;
+        let port = u16::try_from(port).map_err(|_| unknown_value_error("database.port", port))?;
+        let credential = credential_from_wire(credential_ref)?;
+
+        let tls = match v1::UpstreamTls::try_from(tls) {
+            Ok(v1::UpstreamTls::Disable) => UpstreamTls::Disable,
+            Ok(v1::UpstreamTls::Require) => UpstreamTls::Require,
+            Ok(v1::UpstreamTls::VerifyCa) => UpstreamTls::VerifyCa,
+            Ok(v1::UpstreamTls::VerifyFull) => UpstreamTls::VerifyFull,
+            Ok(v1::UpstreamTls::Unspecified) | Err(_) => {
+                return Err(unknown_value_error("database.tls", tls));
+            }
+        };
+        let pooling = match u16::try_from(pool_connections_max) {
+            Ok(0) => ConnectionPooling::Session,
+            Ok(connections_max) => ConnectionPooling::Transaction { connections_max },
+            Err(_) => {
+                return Err(unknown_value_error(
+                    "database.pool_connections_max",
+                    pool_connections_max,
+                ));
+            }
+        };
+
         Ok(Self {
-            name: parse_id("database.name", &name)?,
-            environment: parse_id("database.environment", &environment)?,
+            name,
+            environment,
             owner,
             tags: tags.into_iter().collect::<BTreeMap<_, _>>(),
             host,
-            port: u16::try_from(port).map_err(|_| ConvertError::Unknown {
-                field: "database.port",
-                value: i64::from(port),
-            })?,
+            port,
             dbname,
             username,
-            credential: credential_from_wire(credential_ref)?,
-            tls: match v1::UpstreamTls::try_from(tls) {
-                Ok(v1::UpstreamTls::Disable) => UpstreamTls::Disable,
-                Ok(v1::UpstreamTls::Require) => UpstreamTls::Require,
-                Ok(v1::UpstreamTls::VerifyCa) => UpstreamTls::VerifyCa,
-                Ok(v1::UpstreamTls::VerifyFull) => UpstreamTls::VerifyFull,
-                Ok(v1::UpstreamTls::Unspecified) | Err(_) => {
-                    return Err(ConvertError::Unknown {
-                        field: "database.tls",
-                        value: i64::from(tls),
-                    });
-                }
-            },
-            pooling: match u16::try_from(pool_connections_max) {
-                Ok(0) => ConnectionPooling::Session,
-                Ok(connections_max) => ConnectionPooling::Transaction { connections_max },
-                Err(_) => {
-                    return Err(ConvertError::Unknown {
-                        field: "database.pool_connections_max",
-                        value: i64::from(pool_connections_max),
-                    });
-                }
-            },
+            credential,
+            tls,
+            pooling,
             session_attrs: parse_session_attrs(&target_session_attrs)?,
             label: parse_label_mode(&label_word)?,
-            client_certificate: client_certificate.map(|shown| {
-                let v1::ClientCertificate { certificate_file, key_file } = shown;
+            client_certificate: client_certificate.map(|files| {
+                let v1::ClientCertificate { certificate_file, key_file } = files;
                 ClientCertificate { certificate_file, key_file }
             }),
             // E2: ignoring an unparsable rule would leave the principal with the login's role, so
@@ -342,28 +344,30 @@ impl TryFrom<v1::ColumnClassification> for ColumnClassification {
             untrusted: _,
             other_tags,
         } = wire;
-        let other_tags =
-            other_tags.iter().map(|text| parse_id::<Tag>("classification.other_tags", text));
+
+        let tag = match tag.as_str() {
+            "" => None,
+            text => Some(parse_id::<Tag>("classification.tag", text)?),
+        };
+        let other_tags = other_tags
+            .iter()
+            .map(|text| parse_id::<Tag>("classification.other_tags", text))
+            .collect::<Result<_, _>>()?;
+        let source = match v1::ClassificationSource::try_from(source) {
+            Ok(v1::ClassificationSource::Detected) => ClassificationSource::Detected,
+            Ok(v1::ClassificationSource::Override) => ClassificationSource::Override,
+            Ok(v1::ClassificationSource::Unspecified) | Err(_) => {
+                return Err(unknown_value_error("classification.source", source));
+            }
+        };
 
         Ok(Self {
             column: ColumnRef { schema, relation, column },
-            tag: match tag.as_str() {
-                "" => None,
-                text => Some(parse_id::<Tag>("classification.tag", text)?),
-            },
-            other_tags: other_tags.collect::<Result<_, _>>()?,
+            tag,
+            other_tags,
             confidence_percent: u8::try_from(confidence_percent).unwrap_or(100).min(100),
             reason,
-            source: match v1::ClassificationSource::try_from(source) {
-                Ok(v1::ClassificationSource::Detected) => ClassificationSource::Detected,
-                Ok(v1::ClassificationSource::Override) => ClassificationSource::Override,
-                Ok(v1::ClassificationSource::Unspecified) | Err(_) => {
-                    return Err(ConvertError::Unknown {
-                        field: "classification.source",
-                        value: i64::from(source),
-                    });
-                }
-            },
+            source,
         })
     }
 }
@@ -403,26 +407,27 @@ impl TryFrom<v1::Environment> for Environment {
             console_query,
         } = wire;
 
+        let name = parse_id("environment.name", &name)?;
+        let logins = logins.unwrap_or_default().try_into()?;
+        let when_stale = match v1::WhenStale::try_from(when_stale) {
+            Ok(v1::WhenStale::Refuse) => StaleConfigAction::Refuse,
+            Ok(v1::WhenStale::ReadOnly) => StaleConfigAction::ReadOnly,
+            Ok(v1::WhenStale::GoOn) => StaleConfigAction::GoOn,
+            Ok(v1::WhenStale::Unspecified) | Err(_) => {
+                return Err(unknown_value_error("environment.when_stale", when_stale));
+            }
+        };
+
         Ok(Self {
             protected: protected.unwrap_or(true),
             console: writ_model::login::ConsoleFeatures {
                 connect: console_connect.unwrap_or(true),
                 query: console_query,
             },
-            name: parse_id("environment.name", &name)?,
+            name,
             staleness_max: DurationMs(staleness_max_ms),
-            logins: logins.unwrap_or_default().try_into()?,
-            when_stale: match v1::WhenStale::try_from(when_stale) {
-                Ok(v1::WhenStale::Refuse) => StaleConfigAction::Refuse,
-                Ok(v1::WhenStale::ReadOnly) => StaleConfigAction::ReadOnly,
-                Ok(v1::WhenStale::GoOn) => StaleConfigAction::GoOn,
-                Ok(v1::WhenStale::Unspecified) | Err(_) => {
-                    return Err(ConvertError::Unknown {
-                        field: "environment.when_stale",
-                        value: i64::from(when_stale),
-                    });
-                }
-            },
+            logins,
+            when_stale,
         })
     }
 }
@@ -473,4 +478,9 @@ impl From<&TokenKey> for v1::TokenKey {
         let TokenKey { id, ed25519_public } = model;
         Self { id: id.clone(), ed25519_public: ed25519_public.clone() }
     }
+}
+
+/// Returns the error for a number that `field` cannot have.
+fn unknown_value_error(field: &'static str, value: impl Into<i64>) -> ConvertError {
+    ConvertError::Unknown { field, value: value.into() }
 }

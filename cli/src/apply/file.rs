@@ -330,8 +330,24 @@ impl DatabaseSpec {
     pub(super) fn to_model(&self, environment: &str, name: &str) -> Result<Database> {
         self.password.check_single_source()?;
 
-        let roles =
-            self.roles.iter().filter_map(|rule| parse_optional("role", Some(rule)).transpose());
+        let target_session_attrs =
+            parse_optional("target_session_attrs", self.target_session_attrs.as_ref())?;
+        let password_from = parse_optional("password_from", self.password.from.as_ref())?;
+        let login = self.restricted_and_writer_logins()?;
+        let label = parse_optional("label", self.label.as_ref())?;
+        let mut roles = Vec::new();
+        for rule in &self.roles {
+            if let Some(role) = parse_optional("role", Some(rule))? {
+                roles.push(role);
+            }
+        }
+
+        let certificate = self.client_certificate.as_ref();
+        let files = TlsFiles {
+            tls_ca_file: self.tls_ca_file.clone(),
+            client_certificate_file: certificate.map(|certificate| certificate.file.clone()),
+            client_key_file: certificate.map(|certificate| certificate.key_file.clone()),
+        };
         let options = AddDatabase {
             name: name.to_owned(),
             environment: environment.to_owned(),
@@ -339,32 +355,24 @@ impl DatabaseSpec {
             host: self.host.clone(),
             engine: self.engine.unwrap_or(writ_model::config::DatabaseEngine::USER_DEFAULT),
             port: self.port,
-            target_session_attrs: parse_optional(
-                "target_session_attrs",
-                self.target_session_attrs.as_ref(),
-            )?
-            .unwrap_or_default(),
+            target_session_attrs: target_session_attrs.unwrap_or_default(),
             dbname: self.dbname.clone(),
             username: self.username.clone(),
             password_file: self.password.file.clone(),
             password_variable: self.password.variable.clone(),
-            password_from: parse_optional("password_from", self.password.from.as_ref())?,
-            login: self.restricted_and_writer_logins()?,
-            files: TlsFiles {
-                tls_ca_file: self.tls_ca_file.clone(),
-                client_certificate_file: self.client_certificate.as_ref().map(|it| it.file.clone()),
-                client_key_file: self.client_certificate.as_ref().map(|it| it.key_file.clone()),
-            },
+            password_from,
+            login,
+            files,
             tls: self.tls.unwrap_or(TlsMode::VerifyFull),
             pooling: self.pooling.unwrap_or(PoolingMode::Session),
             connections_max: self.connections_max.map_or(POOL_SIZE_DEFAULT, Into::into),
-            label: parse_optional("label", self.label.as_ref())?.unwrap_or_default(),
-            roles: roles.collect::<Result<_>>()?,
+            label: label.unwrap_or_default(),
+            roles,
             tags: self.tags.iter().map(|(tag, value)| format!("{tag}={value}")).collect(),
         };
 
-        Database::try_from(crate::commands::databases::database_from_args(options)?)
-            .map_err(|error| Failure::usage(error.to_string()))
+        let database = crate::commands::databases::database_from_args(options)?;
+        Database::try_from(database).map_err(|error| Failure::usage(error.to_string()))
     }
 }
 
@@ -376,29 +384,30 @@ impl ProviderSpec {
         directory: &Path,
         secrets: &mut SecretReader,
     ) -> Result<v1::IdentityProvider> {
-        let read = |path: &PathBuf| {
-            std::fs::read_to_string(directory.join(path)).map_err(|error| file_error(path, error))
+        let ca_pem = match &self.issuer_ca_file {
+            Some(path) => std::fs::read_to_string(directory.join(path))
+                .map_err(|error| file_error(path, error))?,
+            None => String::new(),
         };
-        let ca_pem = self.issuer_ca_file.as_ref().map(read).transpose()?.unwrap_or_default();
+        let client_secret = match &self.client_secret_env {
+            Some(variable) => secrets.read_from_env(variable, "unset")?,
+            None => String::new(),
+        };
+        let subject_is_oid = match &self.subject_claim {
+            Some(claim) => *claim == SubjectClaim::Oid,
+            None => self.preset == Some(ProviderPreset::Entra),
+        };
 
         let provider = v1::IdentityProvider {
             name: name.to_owned(),
             issuer: Some(v1::TokenIssuer { url: self.issuer.clone(), ca_pem }),
             client_id: self.client_id.clone(),
-            client_secret: self
-                .client_secret_env
-                .as_deref()
-                .map(|it| secrets.read_from_env(it, "unset"))
-                .transpose()?
-                .unwrap_or_default(),
+            client_secret,
             scopes: self.scopes.clone(),
             name_claim: self.name_claim.clone().unwrap_or_default(),
             groups_claim: self.groups_claim.clone().unwrap_or_else(|| "groups".to_owned()),
             required_claims: self.required_claims.clone(),
-            subject_is_oid: self
-                .subject_claim
-                .as_ref()
-                .map_or(self.preset == Some(ProviderPreset::Entra), |it| *it == SubjectClaim::Oid),
+            subject_is_oid,
             omitted_scopes: self.omitted_scopes.clone(),
             authorization_parameters: self.authorization_parameters.clone(),
         };
@@ -443,17 +452,23 @@ impl ChannelSpec {
             targets.push(Target::Webhook(v1::WebhookTarget { url: url.clone(), secret }));
         }
 
-        let mut url = |it: &SecretUrlSpec| secrets.read_from_env(&it.url_env, "https://127.0.0.1/");
-        let slack = self.slack.as_ref().map(&mut url).transpose()?;
-        let teams = self.teams.as_ref().map(&mut url).transpose()?;
-        targets.extend(slack.map(|url| Target::Slack(v1::SlackTarget { url })));
-        targets.extend(teams.map(|url| Target::Teams(v1::TeamsTarget { url })));
+        let placeholder_url = "https://127.0.0.1/";
+        if let Some(slack) = &self.slack {
+            let url = secrets.read_from_env(&slack.url_env, placeholder_url)?;
+            targets.push(Target::Slack(v1::SlackTarget { url }));
+        }
+        if let Some(teams) = &self.teams {
+            let url = secrets.read_from_env(&teams.url_env, placeholder_url)?;
+            targets.push(Target::Teams(v1::TeamsTarget { url }));
+        }
 
         if let Some(app) = &self.slack_app {
+            let bot_token = secrets.read_from_env(&app.bot_token_env, "xoxb-unset")?;
+            let app_token = secrets.read_from_env(&app.app_token_env, "xapp-unset")?;
             targets.push(Target::SlackApp(v1::SlackAppTarget {
                 conversation: app.channel.clone(),
-                bot_token: secrets.read_from_env(&app.bot_token_env, "xoxb-unset")?,
-                app_token: secrets.read_from_env(&app.app_token_env, "xapp-unset")?,
+                bot_token,
+                app_token,
                 api_url: app.api_url.clone().unwrap_or_default(),
             }));
         }
@@ -467,11 +482,13 @@ impl ChannelSpec {
         }
 
         if let Some(email) = &self.email {
-            let password =
-                email.password_env.as_deref().map(|it| secrets.read_from_env(it, "unset"));
+            let password = match &email.password_env {
+                Some(variable) => secrets.read_from_env(variable, "unset")?,
+                None => String::new(),
+            };
             targets.push(Target::Email(v1::EmailTarget {
                 smtp_url: email.smtp.clone(),
-                password: password.transpose()?.unwrap_or_default(),
+                password,
                 plaintext: email.no_tls,
                 from: email.from.clone(),
                 to: email.to.clone(),
@@ -486,23 +503,27 @@ impl ChannelSpec {
         name: &str,
         secrets: &mut SecretReader,
     ) -> Result<v1::AddChannelRequest> {
-        let [target] = <[Target; 1]>::try_from(self.targets(secrets)?).map_err(|_| {
-            Failure::usage(
+        let targets = self.targets(secrets)?;
+        let Ok([target]) = <[Target; 1]>::try_from(targets) else {
+            return Err(Failure::usage(
                 "set exactly one of webhook, slack, slack_app, teams, pagerduty and email",
-            )
-        })?;
+            ));
+        };
 
         let has_secret_url = self.slack.is_some() || self.teams.is_some();
-        let environments = self.environments.clone();
-        let groups = self.groups.clone();
-        let events = self.events.clone();
+        let has_placeholder_url = has_secret_url && secrets.missing_variable.is_some();
+        let filter = v1::ChannelFilter {
+            environments: self.environments.clone(),
+            groups: self.groups.clone(),
+            events: self.events.clone(),
+        };
+
         Ok(v1::AddChannelRequest {
             name: name.to_owned(),
             target: Some(target),
-            filter: Some(v1::ChannelFilter { environments, groups, events }),
+            filter: Some(filter),
             // The placeholder for a secret URL needs no name lookup.
-            allow_private: self.allow_private
-                || (has_secret_url && secrets.missing_variable.is_some()),
+            allow_private: self.allow_private || has_placeholder_url,
             replace: true,
         })
     }

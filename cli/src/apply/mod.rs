@@ -39,45 +39,53 @@ struct ApplyPlan {
 /// Runs `writ apply`.
 pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<CommandOutcome> {
     let path = args.file.display();
-    let text = std::fs::read_to_string(&args.file).map_err(|error| error.to_string());
-    let manifest = text
-        .and_then(|text| Manifest::parse(&text))
-        .map_err(|problem| Failure::usage(format!("{path}: {problem}")))?;
-    let manifest = Manifest { is_dry_run: args.dry_run, ..manifest };
-
+    let manifest = read_manifest(args)?;
     let mut admin = client::connect(settings).await?;
     let planned = build_plan(settings, &mut admin, &manifest, args).await?;
 
-    let shown = planned.steps.iter().map(|(step, result)| ShownChange::from_step(step, *result));
-    let shown: Vec<_> =
-        shown.chain(planned.templates.iter().map(ShownChange::from_template)).collect();
+    let mut changes = Vec::new();
+    for (step, result) in &planned.steps {
+        changes.push(ShownChange::from_step(step, *result));
+    }
+    changes.extend(planned.templates.iter().map(ShownChange::from_template));
+
     let is_markdown = args.format == Some(ChangesFormat::Markdown);
     if settings.format == OutputFormat::Table && !is_markdown {
-        shown.iter().for_each(|it| say!("{}", it.to_text()));
+        for change in &changes {
+            say!("{}", change.to_text());
+        }
     }
 
-    let count = |action| shown.iter().filter(|it| it.action == action).count();
-    let [added, changed, removed] = [Action::Add, Action::Change, Action::Remove].map(count);
-    let mut value = json!({ "changes": shown.iter().map(ShownChange::to_json).collect::<Value>(), "applied": false });
-    if shown.is_empty() || args.dry_run {
-        let text = match shown.is_empty() {
-            true if args.invite => format!(
-                "No changes: Writ matches {path}. To invite an existing user, run `writ identities invite`."
-            ),
-            true => format!("No changes: Writ matches {path}."),
-            false if removed > 0 && !args.prune => format!(
-                "\n{added} to add, {changed} to change, {removed} to remove. Removal needs --prune."
-            ),
-            false => format!("\n{added} to add, {changed} to change, {removed} to remove."),
+    let count = |action| changes.iter().filter(|change| change.action == action).count();
+    let added = count(Action::Add);
+    let changed = count(Action::Change);
+    let removed = count(Action::Remove);
+    let needs_prune = removed > 0 && !args.prune;
+    let changes_json: Value = changes.iter().map(ShownChange::to_json).collect();
+    let mut value = json!({ "changes": changes_json, "applied": false });
+
+    if changes.is_empty() || args.dry_run {
+        let mut text = if changes.is_empty() {
+            format!("No changes: Writ matches {path}.")
+        } else {
+            format!("\n{added} to add, {changed} to change, {removed} to remove.")
         };
-        let text = if is_markdown { report::pull_request_comment(&shown, &text) } else { text };
+        if changes.is_empty() && args.invite {
+            text.push_str(" To invite an existing user, run `writ identities invite`.");
+        }
+        if needs_prune {
+            text.push_str(" Removal needs --prune.");
+        }
+        if is_markdown {
+            text = report::pull_request_comment(&changes, &text);
+        }
         print_result(settings.format, &text, &value);
         return Ok(CommandOutcome::Done);
     }
 
-    if removed > 0 && !args.prune {
-        let labels: Vec<&str> =
-            shown.iter().filter(|it| it.action == Action::Remove).map(|it| &*it.label).collect();
+    if needs_prune {
+        let removals = changes.iter().filter(|change| change.action == Action::Remove);
+        let labels: Vec<&str> = removals.map(|change| &*change.label).collect();
         return Err(Failure::other(format!(
             "nothing was applied, because {path} would remove {}; add that to the file, or pass --prune",
             labels.join(", ")
@@ -89,11 +97,11 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
     }
 
     propose_templates_early(settings, &planned, args).await;
-    let more = execute_plan(settings, &mut admin, planned, args, &mut value).await?;
+    let next_steps = execute_plan(settings, &mut admin, planned, args, &mut value).await?;
 
     let epoch = &value["epoch"];
     let text = format!(
-        "\nApplied: {added} added, {changed} changed, {removed} removed (epoch {epoch}).{more}"
+        "\nApplied: {added} added, {changed} changed, {removed} removed (epoch {epoch}).{next_steps}"
     );
     print_result(settings.format, &text, &value);
     Ok(CommandOutcome::Done)
@@ -105,21 +113,22 @@ async fn propose_templates_early(
     ApplyPlan { steps, templates }: &ApplyPlan,
     args: &ApplyArgs,
 ) {
-    let ends_early = steps.iter().any(|(_, it)| it.needs_approval)
-        && !args.approval.wait
-        && !std::io::stderr().is_terminal();
+    let needs_approval = steps.iter().any(|(_, result)| result.needs_approval);
+    let ends_early = needs_approval && !args.approval.wait && !std::io::stderr().is_terminal();
     if !ends_early {
         return;
     }
 
     for Step { label, change: (database, proposal), .. } in templates {
-        print_note(&match templates::submit_proposal(settings, database, None, proposal).await {
+        let submitted = templates::submit_proposal(settings, database, None, proposal).await;
+        let note = match submitted {
             Ok(id) => format!("The {label} waits for its own approval: writ approvals show {id}"),
             // An edge cannot analyze it for a database that does not exist yet.
             Err(failure) => format!(
                 "note: the {label} was not proposed: {failure}. Apply the file again after the approval, or pass --wait."
             ),
-        });
+        };
+        print_note(&note);
     }
 
     if args.invite {
@@ -137,23 +146,22 @@ async fn execute_plan(
     args: &ApplyArgs,
     value: &mut Value,
 ) -> Result<String> {
-    for (step, _) in steps.iter_mut().filter(|(_, result)| result.needs_approval) {
-        if let Change::Command(v1::Command { command: Some(Command::ApplyPolicies(apply)) }) =
-            &mut step.change
+    for (step, result) in &mut steps {
+        if result.needs_approval
+            && let Change::Command(command) = &mut step.change
+            && let Some(Command::ApplyPolicies(apply)) = &mut command.command
         {
-            let files: Vec<_> =
-                apply.policies.iter().flat_map(|it| it.files.clone()).map(Into::into).collect();
+            let files = apply.policies.iter().flat_map(|policy| policy.files.clone());
+            let files: Vec<_> = files.map(Into::into).collect();
             apply.plan =
                 policy::plan::plan_text_for_approver(settings, &args.approval.lake, &files).await;
         }
     }
 
-    let changes = build_apply_request(steps.iter().map(|(step, _)| step), false);
+    let request = build_apply_request(steps.iter().map(|(step, _)| step), false);
     let applied = client::submit_with_approval(admin, args.approval.wait, async |admin| {
-        Ok(admin
-            .apply(changes.clone())
-            .await?
-            .map(|it| v1::SubmitReply { epoch: it.epoch, ..Default::default() }))
+        let response = admin.apply(request.clone()).await?;
+        Ok(response.map(|reply| v1::SubmitReply { epoch: reply.epoch, ..Default::default() }))
     })
     .await?;
     value["applied"] = json!(true);
@@ -161,41 +169,21 @@ async fn execute_plan(
 
     let mut text = String::new();
     for Step { label, change: (database, proposal), .. } in templates {
-        let id = templates::submit_proposal(settings, &database, None, &proposal).await.map_err(
-            |failure| {
-                Failure::other(format!(
-                    "the other sections are applied, but the {label} was not proposed: {failure}"
-                ))
-            },
-        )?;
+        let submitted = templates::submit_proposal(settings, &database, None, &proposal).await;
+        let id = submitted.map_err(|failure| {
+            Failure::other(format!(
+                "the other sections are applied, but the {label} was not proposed: {failure}"
+            ))
+        })?;
         text += &format!("\nThe {label} waits for approval: writ approvals show {id}");
         value["requests"][label] = json!(id);
     }
 
     if args.invite {
-        for user in steps.iter().filter_map(|(step, _)| added_user_id(step)) {
-            match admin.invite(v1::InviteRequest { principal: user.to_owned(), valid_ms: 0 }).await
-            {
-                Ok(reply) => {
-                    let invitation =
-                        IssuedToken::from_invitation(settings, reply.into_inner()).text;
-                    text += &format!("\n\n# {user} logs in with this:\nwrit join {invitation}");
-                    value["invitations"][user] = json!(invitation);
-                }
-                Err(status) => {
-                    let failed = || {
-                        Failure::other(format!(
-                            "the file is applied, but {user} was not invited: {}",
-                            status.message()
-                        ))
-                    };
-                    let id = client::pending_approval_id(&status).ok_or_else(failed)?;
-                    text += &format!(
-                        "\nAfter the approval of {id}, get the invitation with: writ identities invite {user}"
-                    );
-                    value["requests"][user] = json!(id);
-                }
-            }
+        for (step, _) in &steps {
+            let Some(user) = added_user_id(step) else { continue };
+            let instructions = invite_added_user(settings, admin, user, value).await?;
+            text += &instructions;
         }
     }
 
@@ -212,45 +200,45 @@ async fn build_plan(
     let directory = args.file.parent().unwrap_or(Path::new("."));
     let current = fetch_current_state(admin).await?;
 
-    let listed = manifest.environments.as_ref();
-    for environment in current
-        .environments
-        .iter()
-        .filter(|it| listed.is_some_and(|all| !all.contains_key(&it.name)))
-    {
-        print_note(&format!(
-            "note: environment {} is not in the file. It stays, because environments cannot be removed.",
-            environment.name
-        ));
+    if let Some(listed_environments) = &manifest.environments {
+        for environment in &current.environments {
+            if !listed_environments.contains_key(&environment.name) {
+                print_note(&format!(
+                    "note: environment {} is not in the file. It stays, because environments cannot be removed.",
+                    environment.name
+                ));
+            }
+        }
     }
-    for doubt in plan::typo_warnings(manifest, &current) {
-        print_note(&format!("note: {doubt}"));
+    for warning in plan::typo_warnings(manifest, &current) {
+        print_note(&format!("note: {warning}"));
     }
 
-    let mut more = rules::column_tag_steps(admin, manifest).await?;
+    let mut rule_steps = rules::column_tag_steps(admin, manifest).await?;
     if let Some(spec) = &manifest.two_administrators {
-        more.push(rules::two_admin_options_step(admin, spec).await?);
+        let step = rules::two_admin_options_step(admin, spec).await?;
+        rule_steps.push(step);
     }
 
     if let Some(path) = &manifest.policies {
+        let paths = [directory.join(path)];
         let declared = rules::declared_names(manifest);
-        let files = policy::read_and_validate_policies(
-            settings,
-            &[directory.join(path)],
-            &declared,
-            args.allow_unknown,
-        )
-        .await?;
-        more.push(rules::policy_step(admin, &files).await?);
+        let files =
+            policy::read_and_validate_policies(settings, &paths, &declared, args.allow_unknown)
+                .await?;
+        let step = rules::policy_step(admin, &files).await?;
+        rule_steps.push(step);
     }
 
     let (templates, mut steps) = match &manifest.templates {
         Some(path) => rules::template_steps(admin, &directory.join(path)).await?,
-        None => Default::default(),
+        None => (Vec::new(), Vec::new()),
     };
-    steps.extend(plan::plan_steps(manifest, &current, directory, more)?);
+    let other_steps = plan::plan_steps(manifest, &current, directory, rule_steps)?;
+    steps.extend(other_steps);
 
-    let results = admin.apply(build_apply_request(steps.iter(), true)).await?.into_inner().results;
+    let dry_run = build_apply_request(steps.iter(), true);
+    let results = admin.apply(dry_run).await?.into_inner().results;
     let effective = steps.into_iter().zip(results).filter(|(_, result)| result.has_effect);
     Ok(ApplyPlan { steps: effective.collect(), templates })
 }
@@ -259,23 +247,24 @@ async fn fetch_current_state(admin: &mut AdminClient) -> Result<CurrentState> {
     // Only an administrator receives every setting of a database, and may make this call.
     admin.apply(build_apply_request([].iter(), true)).await?;
 
+    let mut current = CurrentState::default();
     let databases = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
-    let databases = databases
-        .into_iter()
-        .map(TryInto::try_into)
-        .collect::<std::result::Result<_, writ_proto::convert::ConvertError>>();
+    for database in databases {
+        let database =
+            database.try_into().map_err(|error: writ_proto::convert::ConvertError| {
+                Failure::other(format!(
+                    "could not decode a database: {error}; upgrade this program"
+                ))
+            })?;
+        current.databases.push(database);
+    }
 
-    let mut current = CurrentState {
-        databases: databases.map_err(|error| {
-            Failure::other(format!("could not decode a database: {error}; upgrade this program"))
-        })?,
-        environments: admin.list_environments(v1::Empty {}).await?.into_inner().environments,
-        principals: admin.list_identities(v1::Empty {}).await?.into_inner().principals,
-        channels: admin.list_channels(v1::Empty {}).await?.into_inner().channels,
-        ..CurrentState::default()
-    };
+    current.environments = admin.list_environments(v1::Empty {}).await?.into_inner().environments;
+    current.principals = admin.list_identities(v1::Empty {}).await?.into_inner().principals;
+    current.channels = admin.list_channels(v1::Empty {}).await?.into_inner().channels;
 
-    for trust in admin.list_trusts(v1::Empty {}).await?.into_inner().settings {
+    let trusts = admin.list_trusts(v1::Empty {}).await?.into_inner().settings;
+    for trust in trusts {
         match trust.kind {
             Some(Kind::Provider(provider)) => current.providers.push(provider),
             Some(Kind::Mapping(mapping)) => current.mappings.push(mapping),
@@ -313,4 +302,43 @@ fn prompt_to_confirm() -> bool {
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer).is_ok()
         && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
+}
+
+/// Reads and parses the file that `args` names.
+fn read_manifest(args: &ApplyArgs) -> Result<Manifest> {
+    let path = args.file.display();
+    let text = std::fs::read_to_string(&args.file)
+        .map_err(|error| Failure::usage(format!("{path}: {error}")))?;
+    let manifest =
+        Manifest::parse(&text).map_err(|problem| Failure::usage(format!("{path}: {problem}")))?;
+    Ok(Manifest { is_dry_run: args.dry_run, ..manifest })
+}
+
+/// Invites `user`, and adds the result to `value`. Returns the next step as text.
+async fn invite_added_user(
+    settings: &ClientSettings,
+    admin: &mut AdminClient,
+    user: &str,
+    value: &mut Value,
+) -> Result<String> {
+    let request = v1::InviteRequest { principal: user.to_owned(), valid_ms: 0 };
+    match admin.invite(request).await {
+        Ok(reply) => {
+            let invitation = IssuedToken::from_invitation(settings, reply.into_inner()).text;
+            value["invitations"][user] = json!(invitation);
+            Ok(format!("\n\n# {user} logs in with this:\nwrit join {invitation}"))
+        }
+        Err(status) => {
+            let Some(id) = client::pending_approval_id(&status) else {
+                return Err(Failure::other(format!(
+                    "the file is applied, but {user} was not invited: {}",
+                    status.message()
+                )));
+            };
+            value["requests"][user] = json!(id);
+            Ok(format!(
+                "\nAfter the approval of {id}, get the invitation with: writ identities invite {user}"
+            ))
+        }
+    }
 }

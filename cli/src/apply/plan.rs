@@ -111,24 +111,25 @@ pub(super) fn plan_steps(
 ) -> Result<Vec<Step>> {
     let mut steps = Vec::new();
     if let Some(environments) = &manifest.environments {
+        let default_spec = EnvironmentSpec::default();
         for (name, spec) in environments {
-            steps.extend(environment_steps(
-                name,
-                spec.as_ref().unwrap_or(&EnvironmentSpec::default()),
-                current,
-            )?);
+            let spec = spec.as_ref().unwrap_or(&default_spec);
+            let changes = environment_steps(name, spec, current)?;
+            steps.extend(changes);
         }
 
-        let is_listed = |it: &&Database| {
-            let environment = environments.get(it.environment.as_str()).and_then(Option::as_ref);
-            environment.is_some_and(|spec| spec.databases.contains_key(it.name.as_str()))
-        };
-        for database in current.databases.iter().filter(|it| !is_listed(it)) {
+        for database in &current.databases {
+            let spec = environments.get(database.environment.as_str()).and_then(Option::as_ref);
+            let is_listed =
+                spec.is_some_and(|spec| spec.databases.contains_key(database.name.as_str()));
+            if is_listed {
+                continue;
+            }
+
             let name = qualified_name(database.environment.as_str(), database.name.as_str());
-            steps.push(Step::remove(
-                format!("database {name}"),
-                change_from_command(Command::RemoveDatabase(v1::RemoveDatabase { name })),
-            ));
+            let label = format!("database {name}");
+            let change = change_from_command(Command::RemoveDatabase(v1::RemoveDatabase { name }));
+            steps.push(Step::remove(label, change));
         }
     }
 
@@ -136,10 +137,12 @@ pub(super) fn plan_steps(
     let (additions, reductions) = principal_and_membership_steps(manifest, current)?;
     steps.extend(additions);
     if let Some(specs) = &manifest.identity_providers {
-        steps.extend(provider_steps(specs, current, directory, manifest.is_dry_run)?);
+        let changes = provider_steps(specs, current, directory, manifest.is_dry_run)?;
+        steps.extend(changes);
     }
     if let Some(specs) = &manifest.channels {
-        steps.extend(channel_steps(specs, current, manifest.is_dry_run)?);
+        let changes = channel_steps(specs, current, manifest.is_dry_run)?;
+        steps.extend(changes);
     }
 
     // These come last, because callers may remove themselves from `admins`.
@@ -153,44 +156,33 @@ fn environment_steps(
     current: &CurrentState,
 ) -> Result<Vec<Step>> {
     let label = format!("environment {name}");
-    let old = current.environments.iter().find(|it| it.name == name);
-    let staleness = spec.staleness_max.as_deref().map_or(Ok(STALENESS_MAX_MS), parse_duration_ms);
+    let staleness_max_ms = match &spec.staleness_max {
+        Some(text) => {
+            parse_duration_ms(text).map_err(Failure::usage).map_err(prefix_error_with(&label))?
+        }
+        None => STALENESS_MAX_MS,
+    };
+    let when_stale = spec.when_stale.unwrap_or(StaleBehavior::ReadOnly);
 
+    let old = current.environments.iter().find(|environment| environment.name == name);
     let new = v1::Environment {
         name: name.to_owned(),
         protected: Some(spec.protected.unwrap_or(true)),
-        staleness_max_ms: staleness.map_err(Failure::usage).map_err(prefix_error_with(&label))?,
-        when_stale: v1::WhenStale::from(spec.when_stale.unwrap_or(StaleBehavior::ReadOnly)).into(),
+        staleness_max_ms,
+        when_stale: v1::WhenStale::from(when_stale).into(),
         console_connect: spec.console_connect.filter(|is_on| !is_on),
         console_query: spec.console_query,
         // `writ environments add` manages client authentication.
         logins: old.and_then(|old| old.logins.clone()),
     };
 
-    let settings = |it: &v1::Environment| {
-        let when_stale = it
-            .when_stale()
-            .as_str_name()
-            .trim_start_matches("WHEN_STALE_")
-            .to_lowercase()
-            .replace('_', "-");
-        json!({
-            "protected": it.protected.unwrap_or(true), "staleness_max": format_duration(it.staleness_max_ms), "when_stale": when_stale,
-            "console_connect": it.console_connect.unwrap_or(true), "console_query": it.console_query,
-        })
-    };
-
     let mut steps = Vec::new();
     if old != Some(&new) {
-        let change = change_from_command(Command::AddEnvironment(v1::AddEnvironment {
-            environment: Some(new.clone()),
-        }));
-        steps.push(Step::create_or_update(
-            label,
-            old.map(settings).as_ref(),
-            &settings(&new),
-            change,
-        ));
+        let old_settings = old.map(environment_settings);
+        let new_settings = environment_settings(&new);
+        let command = Command::AddEnvironment(v1::AddEnvironment { environment: Some(new) });
+        let change = change_from_command(command);
+        steps.push(Step::create_or_update(label, old_settings.as_ref(), &new_settings, change));
     }
 
     for (database, spec) in &spec.databases {
@@ -199,18 +191,13 @@ fn environment_steps(
         let old = current
             .databases
             .iter()
-            .find(|it| it.environment == new.environment && it.name == new.name);
+            .find(|old| old.environment == new.environment && old.name == new.name);
 
         if old != Some(&new) {
-            let change = change_from_command(Command::AddDatabase(v1::AddDatabase {
-                database: Some((&new).into()),
-            }));
-            steps.push(Step::create_or_update(
-                label,
-                old.map(|old| json!(old)).as_ref(),
-                &json!(new),
-                change,
-            ));
+            let old_settings = old.map(|old| json!(old));
+            let command = Command::AddDatabase(v1::AddDatabase { database: Some((&new).into()) });
+            let change = change_from_command(command);
+            steps.push(Step::create_or_update(label, old_settings.as_ref(), &json!(new), change));
         }
     }
 
@@ -220,43 +207,50 @@ fn environment_steps(
 /// Returns a note about each name that may be a mistake: a new group that resembles an existing one, or an
 /// owner that is no group.
 pub(super) fn typo_warnings(manifest: &Manifest, current: &CurrentState) -> Vec<String> {
-    let granted = current.mappings.iter().map(|it| &it.group);
-    let existing: BTreeSet<&String> =
-        current.principals.iter().flat_map(|it| &it.groups).chain(granted).collect();
-    let mapped = manifest.identity_providers.iter().flatten().flat_map(|(_, it)| it.groups.keys());
-    let listed: BTreeSet<&String> = manifest
-        .groups
-        .iter()
-        .flatten()
-        .filter(|(_, members)| !members.is_empty())
-        .map(|(name, _)| name)
-        .chain(mapped)
-        .collect();
+    let mut existing_groups: BTreeSet<&String> =
+        current.principals.iter().flat_map(|principal| &principal.groups).collect();
+    existing_groups.extend(current.mappings.iter().map(|mapping| &mapping.group));
 
-    let is_near = |new: &str, old: &str| new.trim_end_matches('s') == old.trim_end_matches('s');
-    let new = listed.difference(&existing).filter_map(|new| {
-        let old = existing.iter().find(|old| is_near(new, old))?;
-        Some(format!("{new} is a new group, and differs from the existing group {old}."))
-    });
+    let mut listed_groups: BTreeSet<&String> = BTreeSet::new();
+    for (group, members) in manifest.groups.iter().flatten() {
+        if !members.is_empty() {
+            listed_groups.insert(group);
+        }
+    }
+    for (_, provider) in manifest.identity_providers.iter().flatten() {
+        listed_groups.extend(provider.groups.keys());
+    }
 
-    let environments = manifest.environments.iter().flatten().filter_map(|(_, it)| it.as_ref());
-    let owners =
-        environments.flat_map(|it| &it.databases).filter(|(_, it)| !it.owner.contains(':'));
-    let empty =
-        owners.filter(|(_, it)| !existing.contains(&it.owner) && !listed.contains(&it.owner));
+    let mut warnings = Vec::new();
+    for new in listed_groups.difference(&existing_groups) {
+        let singular = new.trim_end_matches('s');
+        if let Some(old) = existing_groups.iter().find(|old| old.trim_end_matches('s') == singular)
+        {
+            warnings
+                .push(format!("{new} is a new group, and differs from the existing group {old}."));
+        }
+    }
 
-    let named = declared_principals(manifest);
-    let disabled = current.principals.iter().filter(|it| it.disabled && named.contains_key(&it.id));
-    let disabled = disabled
-        .map(|it| format!("{0} stays disabled until you run `writ identities enable {0}`.", it.id));
+    let declared = declared_principals(manifest);
+    for v1::Principal { id, disabled, .. } in &current.principals {
+        if *disabled && declared.contains_key(id) {
+            warnings
+                .push(format!("{id} stays disabled until you run `writ identities enable {id}`."));
+        }
+    }
 
-    new.chain(disabled)
-        .chain(
-            empty.map(|(name, it)| {
-                format!("nobody is in the group {}, which owns {name}.", it.owner)
-            }),
-        )
-        .collect()
+    for (_, environment) in manifest.environments.iter().flatten() {
+        let Some(environment) = environment else { continue };
+        for (name, database) in &environment.databases {
+            let owner = &database.owner;
+            let is_group = !owner.contains(':');
+            if is_group && !existing_groups.contains(owner) && !listed_groups.contains(owner) {
+                warnings.push(format!("nobody is in the group {owner}, which owns {name}."));
+            }
+        }
+    }
+
+    warnings
 }
 
 /// Returns the ID for a name in the file, whose kind may be left out.
@@ -316,66 +310,45 @@ fn principal_and_membership_steps(
     manifest: &Manifest,
     current: &CurrentState,
 ) -> Result<(Vec<Step>, Vec<Step>)> {
-    let mut wanted = declared_principals(manifest);
+    let mut declared = declared_principals(manifest);
     // A provider decides who is in a group that it grants.
     let is_managed = |group: &String| {
-        manifest.groups.iter().any(|it| it.contains_key(group))
-            && current.mappings.iter().all(|it| it.group != *group)
+        let is_in_file = manifest.groups.as_ref().is_some_and(|groups| groups.contains_key(group));
+        is_in_file && current.mappings.iter().all(|mapping| mapping.group != *group)
     };
-    let list = |groups: &[String]| groups.join(", ");
-    let set = |id: &String, groups: Vec<String>| {
+    let set_groups = |id: &String, groups: Vec<String>| {
         change_from_command(Command::SetGroups(v1::SetGroups { id: id.clone(), groups }))
     };
 
     let mut additions = Vec::new();
     let mut reductions = steps_to_disable_unlisted(manifest, current)?;
-    for v1::Principal { id, groups: old, .. } in &current.principals {
-        let listed = wanted.remove(id).unwrap_or_default();
-        let gained: Vec<String> = listed.iter().filter(|it| !old.contains(it)).cloned().collect();
-        let all = [old.clone(), gained.clone()].concat();
-        let (lost, kept): (Vec<_>, Vec<_>) =
-            all.iter().cloned().partition(|it| is_managed(it) && !listed.contains(it));
+    for v1::Principal { id, groups: old_groups, .. } in &current.principals {
+        let listed = declared.remove(id).unwrap_or_default();
+        let gained: Vec<String> =
+            listed.iter().filter(|group| !old_groups.contains(group)).cloned().collect();
+        let old_and_gained = [old_groups.clone(), gained.clone()].concat();
+        let (lost, kept): (Vec<_>, Vec<_>) = old_and_gained
+            .iter()
+            .cloned()
+            .partition(|group| is_managed(group) && !listed.contains(group));
 
         if !gained.is_empty() {
-            let label = format!("{id} to {}", list(&gained));
-            additions.push(Step {
-                action: Action::Add,
-                label,
-                details: Vec::new(),
-                change: set(id, all),
-            });
+            let label = format!("{id} to {}", gained.join(", "));
+            let change = set_groups(id, old_and_gained);
+            additions.push(Step { action: Action::Add, label, details: Vec::new(), change });
         }
         if !lost.is_empty() {
-            reductions.push(Step::remove(format!("{id} from {}", list(&lost)), set(id, kept)));
+            let label = format!("{id} from {}", lost.join(", "));
+            reductions.push(Step::remove(label, set_groups(id, kept)));
         }
     }
 
     // An agent comes after the principal for which it acts.
     let (agents, others): (Vec<_>, Vec<_>) =
-        wanted.into_iter().partition(|it| it.0.starts_with("agent:"));
+        declared.into_iter().partition(|(id, _)| id.starts_with("agent:"));
     for (id, groups) in others.into_iter().chain(agents) {
-        let on_behalf_of =
-            agent_delegator_id(manifest, &id).or((!id.starts_with("agent:")).then(String::new));
-        let on_behalf_of = on_behalf_of
-            .ok_or_else(|| Failure::usage(format!("{id} does not exist; add it to `agents`")))?;
-
-        let groups: Vec<String> = groups.into_iter().collect();
-        let part = |word, text: &str| {
-            if text.is_empty() { String::new() } else { format!(", {word} {text}") }
-        };
-        let label = format!("{id}{}{}", part("for", &on_behalf_of), part("in", &list(&groups)));
-
-        let principal = v1::Principal {
-            display_name: id.clone(),
-            id,
-            groups,
-            on_behalf_of,
-            ..Default::default()
-        };
-        let change = change_from_command(Command::AddPrincipal(v1::AddPrincipal {
-            principal: Some(principal),
-        }));
-        additions.push(Step { action: Action::Add, label, details: Vec::new(), change });
+        let step = add_principal_step(manifest, id, groups.into_iter().collect())?;
+        additions.push(step);
     }
 
     Ok((additions, reductions))
@@ -387,25 +360,13 @@ fn provider_steps(
     directory: &Path,
     is_dry_run: bool,
 ) -> Result<Vec<Step>> {
-    let settings = |it: &v1::IdentityProvider| {
-        let v1::TokenIssuer { url, ca_pem } = it.issuer.clone().unwrap_or_default();
-        json!({
-            "issuer": url, "issuer_ca_file": format!("{} bytes", ca_pem.len()), "client_id": it.client_id,
-            "omitted_scopes": it.omitted_scopes, "authorization_parameters": it.authorization_parameters,
-            "scopes": it.scopes, "name_claim": it.name_claim, "groups_claim": it.groups_claim,
-            "subject_claim": if it.subject_is_oid { "oid" } else { "sub" }, "required_claims": it.required_claims,
-        })
-    };
-
     let mut steps = Vec::new();
     // Removals come first, because a renamed provider has the same issuer.
-    for name in
-        current.providers.iter().map(|it| &it.name).filter(|name| !specs.contains_key(*name))
-    {
-        steps.push(Step::remove(
-            format!("identity provider {name}"),
-            change_from_trust(TrustChange::RemoveProvider(name.clone())),
-        ));
+    for v1::IdentityProvider { name, .. } in &current.providers {
+        if !specs.contains_key(name) {
+            let change = change_from_trust(TrustChange::RemoveProvider(name.clone()));
+            steps.push(Step::remove(format!("identity provider {name}"), change));
+        }
     }
 
     for (name, spec) in specs {
@@ -413,15 +374,14 @@ fn provider_steps(
         let mut secrets = SecretReader::new(is_dry_run);
         let new =
             spec.to_proto(name, directory, &mut secrets).map_err(prefix_error_with(&label))?;
-        let old = current.providers.iter().find(|it| it.name == *name).map(settings);
+        let old = current.providers.iter().find(|provider| provider.name == *name);
 
-        let new_settings = settings(&new);
+        let old_settings = old.map(provider_settings);
+        let new_settings = provider_settings(&new);
         let change =
             change_from_trust(identity_providers::build_add_trust_change(Kind::Provider(new)));
-        steps.push(
-            Step::create_or_update(label, old.as_ref(), &new_settings, change)
-                .note_missing_secret(secrets),
-        );
+        let step = Step::create_or_update(label, old_settings.as_ref(), &new_settings, change);
+        steps.push(step.note_missing_secret(secrets));
         steps.extend(group_mapping_steps(name, spec, current));
     }
 
@@ -430,40 +390,37 @@ fn provider_steps(
 
 /// Returns the steps that add and remove the group mappings of the provider `name`.
 fn group_mapping_steps(name: &str, spec: &ProviderSpec, current: &CurrentState) -> Vec<Step> {
-    let describe = |it: &v1::GroupMapping| {
-        format!("mapping of {} group {:?} to {}", it.provider, it.provider_group, it.group)
+    let describe = |mapping: &v1::GroupMapping| {
+        let v1::GroupMapping { provider, provider_group, group } = mapping;
+        format!("mapping of {provider} group {provider_group:?} to {group}")
     };
 
-    let mut steps = Vec::new();
-    let pairs = spec
-        .groups
-        .iter()
-        .flat_map(|(group, theirs)| theirs.iter().map(move |it| (group.clone(), it.clone())));
-    let wanted: Vec<_> = pairs
-        .map(|(group, provider_group)| v1::GroupMapping {
-            provider: name.to_owned(),
-            provider_group,
-            group,
-        })
-        .collect();
-
-    for mapping in wanted.iter().filter(|it| !current.mappings.contains(it)) {
-        steps.push(Step::create_or_update(
-            describe(mapping),
-            None,
-            &Value::Null,
-            change_from_trust(identity_providers::build_add_trust_change(Kind::Mapping(
-                mapping.clone(),
-            ))),
-        ));
+    let mut wanted = Vec::new();
+    for (group, provider_groups) in &spec.groups {
+        for provider_group in provider_groups {
+            wanted.push(v1::GroupMapping {
+                provider: name.to_owned(),
+                provider_group: provider_group.clone(),
+                group: group.clone(),
+            });
+        }
     }
 
-    for mapping in current.mappings.iter().filter(|it| it.provider == name && !wanted.contains(it))
-    {
-        steps.push(Step::remove(
-            describe(mapping),
-            change_from_trust(TrustChange::RemoveMapping(mapping.clone())),
-        ));
+    let mut steps = Vec::new();
+    for mapping in &wanted {
+        if !current.mappings.contains(mapping) {
+            let addition =
+                identity_providers::build_add_trust_change(Kind::Mapping(mapping.clone()));
+            let change = change_from_trust(addition);
+            steps.push(Step::create_or_update(describe(mapping), None, &Value::Null, change));
+        }
+    }
+
+    for mapping in &current.mappings {
+        if mapping.provider == name && !wanted.contains(mapping) {
+            let change = change_from_trust(TrustChange::RemoveMapping(mapping.clone()));
+            steps.push(Step::remove(describe(mapping), change));
+        }
     }
 
     steps
@@ -474,42 +431,95 @@ fn channel_steps(
     current: &CurrentState,
     is_dry_run: bool,
 ) -> Result<Vec<Step>> {
-    let settings = |filter: &Option<v1::ChannelFilter>| {
-        let v1::ChannelFilter { environments, groups, events } = filter.clone().unwrap_or_default();
-        let [environments, groups, events] =
-            [environments, groups, events].map(BTreeSet::from_iter);
-        json!({ "environments": environments, "groups": groups, "events": events })
-    };
-
     let mut steps = Vec::new();
     for (name, spec) in specs {
         let label = format!("channel {name}");
         let mut secrets = SecretReader::new(is_dry_run);
         let new =
             spec.to_add_channel_request(name, &mut secrets).map_err(prefix_error_with(&label))?;
-        let old =
-            current.channels.iter().find(|it| it.name == *name).map(|it| settings(&it.filter));
+        let old = current.channels.iter().find(|channel| channel.name == *name);
 
-        let mut step = Step::create_or_update(
-            label,
-            old.as_ref(),
-            &settings(&new.filter),
-            Change::AddChannel(new),
-        )
-        .note_missing_secret(secrets);
+        let old_settings = old.map(|channel| channel_filter_settings(channel.filter.as_ref()));
+        let new_settings = channel_filter_settings(new.filter.as_ref());
+        let change = Change::AddChannel(new);
+        let mut step = Step::create_or_update(label, old_settings.as_ref(), &new_settings, change)
+            .note_missing_secret(secrets);
         step.details.push(format!("sends to {}", spec.describe_destination()));
         steps.push(step);
     }
 
-    for name in current.channels.iter().map(|it| &it.name).filter(|name| !specs.contains_key(*name))
-    {
-        steps.push(Step::remove(
-            format!("channel {name}"),
-            Change::RemoveChannel(v1::ChannelRequest { name: name.clone() }),
-        ));
+    for channel in &current.channels {
+        let name = &channel.name;
+        if !specs.contains_key(name) {
+            let change = Change::RemoveChannel(v1::ChannelRequest { name: name.clone() });
+            steps.push(Step::remove(format!("channel {name}"), change));
+        }
     }
 
     Ok(steps)
+}
+
+/// Returns the settings of an environment as the file spells them.
+fn environment_settings(environment: &v1::Environment) -> Value {
+    let when_stale = environment.when_stale().as_str_name().trim_start_matches("WHEN_STALE_");
+    json!({
+        "protected": environment.protected.unwrap_or(true),
+        "staleness_max": format_duration(environment.staleness_max_ms),
+        "when_stale": when_stale.to_lowercase().replace('_', "-"),
+        "console_connect": environment.console_connect.unwrap_or(true),
+        "console_query": environment.console_query,
+    })
+}
+
+/// Returns the step that adds the principal `id`, as a member of `groups`.
+fn add_principal_step(manifest: &Manifest, id: String, groups: Vec<String>) -> Result<Step> {
+    let delegator = agent_delegator_id(manifest, &id);
+    if delegator.is_none() && id.starts_with("agent:") {
+        return Err(Failure::usage(format!("{id} does not exist; add it to `agents`")));
+    }
+    let on_behalf_of = delegator.unwrap_or_default();
+
+    let mut label = id.clone();
+    if !on_behalf_of.is_empty() {
+        label += &format!(", for {on_behalf_of}");
+    }
+    let group_list = groups.join(", ");
+    if !group_list.is_empty() {
+        label += &format!(", in {group_list}");
+    }
+
+    let principal =
+        v1::Principal { display_name: id.clone(), id, groups, on_behalf_of, ..Default::default() };
+    let command = Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) });
+    let change = change_from_command(command);
+    Ok(Step { action: Action::Add, label, details: Vec::new(), change })
+}
+
+/// Returns the settings of an identity provider that a plan shows.
+fn provider_settings(provider: &v1::IdentityProvider) -> Value {
+    let v1::TokenIssuer { url, ca_pem } = provider.issuer.clone().unwrap_or_default();
+    json!({
+        "issuer": url,
+        "issuer_ca_file": format!("{} bytes", ca_pem.len()),
+        "client_id": provider.client_id,
+        "omitted_scopes": provider.omitted_scopes,
+        "authorization_parameters": provider.authorization_parameters,
+        "scopes": provider.scopes,
+        "name_claim": provider.name_claim,
+        "groups_claim": provider.groups_claim,
+        "subject_claim": if provider.subject_is_oid { "oid" } else { "sub" },
+        "required_claims": provider.required_claims,
+    })
+}
+
+/// Returns a channel's filter as sorted sets, so that the order of its entries does not count.
+fn channel_filter_settings(filter: Option<&v1::ChannelFilter>) -> Value {
+    let v1::ChannelFilter { environments, groups, events } = filter.cloned().unwrap_or_default();
+    json!({
+        "environments": BTreeSet::from_iter(environments),
+        "groups": BTreeSet::from_iter(groups),
+        "events": BTreeSet::from_iter(events),
+    })
 }
 
 #[cfg(test)]

@@ -56,32 +56,38 @@ pub(super) async fn column_tag_steps(
     admin: &mut AdminClient,
     manifest: &Manifest,
 ) -> Result<Vec<Step>> {
+    let column_path = |column: &v1::ColumnClassification| {
+        format!("{}.{}.{}", column.schema, column.relation, column.column)
+    };
+
     let mut steps = Vec::new();
     for (environment, name, spec) in declared_databases(manifest) {
         let database = qualified_name(environment, name);
-        let known = fetch_classifications(admin, &database).await?;
-        let path =
-            |it: &v1::ColumnClassification| format!("{}.{}.{}", it.schema, it.relation, it.column);
+        let classifications = fetch_classifications(admin, &database).await?;
 
-        for (name, tag) in &spec.columns {
+        for (path, tag) in &spec.columns {
             if tag.is_empty() {
                 return Err(Failure::usage(format!(
-                    "{name} has an empty tag; to unmask it, write {HARMLESS_TAG}"
+                    "{path} has an empty tag; to unmask it, write {HARMLESS_TAG}"
                 )));
             }
 
-            let old = known.iter().find(|it| path(it) == *name).map_or("unclassified", |it| {
-                if it.tag.is_empty() { HARMLESS_TAG } else { &it.tag }
-            });
-            let label = format!("tag of {name} in {database}");
-            let pinned = (old == tag).then(|| format!("{tag}, now set by hand"));
-            let details = vec![pinned.unwrap_or_else(|| format!("{old} → {tag}"))];
+            let old_tag = match classifications.iter().find(|old| column_path(old) == *path) {
+                None => "unclassified",
+                Some(old) if old.tag.is_empty() => HARMLESS_TAG,
+                Some(old) => old.tag.as_str(),
+            };
+            let label = format!("tag of {path} in {database}");
+            let detail = if old_tag == tag {
+                format!("{tag}, now set by hand")
+            } else {
+                format!("{old_tag} → {tag}")
+            };
 
-            let [schema, relation, column] = split_column_path(name)?;
-            let database = database.clone();
+            let [schema, relation, column] = split_column_path(path)?;
             let tag = if tag == HARMLESS_TAG { String::new() } else { tag.clone() };
-            let set = v1::OverrideClassification {
-                database,
+            let classification = v1::OverrideClassification {
+                database: database.clone(),
                 schema,
                 relation,
                 column,
@@ -90,26 +96,22 @@ pub(super) async fn column_tag_steps(
                 allow_missing_column: false,
                 allow_unknown_tag: false,
             };
-            steps.push(Step {
-                action: Action::Change,
-                label,
-                details,
-                change: change_from_command(Command::OverrideClassification(set)),
-            });
+            let change = change_from_command(Command::OverrideClassification(classification));
+            steps.push(Step { action: Action::Change, label, details: vec![detail], change });
         }
 
-        for old in known
-            .into_iter()
-            .filter(|it| it.reason == TAG_REASON && !spec.columns.contains_key(&path(it)))
-        {
-            let label = format!("tag of {} in {database}", path(&old));
+        for old in classifications {
+            let path = column_path(&old);
+            let was_set_by_file = old.reason == TAG_REASON;
+            if !was_set_by_file || spec.columns.contains_key(&path) {
+                continue;
+            }
+
             let v1::ColumnClassification { schema, relation, column, .. } = old;
             let reset =
                 v1::ResetClassification { database: database.clone(), schema, relation, column };
-            steps.push(Step::remove(
-                label,
-                change_from_command(Command::ResetClassification(reset)),
-            ));
+            let change = change_from_command(Command::ResetClassification(reset));
+            steps.push(Step::remove(format!("tag of {path} in {database}"), change));
         }
     }
 
@@ -185,19 +187,18 @@ pub(super) async fn template_steps(
     admin: &mut AdminClient,
     directory: &Path,
 ) -> Result<(Vec<TemplateStep>, Vec<Step>)> {
-    let mut open = Vec::new();
-    for listed in admin
-        .list_approvals(v1::ListApprovalsRequest { all: true, recent: 0 })
-        .await?
-        .into_inner()
-        .approvals
-    {
+    let list_request = v1::ListApprovalsRequest { all: true, recent: 0 };
+    let approvals = admin.list_approvals(list_request).await?.into_inner().approvals;
+
+    let mut open_templates = Vec::new();
+    for listed in approvals {
         let is_open = matches!(listed.status(), ApprovalStatus::Pending | ApprovalStatus::Granted);
-        if is_open && let Some(template) = listed.request.and_then(|it| it.template) {
+        if is_open && let Some(template) = listed.request.and_then(|request| request.template) {
             // The list has only the start of the SQL.
-            let whole =
+            let reply =
                 admin.show_approval(v1::ShowApprovalRequest { id: listed.id.clone() }).await?;
-            open.push((listed.id, template, whole.into_inner().request.unwrap_or_default()));
+            let request = reply.into_inner().request.unwrap_or_default();
+            open_templates.push((listed.id, template, request));
         }
     }
 
@@ -208,35 +209,41 @@ pub(super) async fn template_steps(
     };
 
     let mut proposals = Vec::new();
-    for path in files::files_with_suffix(directory, &[".yaml", ".yml"])? {
+    let paths = files::files_with_suffix(directory, &[".yaml", ".yml"])?;
+    for path in paths {
         let (database, proposal) = templates::read_proposal(&path)?;
         let name = &proposal.template.name;
-        let new = settings(&(&proposal.template).into(), &proposal.sql);
+        let new_settings = settings(&(&proposal.template).into(), &proposal.sql);
 
-        let versions = open.extract_if(.., |(_, template, it)| {
-            template.name == *name
-                && (it.database == database
-                    || qualified_name(&it.environment, &it.database) == database)
+        let open_versions = open_templates.extract_if(.., |(_, template, request)| {
+            let is_same_database = request.database == database
+                || qualified_name(&request.environment, &request.database) == database;
+            template.name == *name && is_same_database
         });
-        let versions: Vec<_> =
-            versions.map(|(_, template, it)| settings(&template, &it.statement_text)).collect();
+        let old_settings: Vec<_> = open_versions
+            .map(|(_, template, request)| settings(&template, &request.statement_text))
+            .collect();
 
-        if !versions.contains(&new) {
+        if !old_settings.contains(&new_settings) {
+            let label = format!("template {name} in {database}");
+            let change = (database, proposal);
             proposals.push(Step::create_or_update(
-                format!("template {name} in {database}"),
-                versions.last(),
-                &new,
-                (database, proposal),
+                label,
+                old_settings.last(),
+                &new_settings,
+                change,
             ));
         }
     }
 
-    let revoked = open.into_iter().map(|(id, template, request)| {
+    // The templates that are left have no file.
+    let mut revocations = Vec::new();
+    for (id, template, request) in open_templates {
+        let label = format!("template {} in {}", template.name, request.database);
         let revoke = v1::RevokeApproval { id, reason: "it is not in writ.yaml".to_owned() };
-        Step::remove(
-            format!("template {} in {}", template.name, request.database),
-            change_from_command(Command::RevokeApproval(revoke)),
-        )
-    });
-    Ok((proposals, revoked.collect()))
+        let change = change_from_command(Command::RevokeApproval(revoke));
+        revocations.push(Step::remove(label, change));
+    }
+
+    Ok((proposals, revocations))
 }

@@ -41,37 +41,41 @@ fn collect_source_files(path: PathBuf, found: &mut Vec<PathBuf>) {
 /// in examples.
 fn mentioned_commands(text: &str, is_page: bool) -> Vec<String> {
     // Join continued string literals, comment lines and the lines of a paragraph.
-    let mut whole = String::new();
+    let mut joined = String::new();
     for line in text.lines() {
         let line = line.trim().trim_start_matches("///").trim_start_matches("//!").trim_start();
         match line.strip_suffix('\\') {
-            Some(goes_on) => whole.push_str(goes_on),
-            None => whole.extend([line, " "]),
+            Some(continued) => joined.push_str(continued),
+            None => joined.extend([line, " "]),
         }
     }
 
-    let mut found = Vec::new();
-    for (opened, closed) in
-        [("`writ ", "`"), ("list: \"writ ", "\""), (", \"writ ", "\""), (": writ ", "\";")]
-    {
-        let named = whole
-            .split(opened)
-            .skip(1)
-            .filter_map(|rest| rest.split(|c| closed.contains(c)).next());
-        found.extend(named.map(str::to_owned));
+    let delimiters =
+        [("`writ ", "`"), ("list: \"writ ", "\""), (", \"writ ", "\""), (": writ ", "\";")];
+    let mut commands = Vec::new();
+    for (opening, closing_chars) in delimiters {
+        for rest in joined.split(opening).skip(1) {
+            let command = rest.split(|c| closing_chars.contains(c)).next().unwrap_or_default();
+            commands.push(command.to_owned());
+        }
     }
 
     if is_page {
         let text = text.replace("\\\n", " ");
-        let example = |line: &&str| line.starts_with("    ") || !line.starts_with(' ');
-        let started =
-            text.lines().filter(example).filter_map(|line| line.trim().strip_prefix("writ "));
-        let within =
-            text.lines().filter_map(|line| line.split("$(writ ").nth(1)?.split(')').next());
-        found.extend(started.chain(within).map(str::to_owned));
+        for line in text.lines() {
+            let is_example = line.starts_with("    ") || !line.starts_with(' ');
+            if is_example && let Some(command) = line.trim().strip_prefix("writ ") {
+                commands.push(command.to_owned());
+            }
+        }
+        for line in text.lines() {
+            let Some(substitution) = line.split("$(writ ").nth(1) else { continue };
+            let command = substitution.split(')').next().unwrap_or_default();
+            commands.push(command.to_owned());
+        }
     }
 
-    found
+    commands
 }
 
 /// Splits a command line into words, up to the first shell operator. Placeholders are dropped, and
@@ -103,21 +107,28 @@ fn find_unknown_argument(line: &str) -> Option<String> {
     let mut words = split_command_line(line).into_iter().peekable();
     while let Some(word) = words.next() {
         let word = word.trim_end_matches([';', ',', '.', ':', ')', '\'']);
+        let chars: Vec<char> = word.chars().collect();
+
         if let Some(flag) = word.strip_prefix("--") {
-            let (flag, value) =
-                flag.split_once('=').map_or((flag, None), |(flag, v)| (flag, Some(v)));
-            let known = command.get_arguments().find(|arg| arg.get_long() == Some(flag));
-            let Some(known) = known else { return Some(format!("no --{flag}")) };
-            let takes = matches!(known.get_action(), ArgAction::Set | ArgAction::Append);
-            if takes && value.is_none() {
+            let has_value = flag.contains('=');
+            let name = flag.split('=').next().unwrap_or_default();
+            let argument = command.get_arguments().find(|arg| arg.get_long() == Some(name));
+            let Some(argument) = argument else { return Some(format!("no --{name}")) };
+
+            let takes_value = matches!(argument.get_action(), ArgAction::Set | ArgAction::Append);
+            if takes_value && !has_value {
                 words.next_if(|next| !next.starts_with("--"));
             }
-        } else if let ['-', short] = word.chars().collect::<Vec<_>>()[..] {
-            let known = command.get_arguments().find(|arg| arg.get_short() == Some(short));
-            let Some(known) = known else { return Some(format!("no {word}")) };
-            words.next_if(|_| matches!(known.get_action(), ArgAction::Set | ArgAction::Append));
-        } else if let Some(next) = command.find_subcommand(word) {
-            command = next;
+        } else if let ['-', short] = chars[..] {
+            let argument = command.get_arguments().find(|arg| arg.get_short() == Some(short));
+            let Some(argument) = argument else { return Some(format!("no {word}")) };
+
+            let takes_value = matches!(argument.get_action(), ArgAction::Set | ArgAction::Append);
+            if takes_value {
+                words.next();
+            }
+        } else if let Some(subcommand) = command.find_subcommand(word) {
+            command = subcommand;
         } else if command.get_positionals().next().is_none() {
             return Some(format!("no `{word}`"));
         }

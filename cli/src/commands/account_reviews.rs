@@ -111,10 +111,10 @@ fn reviewable_accounts(everyone: &[v1::Principal], me: &str) -> Vec<v1::Principa
 fn prompt_for_answers(accounts: &[v1::Principal]) -> Result<BTreeMap<String, ReviewAnswer>> {
     let mut answers = BTreeMap::new();
     for account in accounts {
+        let question = format!("{} [keep/disable/later]", describe_account(account));
         let keep = loop {
-            match prompt_line(&format!("{} [keep/disable/later]", describe_account(account)))?
-                .as_str()
-            {
+            let reply = prompt_line(&question)?;
+            match reply.as_str() {
                 "k" | "keep" => break Some(true),
                 "d" | "disable" => break Some(false),
                 "" | "l" | "later" => break None,
@@ -122,15 +122,16 @@ fn prompt_for_answers(accounts: &[v1::Principal]) -> Result<BTreeMap<String, Rev
             }
         };
 
-        if let Some(keep) = keep {
-            let note = if keep { String::new() } else { prompt_line("  why?")? };
-            answers.insert(account.id.clone(), ReviewAnswer { keep, note });
-        }
+        let Some(keep) = keep else { continue };
+        let note = if keep { String::new() } else { prompt_line("  why?")? };
+        answers.insert(account.id.clone(), ReviewAnswer { keep, note });
     }
 
-    let gone = answers.values().filter(|answer| !answer.keep).count();
-    let sure = format!("Sign off on {} accounts, {gone} of them disabled? [yes/no]", answers.len());
-    if answers.is_empty() || prompt_line(&sure)? != "yes" {
+    let count = answers.len();
+    let disabled = answers.values().filter(|answer| !answer.keep).count();
+    let question = format!("Sign off on {count} accounts, {disabled} of them disabled? [yes/no]");
+    let is_confirmed = count > 0 && prompt_line(&question)? == "yes";
+    if !is_confirmed {
         return Err(Failure::other("nothing was signed"));
     }
 
@@ -140,20 +141,26 @@ fn prompt_for_answers(accounts: &[v1::Principal]) -> Result<BTreeMap<String, Rev
 /// Runs a review.
 pub(crate) async fn run(settings: &ClientSettings, given: Option<&Path>) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
-    let me = admin.who_am_i(v1::Empty {}).await?.into_inner().principal.unwrap_or_default().id;
+    let caller = admin.who_am_i(v1::Empty {}).await?.into_inner();
+    let reviewer_id = caller.principal.unwrap_or_default().id;
     let everyone = admin.list_identities(v1::Empty {}).await?.into_inner().principals;
-    let accounts = reviewable_accounts(&everyone, &me);
+    let accounts = reviewable_accounts(&everyone, &reviewer_id);
+
+    // Without a file or a terminal, print a form to fill in.
+    if given.is_none() && !io::stdin().is_terminal() {
+        say!("{CSV_HEADER}");
+        for account in &accounts {
+            say!("{},,,{}", account.id, account.groups.join(" "));
+        }
+        return Ok(CommandOutcome::Done);
+    }
 
     let mut answers = match given {
         Some(path) => {
-            parse_answers(&std::fs::read_to_string(path).map_err(|error| file_error(path, error))?)?
+            let text = std::fs::read_to_string(path).map_err(|error| file_error(path, error))?;
+            parse_answers(&text)?
         }
-        None if io::stdin().is_terminal() => prompt_for_answers(&accounts)?,
-        None => {
-            say!("{CSV_HEADER}");
-            accounts.iter().for_each(|a| say!("{},,,{}", a.id, a.groups.join(" ")));
-            return Ok(CommandOutcome::Done);
-        }
+        None => prompt_for_answers(&accounts)?,
     };
 
     let mut reviewed = Vec::new();
@@ -173,23 +180,22 @@ pub(crate) async fn run(settings: &ClientSettings, given: Option<&Path>) -> Resu
         )));
     }
 
-    let count = reviewed.len();
     // The token may have expired during the review.
     let mut admin = client::connect(settings).await?;
-    let mut last = None;
+    let mut last_reply = None;
     for accounts in reviewed.chunks(ACCOUNTS_PER_COMMAND_MAX) {
         let review = v1::ReviewAccess { accounts: accounts.to_vec() };
-        last = Some(client::submit(&mut admin, Command::ReviewAccess(review)).await?);
+        let reply = client::submit(&mut admin, Command::ReviewAccess(review)).await?;
+        last_reply = Some(reply);
     }
 
-    match last {
-        Some(reply) => {
-            print_submit_result(settings, &format!("you signed off on {count} accounts"), reply)
-        }
-        None => Err(Failure::usage(
+    let Some(reply) = last_reply else {
+        return Err(Failure::usage(
             "the file contains no answers; write keep or disable after each principal",
-        )),
-    }
+        ));
+    };
+    let message = format!("you signed off on {} accounts", reviewed.len());
+    print_submit_result(settings, &message, reply)
 }
 
 #[cfg(test)]

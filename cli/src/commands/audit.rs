@@ -70,40 +70,27 @@ async fn resolve_lake_targets(
 ) -> Result<Vec<PgTarget>> {
     // A URL takes precedence, and carries its own credentials.
     if let Some(url) = lake.lake_url.as_deref().filter(|url| !url.is_empty()) {
-        return Ok(vec![PgTarget::parse(url)?]);
+        let target = PgTarget::parse(url)?;
+        return Ok(vec![target]);
     }
 
-    let address = match lake.lake.clone().filter(|it| !it.is_empty()) {
-        Some(given) => given,
-        None if crate::settings::decode_claims(&settings.session_token().await?)
-            .is_some_and(|it| it.aud.to_string() == "lake") =>
-        {
-            return Err(Failure::usage(
-                "a token for the lake cannot ask the control plane for its address; set WRIT_LAKE to HOST:PORT",
-            ));
-        }
-        None => {
-            crate::client::connect(settings)
-                .await?
-                .who_am_i(writ_proto::v1::Empty {})
-                .await?
-                .into_inner()
-                .lake_address
-        }
-    };
-
-    if address.is_empty() {
+    let mut address_list = lake.lake.clone().unwrap_or_default();
+    if address_list.is_empty() {
+        address_list = fetch_lake_address(settings).await?;
+    }
+    if address_list.is_empty() {
         return Err(Failure::usage(
             "the control plane does not know the lake's address; set lake_sql in its configuration, or pass --lake HOST:PORT",
         ));
     }
 
-    let split = |address| {
-        endpoints::split_host_and_port(address).ok_or_else(|| {
-            Failure::usage(format!("invalid lake address `{address}`; use HOST:PORT"))
-        })
-    };
-    let addresses = endpoints::split_urls(&address).map(split).collect::<Result<Vec<_>>>()?;
+    let mut addresses = Vec::new();
+    for address in endpoints::split_urls(&address_list) {
+        let Some(host_and_port) = endpoints::split_host_and_port(address) else {
+            return Err(Failure::usage(format!("invalid lake address `{address}`; use HOST:PORT")));
+        };
+        addresses.push(host_and_port);
+    }
 
     let login = token_exchange::for_lake(settings).await?;
     let ca = settings.ca_path()?;
@@ -255,21 +242,25 @@ async fn run_predefined_question(
 ) -> Result<CommandOutcome> {
     let PreparedQuestion { question, query, query_with_extra_row, limit } =
         questions::prepare_question(name, values)?;
-    let mut rows =
-        run_query(&connect_and_warn_if_restricted(settings, lake).await?, &query_with_extra_row)
-            .await?;
-    let more = rows.rows.len() > limit;
-    rows.rows.truncate(limit);
+    let client = connect_and_warn_if_restricted(settings, lake).await?;
+    let mut answer = run_query(&client, &query_with_extra_row).await?;
+    drop(client);
+
+    let has_more = answer.rows.len() > limit;
+    answer.rows.truncate(limit);
 
     match settings.format {
-        OutputFormat::Json => crate::output::print_json(
-            &json!({ "question": question.title, "sql": query, "rows": rows.into_json_objects(), "more": more }),
-        ),
+        OutputFormat::Json => crate::output::print_json(&json!({
+            "question": question.title,
+            "sql": query,
+            "rows": answer.into_json_objects(),
+            "more": has_more,
+        })),
         OutputFormat::Table => {
             crate::output::say!("{}\n", question.title);
-            let hint = rows.rows.is_empty().then(|| questions::empty_result_hint(values)).flatten();
-            rows.print_table(more);
-            if let Some(hint) = hint {
+            let is_empty = answer.rows.is_empty();
+            answer.print_table(has_more);
+            if is_empty && let Some(hint) = questions::empty_result_hint(values) {
                 crate::output::say!("{hint}");
             }
             crate::output::say!("\n{query};");
@@ -364,30 +355,31 @@ impl LakeCursor {
 /// Prints statements as they are recorded.
 async fn tail(settings: &ClientSettings, lake: &LakeAddress) -> Result<CommandOutcome> {
     let client = connect_and_warn_if_restricted(settings, lake).await?;
-    let mut place = LakePosition { index: i64::MAX, ingested_by_us: None };
-    let mut first = Some(client);
-    let mut pauses = ReconnectBackoff::default();
+    let mut first_client = Some(client);
+    let mut position = LakePosition { index: i64::MAX, ingested_by_us: None };
+    let mut backoff = ReconnectBackoff::default();
 
     loop {
-        let before = place.index;
+        let start_index = position.index;
         let follow = async {
-            let client = match first.take() {
+            let client = match first_client.take() {
                 Some(client) => client,
                 None => connect_and_warn_if_restricted(settings, lake).await?,
             };
-            let mut cursor = LakeCursor::new(TAIL_QUERY.to_owned(), place, &client).await?;
+            let mut cursor = LakeCursor::new(TAIL_QUERY.to_owned(), position, &client).await?;
             loop {
-                place = cursor.last;
-                cursor
-                    .next_rows(&client)
-                    .await?
-                    .iter()
-                    .for_each(|row| print_statement(settings.format, row));
+                position = cursor.last;
+                let rows = cursor.next_rows(&client).await?;
+                for row in &rows {
+                    print_statement(settings.format, row);
+                }
             }
         };
 
+        // Only a failure ends it. The next connection continues from `position`.
         let Err(failure): Result<Infallible> = follow.await;
-        pauses.print_failure_and_sleep(&failure, place.index != before).await;
+        let has_progressed = position.index != start_index;
+        backoff.print_failure_and_sleep(&failure, has_progressed).await;
     }
 }
 
@@ -463,6 +455,21 @@ fn print_statement(format: OutputFormat, row: &Value) {
         word("statement_text")
     );
     crate::output::print_line(&crate::output::truncate_to_terminal(&shown));
+}
+
+/// Asks the control plane for the lake's address. It is empty if the control plane knows none.
+async fn fetch_lake_address(settings: &ClientSettings) -> Result<String> {
+    let token = settings.session_token().await?;
+    let claims = crate::settings::decode_claims(&token);
+    if claims.is_some_and(|claims| claims.aud.to_string() == "lake") {
+        return Err(Failure::usage(
+            "a token for the lake cannot ask the control plane for its address; set WRIT_LAKE to HOST:PORT",
+        ));
+    }
+
+    let mut admin = crate::client::connect(settings).await?;
+    let reply = admin.who_am_i(writ_proto::v1::Empty {}).await?;
+    Ok(reply.into_inner().lake_address)
 }
 
 #[cfg(test)]

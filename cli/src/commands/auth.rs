@@ -26,11 +26,12 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
         return logout(settings).await;
     }
 
-    let invitation = match login.invitation.as_deref() {
-        Some("") => Some(read_secret_from_stdin("invitation")?),
-        given => given.map(str::to_owned),
-    };
-    let settings = &match invitation.as_deref().filter(|text| text.contains('.')) {
+    let mut invitation = login.invitation.clone();
+    if invitation.as_deref() == Some("") {
+        invitation = Some(read_secret_from_stdin("invitation")?);
+    }
+    let cluster_token = invitation.as_deref().filter(|text| text.contains('.'));
+    let settings = &match cluster_token {
         Some(text) => ClusterToken::parse(text)?.settings_for_user(settings).await?,
         None => settings.clone(),
     };
@@ -38,50 +39,53 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
     let ca = settings.ca_path()?;
     let ca = std::path::absolute(ca).map_err(|error| file_error(ca, error))?;
     let control_plane = settings.control_plane_url()?.to_owned();
-    let place =
+    let cluster =
         SavedLogin { control_plane: Some(control_plane), ca: Some(ca), ..SavedLogin::default() };
 
     let is_default = !federated_login::has_sso_option(login);
-    let (stored, name, ends) = if let Some(invitation) = invitation {
+    let (saved_login, name, expires_at) = if let Some(invitation) = invitation {
         let key = LoginKey::generate()?;
         let reply = login_key::redeem_invitation(settings, &invitation, &key).await?;
-        saved_login_from_key(place, key.to_hex(), reply)
+        saved_login_from_key(cluster, key.to_hex(), reply)
     } else if is_default && let Some(token) = settings.explicit_token() {
-        saved_login_from_token(settings, place, token.to_owned()).await?
-    } else if is_default && let Some((principal, key)) = settings.principal_and_key() {
-        match login_key::log_in(settings, principal, &LoginKey::from_hex(key)?).await {
-            Ok(reply) => saved_login_from_key(place, key.to_owned(), reply),
-            // The user may have been moved to single sign-on.
-            Err(refused) => saved_login_from_sso_reply(
-                place,
-                federated_login::log_in(settings, login).await?.ok_or(refused)?,
-            ),
+        saved_login_from_token(settings, cluster, token.to_owned()).await?
+    } else if is_default && let Some((principal, key_hex)) = settings.principal_and_key() {
+        let key = LoginKey::from_hex(key_hex)?;
+        match login_key::log_in(settings, principal, &key).await {
+            Ok(reply) => saved_login_from_key(cluster, key_hex.to_owned(), reply),
+            Err(refusal) => {
+                // The user may have been moved to single sign-on.
+                let sso_reply = federated_login::log_in(settings, login).await?;
+                saved_login_from_sso_reply(cluster, sso_reply.ok_or(refusal)?)
+            }
         }
     } else if let Some(reply) = federated_login::log_in(settings, login).await? {
-        saved_login_from_sso_reply(place, reply)
+        saved_login_from_sso_reply(cluster, reply)
     } else {
         print_note("Single sign-on is not set up. Give a token, or run `writ login --invitation`.");
-        saved_login_from_token(settings, place, read_secret_from_stdin("token")?).await?
+        let token = read_secret_from_stdin("token")?;
+        saved_login_from_token(settings, cluster, token).await?
     };
 
     let _lock = federated_login::lock_saved_login().await?;
-    if let Some(path) = SavedLogin::back_up_if_key_replaced(&stored)? {
+    if let Some(path) = SavedLogin::back_up_if_key_replaced(&saved_login)? {
         let path = path.display();
         print_note(&format!("Your previous login and its key are in {path} until you log out."));
     }
-    stored.save()?;
+    saved_login.save()?;
 
     // This connection saves the addresses of all nodes.
-    let _ = client::connect_anonymous(&ClientSettings::from_login(stored.clone())).await;
+    let _ = client::connect_anonymous(&ClientSettings::from_login(saved_login.clone())).await;
 
-    match stored.refresh_token {
-        Some(_) => crate::output::say!("You are {name}."),
-        None if stored.key.is_some() => crate::output::say!(
+    if saved_login.refresh_token.is_some() {
+        crate::output::say!("You are {name}.");
+    } else if saved_login.key.is_some() {
+        crate::output::say!(
             "You are {name}. This machine stays logged in for 90 days from its invitation."
-        ),
-        None => {
-            crate::output::say!("You are {name}. The token is valid until {}.", format_time(ends))
-        }
+        );
+    } else {
+        let until = format_time(expires_at);
+        crate::output::say!("You are {name}. The token is valid until {until}.");
     }
     Ok(CommandOutcome::Done)
 }
@@ -138,20 +142,18 @@ pub(crate) async fn logout(settings: &ClientSettings) -> Result<CommandOutcome> 
     {
         // The refresh token goes only to the control plane that issued it.
         let issuer = ClientSettings::from_parts(control_plane, ca, String::new());
-        let revoke = async {
-            let request = v1::RefreshLoginRequest { refresh_token };
-            Ok::<_, Failure>(client::connect_anonymous(&issuer).await?.log_out(request).await?)
-        };
-        let failed =
-            |error: &Failure| print_note(&format!("Your login could not be revoked: {error}"));
-        is_revoked = revoke.await.inspect_err(failed).is_ok();
+        match revoke_refresh_token(&issuer, refresh_token).await {
+            Ok(()) => is_revoked = true,
+            Err(error) => print_note(&format!("Your login could not be revoked: {error}")),
+        }
     }
 
     delete_saved_logins()?;
 
-    let text = match is_revoked {
-        true => "You are logged out, and the sessions of this login have ended.",
-        false => "You are logged out on this machine.",
+    let text = if is_revoked {
+        "You are logged out, and the sessions of this login have ended."
+    } else {
+        "You are logged out on this machine."
     };
     print_result(settings.format, text, &json!({ "revoked": is_revoked }));
     Ok(CommandOutcome::Done)
@@ -340,4 +342,11 @@ async fn issue_token(
     let value = json!({ "token": reply.token, "expires_at": format_time(reply.expires_at_micros) });
     print_result(settings.format, &reply.token, &value);
     Ok(CommandOutcome::Done)
+}
+
+/// Revokes a single sign-on login at the control plane that issued it.
+async fn revoke_refresh_token(issuer: &ClientSettings, refresh_token: String) -> Result<()> {
+    let mut connection = client::connect_anonymous(issuer).await?;
+    connection.log_out(v1::RefreshLoginRequest { refresh_token }).await?;
+    Ok(())
 }

@@ -48,43 +48,51 @@ pub(crate) async fn run(
 }
 
 async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChannel) -> Result<()> {
-    let url = |text: String| if text == "-" { read_secret_from_stdin("URL") } else { Ok(text) };
-    let is_webhook = args.webhook.is_some();
-    let token = |variable, what| std::env::var(variable).or_else(|_| read_secret_from_stdin(what));
+    let given_or_stdin = |text: String, what| {
+        if text == "-" { read_secret_from_stdin(what) } else { Ok(text) }
+    };
+    let env_or_stdin =
+        |variable, what| std::env::var(variable).or_else(|_| read_secret_from_stdin(what));
 
-    let target = match (args.webhook, args.slack, args.slack_app, args.teams, args.pagerduty) {
-        (Some(text), ..) => {
-            Target::Webhook(v1::WebhookTarget { url: url(text)?, secret: Vec::new() })
-        }
-        (_, Some(text), ..) => Target::Slack(v1::SlackTarget { url: url(text)? }),
-        (.., Some(text), _) => Target::Teams(v1::TeamsTarget { url: url(text)? }),
-        (.., Some(key)) => Target::Pagerduty(v1::PagerDutyTarget {
-            routing_key: if key == "-" { read_secret_from_stdin("integration key")? } else { key },
-            url: args.pagerduty_api.unwrap_or_default(),
-        }),
-        (_, _, Some(conversation), ..) => Target::SlackApp(v1::SlackAppTarget {
-            conversation,
-            bot_token: token("WRIT_SLACK_BOT_TOKEN", "bot token")?,
-            app_token: token("WRIT_SLACK_APP_TOKEN", "app-level token")?,
-            api_url: args.slack_api.unwrap_or_default(),
-        }),
-        (None, None, None, None, None) => Target::Email(v1::EmailTarget {
+    let is_webhook = args.webhook.is_some();
+    let target = if let Some(url) = args.webhook {
+        let url = given_or_stdin(url, "URL")?;
+        Target::Webhook(v1::WebhookTarget { url, secret: Vec::new() })
+    } else if let Some(url) = args.slack {
+        let url = given_or_stdin(url, "URL")?;
+        Target::Slack(v1::SlackTarget { url })
+    } else if let Some(url) = args.teams {
+        let url = given_or_stdin(url, "URL")?;
+        Target::Teams(v1::TeamsTarget { url })
+    } else if let Some(key) = args.pagerduty {
+        let routing_key = given_or_stdin(key, "integration key")?;
+        let url = args.pagerduty_api.unwrap_or_default();
+        Target::Pagerduty(v1::PagerDutyTarget { routing_key, url })
+    } else if let Some(conversation) = args.slack_app {
+        let bot_token = env_or_stdin("WRIT_SLACK_BOT_TOKEN", "bot token")?;
+        let app_token = env_or_stdin("WRIT_SLACK_APP_TOKEN", "app-level token")?;
+        let api_url = args.slack_api.unwrap_or_default();
+        Target::SlackApp(v1::SlackAppTarget { conversation, bot_token, app_token, api_url })
+    } else {
+        Target::Email(v1::EmailTarget {
             smtp_url: args.smtp.unwrap_or_default(),
             password: std::env::var("WRIT_SMTP_PASSWORD").unwrap_or_default(),
             plaintext: args.no_tls,
             from: args.from.unwrap_or_default(),
             to: args.email,
-        }),
+        })
     };
 
     let name = args.name;
-    let environments = args.environment;
-    let groups = args.group;
-    let events = args.event;
+    let filter = v1::ChannelFilter {
+        environments: args.environment,
+        groups: args.group,
+        events: args.event,
+    };
     let request = v1::AddChannelRequest {
         name: name.clone(),
         target: Some(target),
-        filter: Some(v1::ChannelFilter { environments, groups, events }),
+        filter: Some(filter),
         allow_private: args.allow_private,
         replace: args.replace,
     };
@@ -99,11 +107,11 @@ async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChanne
     }
 
     let secret = if is_webhook { Some(fetch_webhook_secret(admin, &name).await?) } else { None };
-    let shown = secret
-        .as_ref()
-        .map(|it| format!("\nGive this signing secret to the receiver:\n\n    {it}\n"))
-        .unwrap_or_default();
-    let text = format!("Channel {name} is saved.{shown}\nTo try it: writ channels test {name}");
+    let mut text = format!("Channel {name} is saved.");
+    if let Some(secret) = &secret {
+        text += &format!("\nGive this signing secret to the receiver:\n\n    {secret}\n");
+    }
+    text += &format!("\nTo try it: writ channels test {name}");
     print_result(settings.format, &text, &json!({ "name": name, "secret": secret }));
     Ok(())
 }

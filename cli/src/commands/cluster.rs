@@ -158,23 +158,17 @@ async fn invite_for_recovery(
     id: Option<String>,
 ) -> Result<CommandOutcome> {
     let config: ControlPlaneFile = planes::load_given_or_default_path(config)?;
-    let id = &id.unwrap_or_else(|| {
-        format!(
-            "user:{}",
-            config.bootstrap.first_admin.as_deref().unwrap_or("admin").to_lowercase()
-        )
-    });
+    let first_admin = config.bootstrap.first_admin.as_deref().unwrap_or("admin");
+    let id = &id.unwrap_or_else(|| format!("user:{}", first_admin.to_lowercase()));
 
     let machine = planes::key_access_client_settings(&config, id)?;
     let request = v1::InviteRequest { principal: id.to_owned(), valid_ms: 0 };
     let reply = client::connect(&machine).await?.invite(request).await?.into_inner();
 
     // `--control-plane` adds a URL to the invitation, for a user who cannot reach the nodes' own names.
-    identities::print_invitation(
-        settings.format,
-        if settings.control_plane_url().is_ok() { settings } else { &machine },
-        reply,
-    );
+    let invitation_settings =
+        if settings.control_plane_url().is_ok() { settings } else { &machine };
+    identities::print_invitation(settings.format, invitation_settings, reply);
     Ok(CommandOutcome::Done)
 }
 
@@ -190,16 +184,18 @@ fn member_status_row(member: &v1::Member, is_led: bool) -> Value {
     } = member;
 
     let role = if *voter { "voter" } else { "learner" };
-    let state = match (silent, behind) {
-        _ if !is_led => "not known".to_owned(),
-        (true, _) => "silent".to_owned(),
-        _ if *clock_ahead_ms != 0 => {
-            let way = if *clock_ahead_ms > 0 { "ahead" } else { "behind" };
-            let minutes = (clock_ahead_ms.unsigned_abs() + 30_000) / 60_000;
-            format!("its clock is {minutes} min {way}; synchronize it")
-        }
-        (false, 0) => "up to date".to_owned(),
-        (false, _) => "catching up".to_owned(),
+    let state = if !is_led {
+        "not known".to_owned()
+    } else if *silent {
+        "silent".to_owned()
+    } else if *clock_ahead_ms != 0 {
+        let direction = if *clock_ahead_ms > 0 { "ahead" } else { "behind" };
+        let minutes = (clock_ahead_ms.unsigned_abs() + 30_000) / 60_000;
+        format!("its clock is {minutes} min {direction}; synchronize it")
+    } else if *behind == 0 {
+        "up to date".to_owned()
+    } else {
+        "catching up".to_owned()
     };
 
     json!({

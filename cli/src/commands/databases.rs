@@ -211,31 +211,34 @@ impl DatabaseReachability {
         environment: &str,
         epoch: u64,
     ) -> Self {
-        let serves = |edge: &v1::EdgeStatus| {
+        let is_serving = |edge: &v1::EdgeStatus| {
             edge.kind() == v1::NodeKind::Edge && edge.connected && edge.environment == environment
         };
-        let edges: Vec<v1::EdgeStatus> = edges.into_iter().filter(serves).collect();
+        let edges: Vec<v1::EdgeStatus> = edges.into_iter().filter(is_serving).collect();
+        if edges.is_empty() {
+            return Self::NoEdge;
+        }
 
-        let reached = |edge: &&v1::EdgeStatus| {
-            edge.served_epoch >= epoch
-                && !edge.unreachable_databases.iter().any(|unreached| unreached == name)
-        };
-        let met_pooler = |edge: &v1::EdgeStatus| {
-            edge.served_epoch >= epoch && edge.behind_pooler.iter().any(|behind| behind == name)
-        };
+        // An edge with an earlier epoch does not know the database yet.
+        let current_edges: Vec<&v1::EdgeStatus> =
+            edges.iter().filter(|edge| edge.served_epoch >= epoch).collect();
+        let lists_database = |names: &[String]| names.iter().any(|listed| listed == name);
 
-        match edges.iter().find(reached) {
-            Some(edge) => Self::By(edge.id.clone()),
-            None if edges.is_empty() => Self::NoEdge,
-            None if edges.iter().any(met_pooler) => Self::Pooler,
-            None => {
-                let mut current = edges.iter().filter(|it| it.served_epoch >= epoch);
-                let failed = current.find_map(|it| {
-                    Some(Self::Failed(it.id.clone(), it.database_errors.get(name)?.clone()))
-                });
-                failed.unwrap_or_else(|| Self::Not(edges.into_iter().map(|edge| edge.id).collect()))
+        if let Some(edge) =
+            current_edges.iter().find(|edge| !lists_database(&edge.unreachable_databases))
+        {
+            return Self::By(edge.id.clone());
+        }
+        if current_edges.iter().any(|edge| lists_database(&edge.behind_pooler)) {
+            return Self::Pooler;
+        }
+        for edge in current_edges {
+            if let Some(error) = edge.database_errors.get(name) {
+                return Self::Failed(edge.id.clone(), error.clone());
             }
         }
+
+        Self::Not(edges.into_iter().map(|edge| edge.id).collect())
     }
 }
 
@@ -313,6 +316,15 @@ fn database_row(database: v1::Database) -> Value {
     } = database;
 
     let pooling = if pool_connections_max == 0 { "session" } else { "transaction" };
+    // Only administrators receive the address.
+    let address = if host.is_empty() {
+        String::new()
+    } else if host.contains([',', ':']) {
+        format!("{host}/{dbname}")
+    } else {
+        format!("{host}:{port}/{dbname}")
+    };
+
     json!({
         "name": name, "environment": environment, "engine": engine, "owner": owner, "tags": tags, "host": host,
         "port": port, "dbname": dbname, "username": username, "tls": tls,
@@ -320,8 +332,7 @@ fn database_row(database: v1::Database) -> Value {
         "target_session_attrs": target_session_attrs, "label": label, "roles": roles,
         "restricted_username": restricted.map(|login| login.username),
         "writer_username": writer.map(|login| login.username),
-        // Only administrators receive the address.
-        "at": if host.is_empty() { String::new() } else if host.contains([',', ':']) { format!("{host}/{dbname}") } else { format!("{host}:{port}/{dbname}") },
+        "at": address,
     })
 }
 
@@ -400,38 +411,39 @@ pub(crate) fn database_from_args(add: AddDatabase) -> Result<v1::Database> {
         TlsMode::VerifyFull => v1::UpstreamTls::VerifyFull,
     };
 
+    let tags = parse_tags(&add.tags)?;
+    let ca_file_tag =
+        add.files.tls_ca_file.map(|file| (writ_model::config::CA_FILE_TAG.to_owned(), file));
+    let credential =
+        credential_ref_from_options(add.password_file, add.password_variable, add.password_from);
+    let restricted = restricted.into_login("restricted")?;
+    let writer = writer.into_login("writer")?;
+    let pool_connections_max = match add.pooling {
+        PoolingMode::Session => 0,
+        PoolingMode::Transaction => add.connections_max.into(),
+    };
+    let client_certificate = certificate
+        .map(|(certificate_file, key_file)| v1::ClientCertificate { certificate_file, key_file });
+
     Ok(v1::Database {
         dbname: add.dbname.unwrap_or_else(|| add.name.clone()),
         name: add.name,
         environment: add.environment,
         owner: add.owner,
-        tags: parse_tags(&add.tags)?
-            .into_iter()
-            .chain(add.files.tls_ca_file.map(|it| (writ_model::config::CA_FILE_TAG.to_owned(), it)))
-            .collect(),
+        tags: tags.into_iter().chain(ca_file_tag).collect(),
         host: add.host,
         engine: add.engine.as_str().to_owned(),
         port: add.port.unwrap_or(add.engine.default_port()).into(),
         username: add.username,
-        credential: Some(credential_ref_from_options(
-            add.password_file,
-            add.password_variable,
-            add.password_from,
-        )),
-        restricted: restricted.into_login("restricted")?,
-        writer: writer.into_login("writer")?,
+        credential: Some(credential),
+        restricted,
+        writer,
         tls: tls.into(),
-        pool_connections_max: match add.pooling {
-            PoolingMode::Session => 0,
-            PoolingMode::Transaction => add.connections_max.into(),
-        },
+        pool_connections_max,
         target_session_attrs: add.target_session_attrs.to_string(),
         label: add.label.to_string(),
         roles: add.roles.iter().map(ToString::to_string).collect(),
-        client_certificate: certificate.map(|(certificate_file, key_file)| v1::ClientCertificate {
-            certificate_file,
-            key_file,
-        }),
+        client_certificate,
     })
 }
 
@@ -454,7 +466,7 @@ async fn show_classifications(
     let request = v1::ShowClassificationRequest { database: name };
     let reply = client::connect(settings).await?.show_classification(request).await?.into_inner();
 
-    let known = !reply.columns.is_empty();
+    let is_classified = !reply.columns.is_empty();
     let wanted = |value: &Value| match &only {
         Some(column) => value["column"] == json!(column),
         None => all || value["holds"] != json!("harmless") || value["untrusted"] == json!(true),
@@ -470,13 +482,12 @@ async fn show_classifications(
         ("SAID BY", "source"),
         ("WHY", "reason"),
     ];
-    let none = match known {
-        true => "no such columns",
-        false => {
-            "not classified yet: edges classify a database within a minute after it is added, and all columns are masked until then"
-        }
+    let empty_text = if is_classified {
+        "no such columns"
+    } else {
+        "not classified yet: edges classify a database within a minute after it is added, and all columns are masked until then"
     };
-    print_rows(settings.format, &columns, &list, none);
+    print_rows(settings.format, &columns, &list, empty_text);
 
     let found = only.is_none() || !list.is_empty();
     Ok(if found { CommandOutcome::Done } else { CommandOutcome::No })
@@ -500,16 +511,19 @@ fn classification_row(column: v1::ColumnClassification) -> Value {
         source: _,
     } = column;
 
+    let reason = if other_tags.is_empty() {
+        reason
+    } else {
+        format!("{reason}; it also holds {}", other_tags.join(", "))
+    };
+
     json!({
         "column": format!("{schema}.{relation}.{column}"),
         "holds": if tag.is_empty() { "harmless" } else { tag.as_str() },
         "also_holds": other_tags,
         "confidence": format!("{confidence_percent} %"),
         "source": source,
-        "reason": match other_tags.is_empty() {
-            true => reason,
-            false => format!("{reason}; it also holds {}", other_tags.join(", ")),
-        },
+        "reason": reason,
         "untrusted": untrusted,
         "text": if untrusted { "untrusted" } else { "" },
     })

@@ -61,8 +61,13 @@ fn environment_row(environment: v1::Environment) -> Value {
         console_query,
     } = environment;
 
-    let features = [("connect", console_connect.unwrap_or(true)), ("query", console_query)];
-    let features: Vec<&str> = features.iter().filter(|it| it.1).map(|it| it.0).collect();
+    let mut features = Vec::new();
+    if console_connect.unwrap_or(true) {
+        features.push("connect");
+    }
+    if console_query {
+        features.push("query");
+    }
     let v1::LoginOptions { certificates, oauth } = logins.unwrap_or_default();
     let names = certificates.as_ref().map(cert_identity_field_label);
 

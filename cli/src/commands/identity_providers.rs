@@ -196,19 +196,22 @@ fn federation_setting_row(trust: v1::FederationSetting) -> Value {
         Some(Kind::Provider(provider)) => {
             let mut details =
                 vec![describe_issuer(provider.issuer), format!("client {:?}", provider.client_id)];
-            let custom = [
+            let subject_claim = if provider.subject_is_oid { "oid" } else { "" };
+            let options = [
                 ("groups from", provider.groups_claim, "groups"),
                 ("names from", provider.name_claim, ""),
-                ("subject from", if provider.subject_is_oid { "oid" } else { "" }.to_owned(), ""),
+                ("subject from", subject_claim.to_owned(), ""),
                 ("scopes", provider.scopes.join(" "), ""),
                 ("omitted scopes", provider.omitted_scopes.join(" "), ""),
             ];
-            let custom = custom.into_iter().filter(|(_, value, default)| value != default);
-            details.extend(custom.map(|(label, value, _)| format!("{label} {value:?}")));
-            details.extend(
-                format_required_claims(provider.authorization_parameters)
-                    .map(|it| format!("parameter {it}")),
-            );
+            for (label, value, default) in options {
+                if value != default {
+                    details.push(format!("{label} {value:?}"));
+                }
+            }
+            for parameter in format_required_claims(provider.authorization_parameters) {
+                details.push(format!("parameter {parameter}"));
+            }
             details.extend(format_required_claims(provider.required_claims));
             ("provider", provider.name, details.join(", "))
         }

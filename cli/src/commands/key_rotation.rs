@@ -46,18 +46,14 @@ pub(super) async fn end_overlap(settings: &ClientSettings) -> Result<CommandOutc
             format_time(at)
         ),
     };
-    let next = match is_safe {
-        true => {
-            "Copy ca.pem from the control plane's data directory to your clients. An older copy also trusts the old CA."
-        }
-        false => "The current keys still need replacing: run `writ cluster rotate-keys`.",
+    let next_step = if is_safe {
+        "Copy ca.pem from the control plane's data directory to your clients. An older copy also trusts the old CA."
+    } else {
+        "The current keys still need replacing: run `writ cluster rotate-keys`."
     };
 
-    print_result(
-        settings.format,
-        &format!("{retired}{}\n{next}", describe_nodes_with_old_keys(&keys)),
-        &to_json(&keys),
-    );
+    let text = format!("{retired}{}\n{next_step}", describe_nodes_with_old_keys(&keys));
+    print_result(settings.format, &text, &to_json(&keys));
     Ok(if is_safe { CommandOutcome::Done } else { CommandOutcome::No })
 }
 

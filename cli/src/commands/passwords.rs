@@ -87,8 +87,7 @@ async fn set(
             .map_err(|_| Failure::other("unsupported salt length; upgrade `writ`"))?,
     };
 
-    let (password, made) =
-        if stdin { (read_password()?, false) } else { (generate_password(), true) };
+    let password = if stdin { read_password()? } else { generate_password() };
     let keys = derive_scram_keys(password.expose(), &salt);
 
     let wire = v1::SetPassword {
@@ -105,7 +104,7 @@ async fn set(
     let how =
         format!("the password of {id} is set (epoch {}); connect with user={id}", reply.epoch);
     let mut value = json!({ "id": id, "epoch": reply.epoch });
-    if !made {
+    if stdin {
         print_result(settings.format, &how, &value);
         return Ok(CommandOutcome::Done);
     }

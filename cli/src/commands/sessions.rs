@@ -32,17 +32,20 @@ pub(crate) async fn print_live_sessions(
     let reply = client::connect(settings).await?.list_sessions(request).await?.into_inner();
 
     let now = now_micros();
-    let list: Vec<Value> = reply
-        .edges
-        .iter()
-        .flat_map(|of| of.sessions.iter().map(|session| session_row(&of.edge, session, now)))
-        .collect();
+    let mut list: Vec<Value> = Vec::new();
+    for edge_reply in &reply.edges {
+        for session in &edge_reply.sessions {
+            list.push(session_row(&edge_reply.edge, session, now));
+        }
+    }
     let notes: Vec<String> = reply.edges.iter().filter_map(incomplete_list_note).collect();
 
     match settings.format {
         OutputFormat::Table => {
             print_rows(settings.format, &COLUMNS, &list, "no sessions");
-            notes.iter().for_each(|note| crate::output::print_note(note));
+            for note in &notes {
+                crate::output::print_note(note);
+            }
         }
         OutputFormat::Json => {
             let edges: Vec<Value> = reply.edges.iter().map(edge_reply_status_row).collect();

@@ -93,23 +93,20 @@ async fn add_or_update_database(
 ) -> Result<()> {
     // A different --port-base changes the database's address.
     let wanted = match known {
-        Some(known) if (&known.host, known.port) == (&database.host, database.port) => None,
+        Some(known) if known.host == database.host && known.port == database.port => return Ok(()),
         Some(known) => {
             let v1::Database { host, port, credential, restricted, writer, .. } = database;
             let (restricted, writer) =
                 if known.roles.is_empty() { (restricted, writer) } else { (None, None) };
-            Some(v1::Database { host, port, credential, restricted, writer, ..known })
+            v1::Database { host, port, credential, restricted, writer, ..known }
         }
-        None => Some(database),
+        None => database,
     };
 
-    if wanted.is_some() {
-        let add = v1::Command {
-            command: Some(Command::AddDatabase(v1::AddDatabase { database: wanted })),
-        };
-        super::sample_logins::call_and_approve(dir, async |admin| admin.submit(add.clone()).await)
-            .await?;
-    }
+    let command = Command::AddDatabase(v1::AddDatabase { database: Some(wanted) });
+    let request = v1::Command { command: Some(command) };
+    super::sample_logins::call_and_approve(dir, async |admin| admin.submit(request.clone()).await)
+        .await?;
 
     Ok(())
 }
@@ -171,11 +168,9 @@ pub(super) async fn join_token_if_needed(
         replaces: if is_enrolled { name.to_owned() } else { String::new() },
     };
 
-    Ok(Some(
-        super::sample_logins::call_and_approve(dir, async |admin| {
-            admin.issue_join_token(request.clone()).await
-        })
-        .await?
-        .join_token,
-    ))
+    let reply = super::sample_logins::call_and_approve(dir, async |admin| {
+        admin.issue_join_token(request.clone()).await
+    })
+    .await?;
+    Ok(Some(reply.join_token))
 }

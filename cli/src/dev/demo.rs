@@ -147,20 +147,19 @@ pub(super) async fn run(dir: &Path) -> Result<CommandOutcome> {
     }
 
     for client in &CLIENTS {
-        let target = match client.role.contains(':') {
-            false => user(client.role)?,
-            true => {
-                let principal = client.role.to_owned();
-                let audience = format!("edge/{ENVIRONMENT}");
-                let request = v1::IssueTokenRequest { principal, valid_ms: 0, audience };
-                let password = sample_logins::call_and_approve(&dir, async |admin| {
-                    admin.issue_token(request.clone()).await
-                })
-                .await?
-                .token;
-                let user = client.role.trim_start_matches("service:").to_owned();
-                PgTarget { user, password, ..developer.clone() }
-            }
+        let is_principal_id = client.role.contains(':');
+        let target = if is_principal_id {
+            let principal = client.role.to_owned();
+            let audience = format!("edge/{ENVIRONMENT}");
+            let request = v1::IssueTokenRequest { principal, valid_ms: 0, audience };
+            let reply = sample_logins::call_and_approve(&dir, async |admin| {
+                admin.issue_token(request.clone()).await
+            })
+            .await?;
+            let user = client.role.trim_start_matches("service:").to_owned();
+            PgTarget { user, password: reply.token, ..developer.clone() }
+        } else {
+            user(client.role)?
         };
         tokio::spawn(repeat_forever_with_pause(RETRY_MS, move || {
             run_random_statements(client, target.clone())
@@ -275,5 +274,7 @@ async fn run_held_statement(
         Ok(())
     };
 
-    tokio::join!(session.simple_query(sql), decide).1
+    // The statement waits for the decision, so both must run at once.
+    let (_statement_result, decision_result) = tokio::join!(session.simple_query(sql), decide);
+    decision_result
 }

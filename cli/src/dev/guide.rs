@@ -21,11 +21,10 @@ pub(super) fn getting_started_text(dir: &Path, choices: &DevSettings) -> String 
 
     let console = choices.console_addr();
     let mcp = choices.mcp_addr();
-    let single_sign_on = match choices.oidc {
-        true => {
-            "    # Log in with single sign-on, and open psql as that user.\n    writ login && writ connect shop\n"
-        }
-        false => "",
+    let single_sign_on = if choices.oidc {
+        "    # Log in with single sign-on, and open psql as that user.\n    writ login && writ connect shop\n"
+    } else {
+        ""
     };
     format!(
         r#"

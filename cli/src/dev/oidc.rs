@@ -101,20 +101,17 @@ pub(super) async fn register(dir: &Path, choices: &DevSettings, process: &mut Ch
         client_id: "writ".to_owned(),
         ..v1::IdentityProvider::default()
     });
-    let mappings = GROUP_MAPPINGS.map(|(provider_group, group)| {
-        let provider_group = provider_group.to_owned();
-        let group = group.to_owned();
-        Kind::Mapping(v1::GroupMapping {
+    let secret = scim_secret(dir)?;
+    let mut trusts = vec![provider, scim_token_trust(PROVIDER_NAME.to_owned(), &secret)];
+    for (provider_group, group) in GROUP_MAPPINGS {
+        trusts.push(Kind::Mapping(v1::GroupMapping {
             provider: PROVIDER_NAME.to_owned(),
-            provider_group,
-            group,
-        })
-    });
+            provider_group: provider_group.to_owned(),
+            group: group.to_owned(),
+        }));
+    }
 
-    for trust in [provider, scim_token_trust(PROVIDER_NAME.to_owned(), &scim_secret(dir)?)]
-        .into_iter()
-        .chain(mappings)
-    {
+    for trust in trusts {
         let request = v1::FederationChange { change: Some(build_add_trust_change(trust)) };
         sample_logins::call_and_approve(dir, async |admin| {
             admin.change_trust(request.clone()).await

@@ -61,19 +61,12 @@ pub(super) async fn wait_for_restart(
     };
     poll_until(plane.name(), &mut alive, listens).await?;
 
-    match kind {
-        None => poll_until("the control plane", &mut alive, || sample_logins::admin_client(dir))
-            .await
-            .map(drop),
-        // An edge serves without its control plane, so do not wait if the control plane is down.
-        Some(kind) => match sample_logins::admin_client(dir).await {
-            Ok(admin) => {
-                poll_until(plane.name(), &mut alive, || {
-                    check_node_has_latest_epoch(admin.clone(), kind)
-                })
-                .await
-            }
-            Err(_) => Ok(()),
-        },
-    }
+    let Some(kind) = kind else {
+        poll_until("the control plane", &mut alive, || sample_logins::admin_client(dir)).await?;
+        return Ok(());
+    };
+
+    // An edge serves without its control plane, so do not wait if the control plane is down.
+    let Ok(admin) = sample_logins::admin_client(dir).await else { return Ok(()) };
+    poll_until(plane.name(), &mut alive, || check_node_has_latest_epoch(admin.clone(), kind)).await
 }

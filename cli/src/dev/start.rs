@@ -54,9 +54,13 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
     eprintln!("Starting Writ in {}", dir.display());
 
     let mut planes = StartedPlanes::new(args.separate);
-    let mut provider = choices.oidc.then(|| oidc::spawn(&dir, &choices)).transpose()?;
+    let mut provider = if choices.oidc { Some(oidc::spawn(&dir, &choices)?) } else { None };
     let provider_pid = provider.as_ref().map(Child::id);
-    let stop_provider = || provider_pid.into_iter().for_each(|pid| process::terminate(pid, &dir));
+    let stop_provider = || {
+        if let Some(pid) = provider_pid {
+            process::terminate(pid, &dir);
+        }
+    };
 
     let up = tokio::select! {
         up = start_services(&mut planes, provider.as_mut(), &dir, &choices, args) => up,
@@ -78,10 +82,10 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
     planes::wait_for_stop_signal().await?;
 
     eprintln!("\nStopping");
-    RunFile::load(&dir)?
-        .and_then(|run| run.demo)
-        .into_iter()
-        .for_each(|pid| process::terminate(pid, &dir));
+    let run_file = RunFile::load(&dir)?;
+    if let Some(demo_pid) = run_file.and_then(|run| run.demo) {
+        process::terminate(demo_pid, &dir);
+    }
     planes.stop(&dir).await;
     stop_provider();
     engines::dev::stop_sample_servers(&dir, &choices)?;
@@ -126,7 +130,10 @@ async fn run_in_background(dir: &Path, demo: bool) -> Result<CommandOutcome> {
     let log = dir.join("log/dev.log");
     let program = std::env::current_exe().map_err(|e| file_error(Path::new("writ"), e))?;
     let mut command = Command::new(program);
-    command.arg("dev").arg("--data-dir").arg(dir).args(demo.then_some("--demo"));
+    command.arg("dev").arg("--data-dir").arg(dir);
+    if demo {
+        command.arg("--demo");
+    }
     if std::env::var_os("WRIT_LOG").is_none() {
         // The output goes to a log file, so use the servers' log level.
         command.env("WRIT_LOG", logging::DEFAULT_SERVER_FILTER);
@@ -148,7 +155,8 @@ async fn run_in_background(dir: &Path, demo: bool) -> Result<CommandOutcome> {
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
 
-    print!("{}", getting_started_text(dir, &state_files::load_settings(dir)?));
+    let settings = state_files::load_settings(dir)?;
+    print!("{}", getting_started_text(dir, &settings));
     Ok(CommandOutcome::Done)
 }
 
@@ -173,29 +181,28 @@ async fn start_services(
         oidc::register(dir, settings, provider).await?;
     }
 
-    let lake = lake_config(dir, settings, join_token_for(&mut admin, dir, Plane::Lake).await?);
+    let join_token = join_token_for(&mut admin, dir, Plane::Lake).await?;
+    let lake = lake_config(dir, settings, join_token);
     state_files::write_toml(&config_path(dir, Plane::Lake), &lake)?;
     planes.start(dir, Plane::Lake).await?;
-    let node = |kind| (admin.clone(), kind);
-    let lake_node = node(v1::NodeKind::Lake);
-    poll_until(
-        "the lake",
-        || planes.check_running(dir),
-        || ready::check_node_has_latest_epoch(lake_node.0.clone(), lake_node.1),
-    )
-    .await?;
+    let check_lake_epoch = || ready::check_node_has_latest_epoch(admin.clone(), v1::NodeKind::Lake);
+    poll_until("the lake", || planes.check_running(dir), check_lake_epoch).await?;
 
     let targets = SampleTargets { dir, settings, tokens: &tokens };
     start_edge(planes, &mut admin, &targets).await?;
     let auditor = targets.lake_target("AUDITOR")?;
-    let lake = || check_accepts_queries(&auditor, PeerRole::Lake);
-    poll_until("the lake's SQL", || planes.check_running(dir), lake).await?;
-    let demo = args.demo.then(|| demo::spawn(dir)).transpose()?;
-    let identity_provider = provider.map(|it| it.id());
+    let check_lake_sql = || check_accepts_queries(&auditor, PeerRole::Lake);
+    poll_until("the lake's SQL", || planes.check_running(dir), check_lake_sql).await?;
+
+    let demo = if args.demo { Some(demo::spawn(dir)?) } else { None };
+    let identity_provider = provider.map(|process| process.id());
     let run = RunFile { identity_provider, demo, ..planes.pids_as_run_file(args.detach) };
     run.save(dir)?;
-    env::write_pg_service_file(&pg_service_file_path(dir), &targets.pg_service_entries()?)?;
-    targets.build_env_file(run)?.write(dir)
+
+    let services = targets.pg_service_entries()?;
+    env::write_pg_service_file(&pg_service_file_path(dir), &services)?;
+    let env_file = targets.build_env_file(run)?;
+    env_file.write(dir)
 }
 
 /// Starts the edge, and waits until it serves each database.
@@ -207,7 +214,8 @@ async fn start_edge(
     let SampleTargets { dir, settings, .. } = *targets;
     let databases = engines::dev::databases_in_use(settings);
 
-    let mut edge = edge_config(dir, settings, join_token_for(admin, dir, Plane::Edge).await?);
+    let join_token = join_token_for(admin, dir, Plane::Edge).await?;
+    let mut edge = edge_config(dir, settings, join_token);
     let mut names = Vec::new();
     for database in &databases {
         let name = database.entry_name(settings)?;
@@ -222,7 +230,8 @@ async fn start_edge(
     let administrator = targets.edge_login("ADMIN")?;
     let mut startups = Vec::new();
     for database in &databases {
-        startups.push(database.prepare_edge_start(dir, settings, &administrator).await?);
+        let startup = database.prepare_edge_start(dir, settings, &administrator).await?;
+        startups.push(startup);
     }
     planes.start(dir, Plane::Edge).await?;
 
@@ -230,7 +239,9 @@ async fn start_edge(
     let mut alive = || planes.check_running(dir);
     let mut to_classify = Vec::new();
     for (startup, name) in startups.iter().zip(names) {
-        if poll_until("the edge", &mut alive, || startup.check_reached(admin.clone())).await? {
+        let needs_classifying =
+            poll_until("the edge", &mut alive, || startup.check_reached(admin.clone())).await?;
+        if needs_classifying {
             to_classify.push(name);
         }
     }

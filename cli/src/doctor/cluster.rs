@@ -63,17 +63,13 @@ pub(super) fn check_control_plane_members(report: &mut Report, status: &v1::Clus
 
 pub(super) fn check_edges_and_lakes(report: &mut Report, reply: &v1::ListEdgesReply) {
     const CHECK: &str = "edges and lakes";
-    for (kind, name) in
-        [(v1::NodeKind::Lake, "lake"), (v1::NodeKind::Edge, "edge --environment NAME")]
-    {
-        if reply.edges.iter().all(|node| node.kind() != kind) {
-            let word = name.split(' ').next().unwrap_or_default();
-            report.fail(
-                CHECK,
-                format!("there is no {word}"),
-                format!("Add one with `writ join-token {name}`."),
-            );
-        }
+    let has_node = |kind: v1::NodeKind| reply.edges.iter().any(|node| node.kind() == kind);
+    if !has_node(v1::NodeKind::Lake) {
+        report.fail(CHECK, "there is no lake", "Add one with `writ join-token lake`.");
+    }
+    if !has_node(v1::NodeKind::Edge) {
+        let fix = "Add one with `writ join-token edge --environment NAME`.";
+        report.fail(CHECK, "there is no edge", fix);
     }
 
     for node in &reply.edges {
@@ -149,13 +145,19 @@ pub(super) fn check_clock_skew(
     local_now: i64,
 ) {
     const CHECK: &str = "clocks";
-    let local = ("this machine".to_owned(), (local_now - status.now_micros) / 1_000);
-    let members = status.members.iter().map(|it| (format!("node {}", it.id), it.clock_ahead_ms));
-    let nodes = nodes.iter().filter(|it| it.connected).map(|it| (it.id.clone(), it.clock_ahead_ms));
+    let mut clocks = Vec::new();
+    for member in &status.members {
+        clocks.push((format!("node {}", member.id), member.clock_ahead_ms));
+    }
+    for node in nodes.iter().filter(|node| node.connected) {
+        clocks.push((node.id.clone(), node.clock_ahead_ms));
+    }
+    clocks.push(("this machine".to_owned(), (local_now - status.now_micros) / 1_000));
 
-    for (name, ahead_ms) in
-        members.chain(nodes).chain([local]).filter(|(_, ms)| ms.unsigned_abs() > SKEW_WARNING_MS)
-    {
+    for (name, ahead_ms) in clocks {
+        if ahead_ms.unsigned_abs() <= SKEW_WARNING_MS {
+            continue;
+        }
         let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
         let message = format!(
             "the clock of {name} is {} {direction} the leader's",

@@ -42,10 +42,12 @@ pub(super) async fn check_reachability_and_roles(
         );
     }
 
-    let served: Vec<_> = databases
-        .iter()
-        .filter_map(|it| Some((it, check_edges_reach_database(report, it, nodes)?)))
-        .collect();
+    let mut served = Vec::new();
+    for database in databases {
+        if let Some(edge) = check_edges_reach_database(report, database, nodes) {
+            served.push((database, edge));
+        }
+    }
     report.pass_if_no_findings(
         REACHABILITY_CHECK,
         "every edge reaches the databases of its environment",
@@ -68,11 +70,10 @@ pub(super) async fn check_reachability_and_roles(
         }
     }
 
-    if is_complete
-        && databases
-            .iter()
-            .any(|it| client::engine_of(it).is_ok_and(|it| it.properties().has_column_privileges))
-    {
+    let has_column_privileges = |database: &v1::Database| {
+        client::engine_of(database).is_ok_and(|engine| engine.properties().has_column_privileges)
+    };
+    if is_complete && databases.iter().any(has_column_privileges) {
         report.pass_if_no_findings(
             ROLE_CHECK,
             "can read every table, and has no dangerous attribute",
@@ -96,28 +97,28 @@ fn check_edges_reach_database<'a>(
 ) -> Option<&'a str> {
     let name = qualified_name(&database.environment, &database.name);
     let environment = &database.environment;
-    let edges = || nodes.iter().filter(|it| it.connected && it.environment == *environment);
-    if edges().next().is_none() {
+    let edges: Vec<&v1::EdgeStatus> =
+        nodes.iter().filter(|node| node.connected && node.environment == *environment).collect();
+    if edges.is_empty() {
         let fix = format!(
             "Start an edge, or add one with `writ join-token edge --environment {environment}`."
         );
         report.fail(REACHABILITY_CHECK, format!("no edge serves {name}"), fix);
     }
 
-    for edge in edges().filter(|it| it.unreachable_databases.contains(&database.name)) {
-        let fix = match edge.behind_pooler.contains(&database.name) {
-            true => format!("Use the address of PostgreSQL itself: {BEHIND_POOLER_REASON}."),
-            false => "Check the host, the password file, `tls`, and that the server accepts the edge's address (pg_hba.conf).".to_owned(),
+    let (failing_edges, working_edges): (Vec<_>, Vec<_>) =
+        edges.into_iter().partition(|edge| edge.unreachable_databases.contains(&database.name));
+    for edge in failing_edges {
+        let fix = if edge.behind_pooler.contains(&database.name) {
+            format!("Use the address of PostgreSQL itself: {BEHIND_POOLER_REASON}.")
+        } else {
+            "Check the host, the password file, `tls`, and that the server accepts the edge's address (pg_hba.conf).".to_owned()
         };
-        let cause = edge
-            .database_errors
-            .get(&database.name)
-            .map(|it| format!(": {it}"))
-            .unwrap_or_default();
+        let error = edge.database_errors.get(&database.name);
+        let cause = error.map(|error| format!(": {error}")).unwrap_or_default();
         report.fail(REACHABILITY_CHECK, format!("{} has not reached {name}{cause}", edge.id), fix);
     }
 
-    edges()
-        .find(|it| !it.draining && !it.unreachable_databases.contains(&database.name))
-        .map(|it| it.address.as_str())
+    let usable_edge = working_edges.into_iter().find(|edge| !edge.draining)?;
+    Some(usable_edge.address.as_str())
 }

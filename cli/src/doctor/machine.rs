@@ -71,8 +71,8 @@ pub(super) async fn check_local_services(report: &mut Report) -> bool {
 
     for plane in &planes {
         let name = plane.name();
-        let (data_dir, metrics) = match data_dir_and_health_addr(*plane, &layout::config_file(name))
-        {
+        let config_file = layout::config_file(name);
+        let (data_dir, metrics) = match data_dir_and_health_addr(*plane, &config_file) {
             Ok(options) => options,
             Err(failure) => {
                 report.fail(
@@ -84,9 +84,8 @@ pub(super) async fn check_local_services(report: &mut Report) -> bool {
             }
         };
 
-        if let Some(free) = writ_node::platform::free_bytes(&data_dir)
-            .ok()
-            .filter(|free| *free < 4 * FREE_BYTES_MIN)
+        if let Ok(free) = writ_node::platform::free_bytes(&data_dir)
+            && free < 4 * FREE_BYTES_MIN
         {
             report.fail(
                 CHECK,
@@ -120,32 +119,23 @@ pub(super) async fn check_client_ports_reachable(
     nodes: &[v1::EdgeStatus],
 ) {
     const CHECK: &str = "reachability";
-    let members = status
-        .members
-        .iter()
-        .filter(|it| !it.unresponsive)
-        .map(|it| (format!("node {}", it.id), &it.address));
-    let edges = nodes.iter().filter(|it| it.connected).map(|it| (it.id.clone(), &it.address));
-    let lake = status.cluster.iter().map(|it| ("the lake's SQL port".to_owned(), &it.lake_sql));
+    let mut ports = Vec::new();
+    for member in status.members.iter().filter(|member| !member.unresponsive) {
+        ports.push((format!("node {}", member.id), &member.address));
+    }
+    for node in nodes.iter().filter(|node| node.connected) {
+        ports.push((node.id.clone(), &node.address));
+    }
+    if let Some(cluster) = &status.cluster {
+        ports.push(("the lake's SQL port".to_owned(), &cluster.lake_sql));
+    }
+    ports.retain(|(_, address)| !address.is_empty());
 
-    let probe = async |(name, address): (String, &String)| {
-        let connect = async |address: &str| {
-            let connected = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
-            connected.unwrap_or_else(|late| Err(late.into())).map_err(|error| error.to_string())
-        };
-        // Of a lake and its standbys, only one listens.
-        let error = endpoints::first_to_answer(
-            endpoints::split_urls(address).map(|it| (it.to_owned(), connect(it))).collect(),
-        )
-        .await
-        .err()?;
-        Some(format!("this machine cannot reach {name} at {address}: {error}"))
-    };
-
-    let results = join_all(
-        members.chain(edges).chain(lake).filter(|(_, address)| !address.is_empty()).map(probe),
-    )
-    .await;
+    let mut probes = Vec::new();
+    for (name, address) in ports {
+        probes.push(describe_unreachable_port(name, address));
+    }
+    let results = join_all(probes).await;
 
     for message in results.iter().flatten() {
         report.warn(CHECK, message, "If clients here need it, check that the name resolves and that the firewall allows the port.");
@@ -166,4 +156,18 @@ pub(super) fn ca_expiry(path: &Path) -> Option<i64> {
         .filter_map(expiry)
         .max()?
         .checked_mul(1_000_000)
+}
+
+/// Tries to connect to `address`, which may be a list. Returns a message if nothing answers.
+async fn describe_unreachable_port(name: String, address: &str) -> Option<String> {
+    let connect = async |address: &str| {
+        let connected = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
+        connected.unwrap_or_else(|late| Err(late.into())).map_err(|error| error.to_string())
+    };
+
+    // Of a lake and its standbys, only one listens.
+    let attempts =
+        endpoints::split_urls(address).map(|url| (url.to_owned(), connect(url))).collect();
+    let error = endpoints::first_to_answer(attempts).await.err()?;
+    Some(format!("this machine cannot reach {name} at {address}: {error}"))
 }

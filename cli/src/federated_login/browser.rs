@@ -88,17 +88,16 @@ impl Callback {
             .ok_or_else(|| Failure::other("the login timed out; run `writ login` again"))?;
 
         let mut take = |name: &str| parameters.remove(name).unwrap_or_default();
-        let result = match take("error").as_str() {
-            "" => {
-                let code = take("code");
-                let issuer = take("iss");
-                super::finish_login(settings, v1::FinishLoginRequest { attempt, code, issuer })
-                    .await
-            }
-            error => Err(Failure::other(format!(
-                "the identity provider refused the login ({error}): {}",
-                take("error_description")
-            ))),
+        let error = take("error");
+        let result = if error.is_empty() {
+            let request =
+                v1::FinishLoginRequest { attempt, code: take("code"), issuer: take("iss") };
+            super::finish_login(settings, request).await
+        } else {
+            let description = take("error_description");
+            Err(Failure::other(format!(
+                "the identity provider refused the login ({error}): {description}"
+            )))
         };
 
         let _ = succeeded.send(result.is_ok());

@@ -43,36 +43,31 @@ impl JobTokenSource {
     }
 
     pub(super) async fn fetch(&self) -> Result<String> {
-        let lasts = |token: &&String| {
-            decode_jwt_payload::<Value>(token).and_then(|it| it["exp"].as_i64())
-                > Some(now_micros() / 1_000_000 + JWT_REMAINING_SECONDS_MIN)
-        };
-        if let Some(given) = self.static_token.as_ref().map(Secret::expose).filter(lasts) {
-            return Ok(given.clone());
+        if let Some(token) = self.static_token.as_ref().map(Secret::expose) {
+            let expires_at =
+                decode_jwt_payload::<Value>(token).and_then(|claims| claims["exp"].as_i64());
+            let needed_until = now_micros() / 1_000_000 + JWT_REMAINING_SECONDS_MIN;
+            if expires_at.is_some_and(|expires_at| expires_at > needed_until) {
+                return Ok(token.clone());
+            }
         }
 
         let fetch = async {
-            let client = http_client::builder(self.url.as_str(), None, ProxyUse::ForHttps)
-                .map_err(|error| error.to_string())?
-                .timeout(TIMEOUT)
-                .build();
-            let request = client
-                .map_err(http_client::describe_error)?
-                .get(self.url.clone())
-                .bearer_auth(self.bearer.expose());
-            let reply = request
-                .send()
-                .await
-                .and_then(reqwest::Response::error_for_status)
-                .map_err(http_client::describe_error)?;
+            let builder = http_client::builder(self.url.as_str(), None, ProxyUse::ForHttps)
+                .map_err(|error| error.to_string())?;
+            let client = builder.timeout(TIMEOUT).build().map_err(http_client::describe_error)?;
+
+            let request = client.get(self.url.clone()).bearer_auth(self.bearer.expose());
+            let reply = request.send().await.map_err(http_client::describe_error)?;
+            let reply = reply.error_for_status().map_err(http_client::describe_error)?;
 
             let body = http_client::read_body(reply, REPLY_BYTES_MAX).await;
             let body = body.map_err(|error| error.to_string())?;
             let body: Value = serde_json::from_slice(&body).unwrap_or_default();
-            body["value"]
-                .as_str()
-                .map(str::to_owned)
-                .ok_or_else(|| "the reply has no token".to_owned())
+            match body["value"].as_str() {
+                Some(token) => Ok(token.to_owned()),
+                None => Err("the reply has no token".to_owned()),
+            }
         };
 
         fetch.await.map_err(|why: String| {

@@ -34,19 +34,23 @@ pub(crate) async fn log_in(
         console: String::new(),
     };
 
-    let start = match client::connect_anonymous(settings).await?.start_login(request).await {
-        Err(status)
-            if status.code() == tonic::Code::FailedPrecondition && !has_sso_option(args) =>
-        {
-            return Ok(None);
+    let started = client::connect_anonymous(settings).await?.start_login(request).await;
+    let start = match started {
+        Ok(reply) => reply.into_inner(),
+        Err(status) => {
+            let has_no_provider = status.code() == tonic::Code::FailedPrecondition;
+            if has_no_provider && !has_sso_option(args) {
+                return Ok(None);
+            }
+            return Err(status.into());
         }
-        started => started?.into_inner(),
     };
 
-    match callback {
-        Some(callback) => callback.log_in(settings, start).await.map(Some),
-        None => log_in_with_device_code(settings, start).await.map(Some),
-    }
+    let reply = match callback {
+        Some(callback) => callback.log_in(settings, start).await?,
+        None => log_in_with_device_code(settings, start).await?,
+    };
+    Ok(Some(reply))
 }
 
 /// Returns true if `args` has an option that applies only to single sign-on.

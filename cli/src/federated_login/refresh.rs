@@ -37,38 +37,40 @@ pub(crate) async fn current_token(
     let _lock = lock_saved_login().await?;
     let mut saved = SavedLogin::load()?;
 
-    let is_same =
-        (&saved.principal, &saved.control_plane) == (&original.principal, &original.control_plane);
-    let login = if is_same { saved.token.clone().zip(saved.refresh_token.clone()) } else { None };
-    let (token, refresh_token) =
-        login.ok_or_else(|| Failure::other("your login has ended; run `writ login`"))?;
+    let is_same_login =
+        saved.principal == original.principal && saved.control_plane == original.control_plane;
+    let ended = || Failure::other("your login has ended; run `writ login`");
+    if !is_same_login {
+        return Err(ended());
+    }
+    let token = saved.token.clone().ok_or_else(ended)?;
+    let refresh_token = saved.refresh_token.clone().ok_or_else(ended)?;
     if decode_claims(&token).is_some_and(|claims| claims.is_before_half_lifetime()) {
         return Ok(token);
     }
 
-    let problem = match redeem_refresh_token(settings, refresh_token).await {
-        Ok(Ok(reply)) if !reply.token.is_empty() => {
-            saved.token = Some(reply.token.clone());
-            saved.refresh_token = Some(reply.refresh_token);
-            return saved.save().map(|()| reply.token);
-        }
-        Ok(Ok(reply)) => {
-            SavedLogin { refresh_token: Some(reply.refresh_token), ..saved }.save()?;
-            Failure::other(reply.problem)
-        }
-        Ok(Err(refused)) if refused.code() == tonic::Code::PermissionDenied => {
+    let answer = match redeem_refresh_token(settings, refresh_token).await {
+        Ok(answer) => answer,
+        Err(unreachable) => return old_token_if_unexpired(token, &unreachable),
+    };
+    let reply = match answer {
+        Ok(reply) => reply,
+        Err(status) if status.code() == tonic::Code::PermissionDenied => {
             SavedLogin { token: None, refresh_token: None, ..saved }.save()?;
-            return Err(refused.into());
+            return Err(status.into());
         }
-        Ok(Err(status)) => status.into(),
-        Err(unreachable) => unreachable,
+        Err(status) => return old_token_if_unexpired(token, &status.into()),
     };
 
-    let still_valid =
-        decode_claims(&token).is_some_and(|claims| claims.is_unexpired()).then_some(token);
-    still_valid.ok_or_else(|| {
-        Failure::other(format!("your token has expired and cannot be renewed now: {problem}"))
-    })
+    saved.refresh_token = Some(reply.refresh_token);
+    if reply.token.is_empty() {
+        saved.save()?;
+        return old_token_if_unexpired(token, &Failure::other(reply.problem));
+    }
+
+    saved.token = Some(reply.token.clone());
+    saved.save()?;
+    Ok(reply.token)
 }
 
 /// Calls the control plane. The outer error means that it could not be reached.
@@ -79,4 +81,12 @@ async fn redeem_refresh_token(
     let mut admin = client::connect_anonymous(settings).await?;
     let reply = admin.refresh_login(v1::RefreshLoginRequest { refresh_token }).await;
     Ok(reply.map(tonic::Response::into_inner))
+}
+
+/// Falls back to the old `token` after a refresh has failed with `problem`.
+fn old_token_if_unexpired(token: String, problem: &Failure) -> Result<String> {
+    if decode_claims(&token).is_some_and(|claims| claims.is_unexpired()) {
+        return Ok(token);
+    }
+    Err(Failure::other(format!("your token has expired and cannot be renewed now: {problem}")))
 }

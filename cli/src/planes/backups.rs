@@ -21,23 +21,31 @@ pub(crate) async fn create(
 
     let failed = |error: &dyn std::fmt::Display| crate::failure::Failure::other(error.to_string());
     crate::setup::layout::check_may_write(&config.data_dir)?;
-    if let Some(missing) = file.parent().filter(|it| *it != Path::new("") && !it.is_dir()) {
+    if let Some(directory) = file.parent()
+        && directory != Path::new("")
+        && !directory.is_dir()
+    {
         return Err(failed(&format!(
             "the directory {} does not exist; create it first",
-            missing.display()
+            directory.display()
         )));
     }
+
     let mut backup =
         BackupWriter::begin(file, &config.data_dir, renewed).map_err(|e| failed(&e))?;
-    let proof = writ_control_plane::sign_backup_proof(&config.data_dir, super::startup::now());
-    let machine = super::settings_with_proof(config, proof.map_err(|e| failed(&e))?);
-    let mut log = crate::client::connect(&machine).await?.backup(v1::Empty {}).await?.into_inner();
+    let proof = writ_control_plane::sign_backup_proof(&config.data_dir, super::startup::now())
+        .map_err(|e| failed(&e))?;
+    let machine = super::settings_with_proof(config, proof);
+    let mut admin = crate::client::connect(&machine).await?;
+
+    let mut log = admin.backup(v1::Empty {}).await?.into_inner();
     let mut last = 0;
     while let Some(v1::StoredEvents { events, end }) = log.message().await? {
         backup.append_events(events).map_err(|e| failed(&e))?;
         last = end;
     }
     let key = backup.finish(writ_model::EventSeq(last)).map_err(|e| failed(&e))?;
+
     let shown = key.as_ref().map(|key| key.expose_secret_text());
     let value = serde_json::json!({ "file": file, "last_event": last, "recovery_key": shown });
     let text = format!("{} contains the keys and the log up to event {last}", file.display());
@@ -51,6 +59,7 @@ pub(crate) async fn create(
         }
         _ => crate::output::print_result(settings.format, &text, &value),
     }
+
     // Store the key only after it has been shown.
     if let Some(key) = key {
         store_recovery_public_key(&config.data_dir, &key).map_err(|e| failed(&e))?;
@@ -82,14 +91,19 @@ pub(crate) async fn restore(
     let key = key.parse().map_err(|e: writ_control_plane::backup::InvalidRecoveryKey| {
         Failure::usage(e.to_string())
     })?;
-    let address = if without_lake { None } else { config.lake_ingest.clone() };
-    let node_id = config.node_id;
-    let lake = address.map(|address| LakeEndpoint { address, node_id });
-    let restored =
-        restore(file, &key, &config.data_dir, lake.as_ref(), &ControlPlanePorts::production())
-            .await;
-    let restored = restored.map_err(|e| Failure::other(e.to_string()))?;
-    let RestoreSummary { cluster, last, at, epoch, recovered_events, unproven } = restored;
+    let lake = match &config.lake_ingest {
+        Some(address) if !without_lake => {
+            Some(LakeEndpoint { address: address.clone(), node_id: config.node_id })
+        }
+        _ => None,
+    };
+
+    let ports = ControlPlanePorts::production();
+    let RestoreSummary { cluster, last, at, epoch, recovered_events, unproven } =
+        restore(file, &key, &config.data_dir, lake.as_ref(), &ports)
+            .await
+            .map_err(|error| Failure::other(error.to_string()))?;
+
     let at = format_time(at.0);
     let dir = config.data_dir.display();
     let missing = unproven.as_ref().map(|UnprovenEvents { source, first, last }| {
@@ -99,7 +113,8 @@ pub(crate) async fn restore(
         "data_dir": config.data_dir, "cluster": cluster, "last_event": last.0, "at": at, "epoch": epoch.0,
         "events_from_lake": recovered_events, "unproven": missing,
     });
-    let came = match (&lake, &unproven) {
+
+    let later_events = match (&lake, &unproven) {
         (None, _) => format!(
             "Events after {last} are lost; edges will report the principals that were disabled since. Earlier approvals, invitations and join tokens are no longer valid"
         ),
@@ -113,7 +128,7 @@ pub(crate) async fn restore(
         ),
     };
     let text = format!(
-        "Restored {cluster} into {dir}, up to event {last} of {at}.\n{came}.\n\
+        "Restored {cluster} into {dir}, up to event {last} of {at}.\n{later_events}.\n\
          Start the control plane. Edges and the lake reconnect automatically at its previous address"
     );
     crate::output::print_result(settings.format, &text, &value);

@@ -107,10 +107,9 @@ fn parse<T: ConfigFile>(
     variables: impl Iterator<Item = (String, String)>,
 ) -> std::result::Result<T, String> {
     let mut table: toml::Table = toml::from_str(text).map_err(|error| {
-        let line = error
-            .span()
-            .map_or(0, |at| text.bytes().take(at.start).filter(|it| *it == b'\n').count());
-        format!("line {}: {}", line + 1, error.message())
+        let offset = error.span().map_or(0, |span| span.start);
+        let earlier_lines = text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
+        format!("line {}: {}", earlier_lines + 1, error.message())
     })?;
 
     let prefix = format!("WRIT_{}_", T::NAME.to_uppercase().replace('-', "_"));
@@ -120,7 +119,9 @@ fn parse<T: ConfigFile>(
         let options = T::options();
         if options.contains(&option.as_str()) {
             let mut readings = env_value_interpretations(&value);
-            table.extend(readings.next().map(|first| (option.clone(), first)));
+            if let Some(first_reading) = readings.next() {
+                table.insert(option.clone(), first_reading);
+            }
             other_readings.push((option, readings));
         } else if let Some(meant) = closest_spelling(&option, options.iter().copied()) {
             // Other variables share the prefix, such as those that Kubernetes sets for a service.
@@ -131,6 +132,7 @@ fn parse<T: ConfigFile>(
         }
     }
 
+    // A variable's text can be read as several types. If one does not fit, try the next.
     loop {
         let problem = match T::from_table(table.clone()) {
             Ok(config) => return Ok(config),

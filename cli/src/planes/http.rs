@@ -44,12 +44,12 @@ pub(super) fn scim_and_console_configs(
 /// Returns the function that builds the console once the control plane runs.
 pub(super) fn console_factory(config: &ControlPlaneFile) -> Result<ConsoleFactory> {
     let lake = config.lake.lake_sql.clone();
-    if let Some(text) = lake
-        .iter()
-        .flat_map(|it| endpoints::split_urls(it))
-        .find(|it| endpoints::split_host_and_port(it).is_none())
-    {
-        return Err(Failure::usage(format!("invalid lake_sql `{text}`; use HOST:PORT")));
+    if let Some(addresses) = &lake {
+        for address in endpoints::split_urls(addresses) {
+            if endpoints::split_host_and_port(address).is_none() {
+                return Err(Failure::usage(format!("invalid lake_sql `{address}`; use HOST:PORT")));
+            }
+        }
     }
 
     let program = std::env::current_exe().map_err(|error| file_error(Path::new("writ"), error))?;

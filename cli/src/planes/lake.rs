@@ -59,12 +59,13 @@ fn config_from_file(file: LakeFile) -> Result<LakeConfig> {
     }
 
     let policy = file.witness_policy.as_deref().map(read_policy).transpose()?;
-    let interval = file
-        .witness_seconds
-        .map_or(DEFAULT_SUBMISSION_INTERVAL, |it| Duration::from_secs(it.max(1)));
+    let bucket = file.bucket.as_deref().map(open_bucket).transpose()?;
+    let at_least_one_second = |seconds: u64| Duration::from_secs(seconds.max(1));
+    let interval = file.witness_seconds.map_or(DEFAULT_SUBMISSION_INTERVAL, at_least_one_second);
+
     Ok(LakeConfig {
         witnesses: policy.map(|policy| WitnessConfig { policy, interval }),
-        bucket: file.bucket.as_deref().map(open_bucket).transpose()?,
+        bucket,
         name: file.name,
         data_dir: file.data_dir,
         ingest_listen: file.ingest_listen,
@@ -81,7 +82,7 @@ fn config_from_file(file: LakeFile) -> Result<LakeConfig> {
             legal_hold_lifted: file.legal_hold_lifted,
         },
         worker_share_bytes: file.worker_share_bytes.unwrap_or(DEFAULT_SCAN_BYTES_PER_CORE),
-        derive_delay: file.derive_seconds.map(|it| Duration::from_secs(it.max(1))),
+        derive_delay: file.derive_seconds.map(at_least_one_second),
     })
 }
 
@@ -110,25 +111,31 @@ pub(super) async fn run_server(file: LakeFile) -> Result<CommandOutcome> {
 
     let mut standby_lock = None;
     let running = loop {
-        match app::start(config.clone(), lake_ports(query_nice)).await {
-            Err(LakeError::Store(StoreError::NotTheWriter(writer))) => {
-                tracing::info!(
-                    writer,
-                    "this lake is a standby; to make it the writer, run `writ lake promote` on this machine"
-                );
-                drop(standby_lock.take());
-                sd_notify::notify_ready();
-                let clock = clock();
-                tokio::select! {
-                    promoted = standby::follow_until_promoted(&config, &clock) => standby_lock = Some(promoted.map_err(lake_failure)?),
-                    signal = wait_for_stop_signal() => return signal.map(|()| CommandOutcome::Done),
-                }
-            }
-            started => break started.map_err(lake_failure)?,
-        }
+        let writer = match app::start(config.clone(), lake_ports(query_nice)).await {
+            Ok(running) => break running,
+            Err(LakeError::Store(StoreError::NotTheWriter(writer))) => writer,
+            Err(error) => return Err(lake_failure(error)),
+        };
+
+        tracing::info!(
+            writer,
+            "this lake is a standby; to make it the writer, run `writ lake promote` on this machine"
+        );
+        drop(standby_lock.take());
+        sd_notify::notify_ready();
+
+        let clock = clock();
+        let promoted = tokio::select! {
+            promoted = standby::follow_until_promoted(&config, &clock) => promoted,
+            signal = wait_for_stop_signal() => return signal.map(|()| CommandOutcome::Done),
+        };
+        let lock = promoted.map_err(lake_failure)?;
+        standby_lock = Some(lock);
     };
+
     let was_standby = standby_lock.take().is_some();
     sd_notify::notify_ready();
+
     let ended = tokio::select! {
         signal = wait_for_stop_signal() => signal,
         error = running.wait_superseded() => {
@@ -296,7 +303,7 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
 
     let file: LakeFile = load_given_or_default_path(file.as_deref())?;
     check_may_write(&file.data_dir)?;
-    let of = ErasureFilter {
+    let filter = ErasureFilter {
         principal: parse_optional(principal.as_ref())?,
         environment: parse_optional(environment.as_ref())?,
         statement: parse_optional(statement.as_ref())?,
@@ -305,8 +312,8 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
 
     let storage = config_from_file(file)?.storage_config();
     let progress = ProgressReporter::new();
-    let looked = |done, all| progress.report("scanned up to record", done, all);
-    let eraser = Eraser::open_and_find_records(&storage, of, now(), &looked).await;
+    let on_scanned = |done, all| progress.report("scanned up to record", done, all);
+    let eraser = Eraser::open_and_find_records(&storage, filter, now(), &on_scanned).await;
     let eraser = eraser.map_err(|error| Failure::other(error.to_string()))?;
     let tally = eraser.counts();
 
@@ -322,13 +329,20 @@ pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Resul
     }
 
     let ErasureCounts { erasable, approvals } = tally;
-    let versions = remaining.as_ref().ok().map(|it| json!({ "count": it.count, "derived": it.derived, "locked": it.locked, "locked_until": it.locked_until, "held": it.held }));
-    let json = json!({ "erased": yes, "records": erasable, "approvals": approvals, "old_versions": versions });
-    print_result(
-        settings.format,
-        &(describe_erasure(tally, *yes) + &describe_remaining_versions(&remaining)),
-        &json,
-    );
+    let old_versions = remaining.as_ref().ok().map(|versions| {
+        json!({
+            "count": versions.count,
+            "derived": versions.derived,
+            "locked": versions.locked,
+            "locked_until": versions.locked_until,
+            "held": versions.held,
+        })
+    });
+    let json = json!({
+        "erased": yes, "records": erasable, "approvals": approvals, "old_versions": old_versions,
+    });
+    let text = describe_erasure(tally, *yes) + &describe_remaining_versions(&remaining);
+    print_result(settings.format, &text, &json);
     Ok(if erasable == 0 { CommandOutcome::No } else { CommandOutcome::Done })
 }
 

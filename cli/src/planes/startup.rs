@@ -107,6 +107,12 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
         }
     };
 
+    let rule_options = file.kubernetes.iter().flat_map(|options| &options.enroll);
+    let enrollment =
+        rule_options.map(super::workload::enrollment_rule_from_options).collect::<Result<_>>()?;
+    let kubernetes =
+        file.kubernetes.as_ref().map(super::workload::kubernetes_api_from_env).transpose()?;
+    let election_timeout = parse_election_timeout(file.election_timeout_ms)?;
     let federated_token_valid =
         file.sso_token_valid_seconds.map(writ_model::DurationMs::from_seconds);
     let config = ControlPlaneConfig {
@@ -125,20 +131,11 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
         run_detections: file.lake.run_detections.unwrap_or(true),
         metrics_listen: file.metrics_listen,
         shares_host: file.shares_host,
-        enrollment: file
-            .kubernetes
-            .iter()
-            .flat_map(|it| &it.enroll)
-            .map(super::workload::enrollment_rule_from_options)
-            .collect::<Result<_>>()?,
-        kubernetes: file
-            .kubernetes
-            .as_ref()
-            .map(super::workload::kubernetes_api_from_env)
-            .transpose()?,
-        ca_config_map: file.kubernetes.and_then(|it| it.ca_config_map),
+        enrollment,
+        kubernetes,
+        ca_config_map: file.kubernetes.and_then(|options| options.ca_config_map),
         timeouts: writ_control_plane::app::ConnectionTimeouts::default(),
-        election_timeout: parse_election_timeout(file.election_timeout_ms)?,
+        election_timeout,
     };
 
     let running =
@@ -184,21 +181,27 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
     use writ_edge_proxy::app::{EdgePorts, EdgeProcessConfig, RestartConfig, start};
     use writ_edge_proxy::telemetry::TracingSettings;
     use writ_edge_proxy::upstream::{CredentialAllowList, CredentialsConfig};
+
     let mcp = mcp_config(&file)?;
     let vault = vault_config(&file)?;
     let transport = client_transport(&file)?;
-    let name = |text: &str| Failure::usage(format!("invalid name `{text}`"));
-    let variable = |name: &str| std::env::var(name).ok();
-    let traces = TracingSettings::from_env(file.otlp_endpoint, file.otlp_people, variable)
+
+    let read_variable = |name: &str| std::env::var(name).ok();
+    let traces = TracingSettings::from_env(file.otlp_endpoint, file.otlp_people, read_variable)
         .map_err(|problem| Failure::usage(format!("traces: {problem}")))?;
     let allowed = CredentialAllowList::new(file.credential_sources, &file.credential_hosts)
         .map_err(|error| Failure::usage(error.to_string()))?;
+
+    let invalid_name = |text: &str| Failure::usage(format!("invalid name `{text}`"));
+    let name = file.name.parse().map_err(|_| invalid_name(&file.name))?;
+    let environment = file.environment.parse().map_err(|_| invalid_name(&file.environment))?;
+
     let config = EdgeProcessConfig {
         traces,
         mcp,
         transport,
-        name: file.name.parse().map_err(|_| name(&file.name))?,
-        environment: file.environment.parse().map_err(|_| name(&file.environment))?,
+        name,
+        environment,
         data_dir: file.data_dir,
         listen: file.listen,
         host_names: file.host_names,
@@ -231,6 +234,7 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
         },
         mask_key_file: file.mask_key_file,
     };
+
     let ports = EdgePorts {
         clock: clock(),
         new_session_id: Arc::new(new_session_id),

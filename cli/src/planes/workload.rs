@@ -70,8 +70,8 @@ pub(super) async fn join_cluster(config: &ControlPlaneFile) -> Result<()> {
     // second one.
     let is_first =
         options.first_node.is_some() && options.first_node.as_ref() == config.host_names.first();
-    let creates = is_first && options.ca_file.try_exists().is_ok_and(|exists| !exists);
-    if creates || writ_control_plane::has_cluster_data(&config.data_dir) {
+    let creates_cluster = is_first && options.ca_file.try_exists().is_ok_and(|exists| !exists);
+    if creates_cluster || writ_control_plane::has_cluster_data(&config.data_dir) {
         return Ok(());
     }
 
@@ -85,13 +85,14 @@ pub(super) async fn join_cluster(config: &ControlPlaneFile) -> Result<()> {
         super::members::join_as_voter(&cluster, config, &token).await
     };
 
-    with_retries(join).await.map(drop).map_err(|failure| match is_first {
-        true => Failure::other(format!(
+    match with_retries(join).await {
+        Ok(_) => Ok(()),
+        Err(failure) if is_first => Err(Failure::other(format!(
             "{failure}. This node has no data, and {} shows that a cluster exists. If the whole cluster is lost, restore a backup, or delete the CA's ConfigMap to create an empty one",
             options.ca_file.display()
-        )),
-        false => failure,
-    })
+        ))),
+        Err(failure) => Err(failure),
+    }
 }
 
 /// Does nothing, because this build does not include the control plane.
@@ -108,19 +109,20 @@ pub(super) fn enrollment_rule_from_options(
     use writ_control_plane::app::{EnrollmentRule, TokenIssuer, WorkloadRole};
 
     use crate::args::Plane;
+
     let service_account = options.service_account.clone();
     let invalid = |problem: &str| {
         Failure::usage(format!("the enrollment rule for {service_account} {problem}"))
     };
+
     let role = match (options.kind, &options.environment) {
         (Plane::ControlPlane, None) => {
-            let first = options
-                .first_pod
-                .as_ref()
-                .map(|pod| format!("{}{pod}", options.name_prefix).parse());
-            WorkloadRole::ControlPlane {
-                first: first.transpose().map_err(|_| invalid("has an invalid first_pod"))?,
+            let mut first = None;
+            if let Some(pod) = &options.first_pod {
+                let name = format!("{}{pod}", options.name_prefix);
+                first = Some(name.parse().map_err(|_| invalid("has an invalid first_pod"))?);
             }
+            WorkloadRole::ControlPlane { first }
         }
         (Plane::Lake, None) => WorkloadRole::Lake,
         (Plane::Edge, Some(name)) => {
@@ -131,6 +133,7 @@ pub(super) fn enrollment_rule_from_options(
     if service_account.split(':').count() != 2 {
         return Err(invalid("must name the service account as NAMESPACE:NAME"));
     }
+
     let read = |path: &Path| std::fs::read_to_string(path).map_err(|error| file_error(path, error));
     let ca_pem = options.issuer_ca_file.as_deref().map(read).transpose()?;
     let issuer = options.issuer.clone().map(|url| TokenIssuer { url, ca_pem });

@@ -44,21 +44,19 @@ pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<Co
 
     let others: Vec<NewConfig> =
         others.iter().map(|plane| NewConfig::new(*plane, &host, &args.machine)).collect();
-    if args.machine.edge_port.is_some_and(|edge| {
-        others
-            .iter()
-            .chain([&config])
-            .flat_map(|it| &it.listeners)
-            .filter(|it| it.port() == edge)
-            .count()
-            > 1
-    }) {
+    let listeners = others.iter().chain([&config]).flat_map(|config| &config.listeners);
+    let listeners_on_edge_port =
+        listeners.filter(|address| Some(address.port()) == args.machine.edge_port).count();
+    if listeners_on_edge_port > 1 {
         return Err(Failure::usage(
             "--edge-port is the port of another service; choose one outside the nine ports from --port-base",
         ));
     }
 
-    std::iter::once(&config).chain(&others).try_for_each(|config| setup.claim_data_dir(config))?;
+    setup.claim_data_dir(&config)?;
+    for other in &others {
+        setup.claim_data_dir(other)?;
+    }
     if args.plane.is_none() {
         setup.store_credentials(&credentials)?;
     }
@@ -66,11 +64,10 @@ pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<Co
     // The control plane runs in this process until the other planes have enrolled.
     let path = setup.write_config(&config)?;
     let running = planes::start(Plane::ControlPlane, &path).await?;
-    let populated =
-        machine::run_interruptible(enroll_admin_and_planes(&mut setup, &path, others, &host, args))
-            .await;
+    let enrollment = enroll_admin_and_planes(&mut setup, &path, others, &host, args);
+    let enrolled = machine::run_interruptible(enrollment).await;
     running.shutdown().await;
-    let login = populated?;
+    let login = enrolled?;
 
     if args.plane.is_none() {
         // C6: this machine's edge and lake have enrolled. No later node may take its name.
@@ -141,14 +138,12 @@ async fn enroll_admin_and_planes(
         ))
     })?;
 
-    let principal =
-        admin.who_am_i(v1::Empty {}).await?.into_inner().principal.unwrap_or_default().id;
-    let invitation =
-        admin.invite(v1::InviteRequest { principal: principal.clone(), valid_ms: 0 }).await?;
+    let caller = admin.who_am_i(v1::Empty {}).await?.into_inner();
+    let principal = caller.principal.unwrap_or_default().id;
+    let request = v1::InviteRequest { principal: principal.clone(), valid_ms: 0 };
+    let invitation = admin.invite(request).await?.into_inner().invitation;
     let key = LoginKey::generate()?;
-    let token = login_key::redeem_invitation(&settings, &invitation.into_inner().invitation, &key)
-        .await?
-        .token;
+    let login = login_key::redeem_invitation(&settings, &invitation, &key).await?;
 
     for config in others {
         let token = issue_join_token(&settings, config.plane, &args.environment).await?;
@@ -160,7 +155,7 @@ async fn enroll_admin_and_planes(
     Ok(SavedLogin {
         control_plane: Some(url),
         ca: Some(ca),
-        token: Some(token),
+        token: Some(login.token),
         principal: Some(principal),
         key: Some(key.to_hex()),
         refresh_token: None,

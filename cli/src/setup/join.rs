@@ -34,9 +34,9 @@ pub(super) async fn set_up_node(
         )));
     }
 
-    let port_base =
-        args.port_base.or(first_lake
-            .and_then(|(_, port)| port.checked_sub(super::configs::LAKE_INGEST_PORT_OFFSET)));
+    let lake_port_base =
+        first_lake.and_then(|(_, port)| port.checked_sub(super::configs::LAKE_INGEST_PORT_OFFSET));
+    let port_base = args.port_base.or(lake_port_base);
     let args = &MachineArgs { port_base, ..args.clone() };
     let credentials = machine::ask_for_credentials(args, plane == Plane::Edge)?;
 
@@ -47,14 +47,9 @@ pub(super) async fn set_up_node(
         setup.store_credentials(&credentials)?;
     }
 
-    let name = machine::run_interruptible(write_config_and_enroll(
-        &mut setup,
-        config,
-        token,
-        &host,
-        args.name.as_deref(),
-    ))
-    .await?;
+    let enrollment =
+        write_config_and_enroll(&mut setup, config, token, &host, args.name.as_deref());
+    let name = machine::run_interruptible(enrollment).await?;
     setup.commit_and_start_services(args)?;
 
     let text = match plane {
@@ -97,9 +92,12 @@ pub(super) async fn write_config_and_enroll(
     name: Option<&str>,
 ) -> Result<String> {
     let plane = config.plane;
-    let name = name.or(Some(token.replaces.as_str()).filter(|name| !name.is_empty()));
     let host_names = config.host_names.clone();
-    let name = name.map_or_else(|| default_node_name(plane, host), str::to_owned);
+    let name = match name {
+        Some(name) => name.to_owned(),
+        None if token.replaces.is_empty() => default_node_name(plane, host),
+        None => token.replaces.clone(),
+    };
 
     let ca_pem = token.download_ca().await?;
     config.set_options_from_join_token(token, &name);
@@ -110,14 +108,15 @@ pub(super) async fn write_config_and_enroll(
         Plane::Lake => v1::NodeKind::Lake,
         Plane::ControlPlane => {
             // The data directory must be empty.
-            let ca_file = tempfile::NamedTempFile::new()
-                .and_then(|it| std::fs::write(&it, &ca_pem).map(|()| it));
-            let ca_file = ca_file.map_err(|error| file_error(&std::env::temp_dir(), error))?;
+            let temporary_error = |error: std::io::Error| file_error(&std::env::temp_dir(), error);
+            let ca_file = tempfile::NamedTempFile::new().map_err(temporary_error)?;
+            std::fs::write(&ca_file, &ca_pem).map_err(temporary_error)?;
+
             let cluster =
                 ClientSettings::from_parts(token.urls(), ca_file.path().to_owned(), String::new());
-            return Ok(members::join_as_voter(&cluster, &planes::load(&path)?, &token.secret)
-                .await?
-                .to_string());
+            let file = planes::load(&path)?;
+            let node_id = members::join_as_voter(&cluster, &file, &token.secret).await?;
+            return Ok(node_id.to_string());
         }
     };
 

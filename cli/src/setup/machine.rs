@@ -177,23 +177,23 @@ impl PendingSetup {
         for name in self.planes.iter().map(|plane| plane.name()) {
             let unit = format!("writ-{name}");
             let config = layout::config_file(name);
-            match (has_units, args.no_start) {
-                (false, _) => print_note(&format!(
-                    "To start the {name}, run: writ {name} --config {}",
-                    config.display()
-                )),
-                (true, true) => {
-                    print_note(&format!("To start the {name}, run: systemctl enable --now {unit}"))
-                }
-                (true, false) if try_systemctl(&["enable", "--now", &unit]) => {
-                    print_note(&format!("Started {unit}, configured in {}.", config.display()))
-                }
-                (true, false) => {
-                    return Err(Failure::other(format!(
-                        "the setup is complete, but {unit} did not start; see `journalctl -u {unit}`"
-                    )));
-                }
+            let config = config.display();
+            if !has_units {
+                print_note(&format!("To start the {name}, run: writ {name} --config {config}"));
+                continue;
             }
+            if args.no_start {
+                print_note(&format!("To start the {name}, run: systemctl enable --now {unit}"));
+                continue;
+            }
+
+            let is_started = try_systemctl(&["enable", "--now", &unit]);
+            if !is_started {
+                return Err(Failure::other(format!(
+                    "the setup is complete, but {unit} did not start; see `journalctl -u {unit}`"
+                )));
+            }
+            print_note(&format!("Started {unit}, configured in {config}."));
         }
 
         Ok(())

@@ -90,11 +90,8 @@ impl IssuedToken {
         let replaces = args.replace.clone();
         let (kind, environment) = match plane {
             Plane::ControlPlane => {
-                return planes::members::issue_node_join_token(
-                    &planes::load_given_or_default_path(None)?,
-                    valid_ms,
-                )
-                .await;
+                let config = planes::load_given_or_default_path(None)?;
+                return planes::members::issue_node_join_token(&config, valid_ms).await;
             }
             Plane::Edge => (v1::NodeKind::Edge, args.environment.clone()),
             Plane::Lake => (v1::NodeKind::Lake, String::new()),
@@ -141,16 +138,23 @@ pub(crate) async fn print_join_tokens(
 
     // Each token may need its own approval, so a failure must not lose the earlier ones.
     let mut tokens = Vec::new();
-    let mut outcome = Ok(());
+    let mut outcome: Result<()> = Ok(());
     let is_json_list = args.kinds.len() > 1 && settings.format == crate::output::OutputFormat::Json;
     for plane in &args.kinds {
-        outcome = IssuedToken::for_node(settings, *plane, args).await.map(|it| tokens.push(it));
-        let (Ok(()), Some(token)) = (&outcome, tokens.last()) else { break };
-        match args.kinds.len() {
-            1 => print_result(settings.format, &token.text, &token.to_json()),
-            _ if is_json_list => {}
-            _ => crate::output::say!("# {}\n{}\n", plane.name(), token.text),
+        let token = match IssuedToken::for_node(settings, *plane, args).await {
+            Ok(token) => token,
+            Err(failure) => {
+                outcome = Err(failure);
+                break;
+            }
+        };
+
+        if args.kinds.len() == 1 {
+            print_result(settings.format, &token.text, &token.to_json());
+        } else if !is_json_list {
+            crate::output::say!("# {}\n{}\n", plane.name(), token.text);
         }
+        tokens.push(token);
     }
 
     if is_json_list && !tokens.is_empty() {

@@ -54,32 +54,32 @@ async fn reuse_or_issue_delegation_token(
         return Ok(session);
     }
 
+    // A saved delegation is reused only for the same control plane, person and terms.
     let request = delegation_request(&args.purpose, args.valid_ms, &args.terms);
-    let terms =
-        [settings.control_plane_url()?.as_bytes(), caller.sub.as_bytes(), &request.encode_to_vec()]
-            .join(&0);
-    let path = path_beside_saved_login(&format!(
-        "delegations/{:.16}",
-        hex::encode(digest(&SHA256, &terms))
-    ))?;
+    let url = settings.control_plane_url()?;
+    let terms = [url.as_bytes(), caller.sub.as_bytes(), &request.encode_to_vec()].join(&0);
+    let terms_hash = hex::encode(digest(&SHA256, &terms));
+    let path = path_beside_saved_login(&format!("delegations/{terms_hash:.16}"))?;
 
-    if let Ok(saved) = std::fs::read_to_string(&path) {
-        let mut agent = client::connect(&settings.with_token(saved.clone())).await?;
+    if let Ok(saved_token) = std::fs::read_to_string(&path) {
+        let agent_settings = settings.with_token(saved_token.clone());
+        let mut agent = client::connect(&agent_settings).await?;
         match agent.list_delegations(v1::Empty {}).await {
-            Ok(_) => return Ok(saved),
-            Err(ended) if ended.code() == tonic::Code::Unauthenticated => {}
+            Ok(_) => return Ok(saved_token),
+            // The saved delegation has ended.
+            Err(status) if status.code() == tonic::Code::Unauthenticated => {}
             Err(status) => return Err(status.into()),
         }
     }
 
     if args.url.is_none() {
         // Without an MCP server, nothing would use the delegation.
-        find_mcp_url(&mut client::connect(settings).await?, args.terms.environment.as_deref())
-            .await?;
+        let mut admin = client::connect(settings).await?;
+        find_mcp_url(&mut admin, args.terms.environment.as_deref()).await?;
     }
 
-    let token =
-        client::connect(settings).await?.start_delegation(request).await?.into_inner().token;
+    let mut admin = client::connect(settings).await?;
+    let token = admin.start_delegation(request).await?.into_inner().token;
     write_private(&path, &token)?;
     Ok(token)
 }
@@ -91,14 +91,17 @@ async fn print_mcp_client_config(
     environment: Option<String>,
     agent: Option<String>,
 ) -> Result<CommandOutcome> {
-    let server = match (is_http, std::env::var("WRIT_MCP_URL")) {
-        (true, Ok(url)) if environment.is_none() => json!({ "type": "http", "url": url }),
-        (true, _) => {
-            let url =
-                find_mcp_url(&mut client::connect(settings).await?, environment.as_deref()).await?;
-            json!({ "type": "http", "url": url })
-        }
-        (false, _) => stdio_server_config([("--environment", environment), ("--agent", agent)]),
+    let server = if is_http {
+        let url = match std::env::var("WRIT_MCP_URL") {
+            Ok(url) if environment.is_none() => url,
+            _ => {
+                let mut admin = client::connect(settings).await?;
+                find_mcp_url(&mut admin, environment.as_deref()).await?
+            }
+        };
+        json!({ "type": "http", "url": url })
+    } else {
+        stdio_server_config([("--environment", environment), ("--agent", agent)])
     };
 
     let (key, file) = match client {

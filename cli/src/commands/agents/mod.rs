@@ -124,26 +124,34 @@ fn delegation_row(delegation: &v1::Delegation, now: i64) -> Value {
 /// Stops one delegation, or all of the caller's own.
 async fn stop_delegations(settings: &ClientSettings, id: Option<String>) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
-    let caller = decode_claims(&settings.session_token().await?).map(|it| it.sub);
-    let is_wanted = |it: &v1::Delegation| match &id {
-        Some(id) => it.id == *id,
-        None => Some(&it.person) == caller.as_ref(),
-    };
+    let token = settings.session_token().await?;
+    let caller = decode_claims(&token).map(|claims| claims.sub);
     let active = fetch_delegations(&mut admin).await?.delegations;
-    let stopped: Vec<String> = active.into_iter().filter(is_wanted).map(|it| it.id).collect();
 
-    for id in &stopped {
-        revoke_delegation(&mut admin, id).await?;
+    let mut stopped: Vec<String> = Vec::new();
+    for delegation in active {
+        let is_wanted = match &id {
+            Some(id) => delegation.id == *id,
+            None => Some(&delegation.person) == caller.as_ref(),
+        };
+        if is_wanted {
+            revoke_delegation(&mut admin, &delegation.id).await?;
+            stopped.push(delegation.id);
+        }
     }
 
-    let text = match (id, stopped.is_empty()) {
-        (Some(id), true) => {
-            return Err(Failure::other(format!(
-                "{id} is not an active delegation; see `writ agent list`"
-            )));
-        }
-        (None, true) => "you have no active delegations".to_owned(),
-        (_, false) => format!("stopped {}", stopped.join(", ")),
+    if stopped.is_empty()
+        && let Some(id) = id
+    {
+        return Err(Failure::other(format!(
+            "{id} is not an active delegation; see `writ agent list`"
+        )));
+    }
+
+    let text = if stopped.is_empty() {
+        "you have no active delegations".to_owned()
+    } else {
+        format!("stopped {}", stopped.join(", "))
     };
     print_result(settings.format, &text, &json!({ "stopped": stopped }));
     Ok(CommandOutcome::Done)

@@ -26,49 +26,30 @@ const STOP_GRACE: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// Starts the delegation, runs the program, and exits with the program's status.
 pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<CommandOutcome> {
-    args.edge.as_deref().map(split_edge_address).transpose()?;
+    // Reject an invalid address before the delegation starts.
+    if let Some(edge) = &args.edge {
+        split_edge_address(edge)?;
+    }
+
     let mut admin = client::connect(settings).await?;
     let request = delegation_request(&args.purpose, args.valid_ms, &args.terms);
     let reply = admin.start_delegation(request).await?.into_inner();
     let delegation = reply.delegation.unwrap_or_default();
 
     let v1::Delegation { id, agent, person, environment, .. } = &delegation;
-    print_note(&format!(
-        "{agent} acts for {person} in {environment} for {} ({id})",
-        format_duration(args.valid_ms)
-    ));
+    let duration = format_duration(args.valid_ms);
+    print_note(&format!("{agent} acts for {person} in {environment} for {duration} ({id})"));
 
-    let own = id.clone();
-    let _announcer =
-        announce::spawn_approval_announcer(settings, move |request| request.delegation == own);
+    let delegation_id = id.clone();
+    let _announcer = announce::spawn_approval_announcer(settings, move |request| {
+        request.delegation == delegation_id
+    });
 
-    let ran = async {
-        let ProgramEnvironment { variables, directories: _directories } = build_environment(
-            settings,
-            &mut admin,
-            &delegation,
-            &reply.token,
-            args.edge.as_deref(),
-        )
-        .await?;
-        supervise_child_process(&args.command, variables, std::future::pending()).await.map_err(
-            |error| {
-                let program =
-                    args.command.first().map(|it| it.to_string_lossy()).unwrap_or_default();
-                Failure::other(format!("could not run {program}: {error}"))
-            },
-        )
-    };
-    let status = ran.await;
+    let status = run_delegated_program(settings, &mut admin, &delegation, &reply.token, args).await;
 
-    if !args.keep || status.is_err() {
-        // The person's token may have expired in the meantime.
-        let stopped = async { revoke_delegation(&mut client::connect(settings).await?, id).await };
-        if let Err(failure) = stopped.await {
-            print_note(&format!(
-                "could not end the delegation: {failure}; run `writ agent stop {id}`"
-            ));
-        }
+    let should_end = !args.keep || status.is_err();
+    if should_end && let Err(failure) = reconnect_and_revoke(settings, id).await {
+        print_note(&format!("could not end the delegation: {failure}; run `writ agent stop {id}`"));
     }
 
     let status = status?;
@@ -135,36 +116,63 @@ pub(crate) async fn supervise_child_process(
     stop: impl Future<Output = ()>,
 ) -> io::Result<ExitStatus> {
     let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-    let mut child = Command::new(program);
+    let mut process = Command::new(program);
 
     // C6: any of Writ's variables may hold or name one of the person's credentials. Those of GitHub Actions yield new ones.
     for (name, _) in std::env::vars_os() {
-        if name.to_ascii_uppercase().to_str().is_some_and(|name| {
-            name.starts_with("WRIT_")
-                || name.starts_with("ACTIONS_ID_TOKEN_REQUEST_")
-                || is_overriding_variable(name)
-        }) {
-            child.env_remove(name);
+        let uppercase_name = name.to_ascii_uppercase();
+        let Some(uppercase_name) = uppercase_name.to_str() else { continue };
+        if uppercase_name.starts_with("WRIT_")
+            || uppercase_name.starts_with("ACTIONS_ID_TOKEN_REQUEST_")
+            || is_overriding_variable(uppercase_name)
+        {
+            process.env_remove(name);
         }
     }
 
     // The terminal sends Ctrl-C to the program as well.
     let _interrupt = platform::ignore_interrupts()?;
     let mut signals = platform::stop_signals()?;
-    let mut child = child.args(arguments).envs(variables).spawn()?;
+    let mut child = process.args(arguments).envs(variables).spawn()?;
 
-    let delayed = |signal| tokio::time::sleep(STOP_GRACE).map(move |()| signal);
+    // Once `stop` completes, this yields each of the two signals after a grace period.
+    let after_grace = |signal| tokio::time::sleep(STOP_GRACE).map(move |()| signal);
     let escalation = stop.into_stream().flat_map(|()| {
-        futures::stream::iter([StopSignal::Terminate, StopSignal::Kill]).then(delayed)
+        futures::stream::iter([StopSignal::Terminate, StopSignal::Kill]).then(after_grace)
     });
     let mut escalation = std::pin::pin!(escalation.fuse());
 
     loop {
-        let received = tokio::select! {
+        let signal = tokio::select! {
             Some(signal) = escalation.next() => signal,
             status = child.wait() => return status,
             Some(signal) = signals.next() => signal,
         };
-        platform::stop(&mut child, received);
+        platform::stop(&mut child, signal);
     }
+}
+
+/// Runs the agent's program with the delegation's `token`, until it exits.
+async fn run_delegated_program(
+    settings: &ClientSettings,
+    admin: &mut AdminClient,
+    delegation: &v1::Delegation,
+    token: &str,
+    args: &RunAgent,
+) -> Result<ExitStatus> {
+    let ProgramEnvironment { variables, directories: _directories } =
+        build_environment(settings, admin, delegation, token, args.edge.as_deref()).await?;
+
+    let status = supervise_child_process(&args.command, variables, std::future::pending()).await;
+    status.map_err(|error| {
+        let program = args.command.first().map(|name| name.to_string_lossy()).unwrap_or_default();
+        Failure::other(format!("could not run {program}: {error}"))
+    })
+}
+
+/// Ends a delegation over a new connection, because the person's token may have expired.
+async fn reconnect_and_revoke(settings: &ClientSettings, id: &str) -> Result<()> {
+    let mut admin = client::connect(settings).await?;
+    revoke_delegation(&mut admin, id).await?;
+    Ok(())
 }

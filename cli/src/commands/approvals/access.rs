@@ -21,65 +21,37 @@ pub(crate) async fn run(
     match command {
         AccessCommand::Request { group, duration, reason, emergency, wait } => {
             let access = Some(v1::RequestedAccess { group, duration_ms: duration, emergency });
-            let mut approval = admin
-                .request_access(v1::RequestAccessRequest { access, reason })
-                .await?
-                .into_inner();
+            let request = v1::RequestAccessRequest { access, reason };
+            let mut approval = admin.request_access(request).await?.into_inner();
             if wait && !emergency {
                 approval = script::wait_for_decision(&mut admin, &approval.id).await?;
             }
 
-            print_result(
-                settings.format,
-                &describe_access_state(&approval),
-                &access_row(&approval),
-            );
+            let text = describe_access_state(&approval);
+            print_result(settings.format, &text, &access_row(&approval));
             let is_refused = !["pending", "active"].contains(&access_status_label(&approval));
             Ok(if is_refused { CommandOutcome::No } else { CommandOutcome::Done })
         }
         AccessCommand::List { all } => {
-            let reply = admin
-                .list_approvals(v1::ListApprovalsRequest { all: true, recent: 0 })
-                .await?
-                .into_inner();
-
-            let is_open = |it: &&v1::Approval| {
-                it.status() == ApprovalStatus::Pending || it.access_ends_at_micros != 0
-            };
-            let of_access = reply.approvals.iter().filter(|it| it.requested_access().is_some());
-            let list: Vec<Value> =
-                of_access.filter(|it| all || is_open(it)).map(access_row).collect();
-
-            let columns = [
-                ("REQUEST", "id"),
-                ("STATUS", "status"),
-                ("WHO", "principal"),
-                ("GROUP", "group"),
-                ("FOR", "duration"),
-                ("ENDS", "ends"),
-                ("EMERGENCY", "review"),
-                ("REASON", "reason"),
-            ];
-            print_rows(settings.format, &columns, &list, "no pending or active temporary access");
+            let request = v1::ListApprovalsRequest { all: true, recent: 0 };
+            let approvals = admin.list_approvals(request).await?.into_inner().approvals;
+            print_access_requests(settings, &approvals, all);
             Ok(CommandOutcome::Done)
         }
         AccessCommand::Revoke { id, reason } => {
             let show = v1::ShowApprovalRequest { id: id.clone() };
-            if admin.show_approval(show.clone()).await?.get_ref().requested_access().is_none() {
+            let approval = admin.show_approval(show.clone()).await?.into_inner();
+            if approval.requested_access().is_none() {
                 return Err(Failure::other(format!(
                     "{id} is not a request for access; see `writ access list`"
                 )));
             }
 
-            client::submit(&mut admin, Command::RevokeApproval(v1::RevokeApproval { id, reason }))
-                .await?;
+            let revoke = Command::RevokeApproval(v1::RevokeApproval { id, reason });
+            client::submit(&mut admin, revoke).await?;
 
-            let approval = admin.show_approval(show).await?.into_inner();
-            print_result(
-                settings.format,
-                &describe_access_state(&approval),
-                &access_row(&approval),
-            );
+            let revoked = admin.show_approval(show).await?.into_inner();
+            print_result(settings.format, &describe_access_state(&revoked), &access_row(&revoked));
             Ok(CommandOutcome::Done)
         }
     }
@@ -142,4 +114,28 @@ fn access_row(approval: &v1::Approval) -> Value {
         "review": review,
         "reason": request.reason,
     })
+}
+
+/// Prints the requests for access among `approvals`: the pending and active ones, or `all`.
+fn print_access_requests(settings: &ClientSettings, approvals: &[v1::Approval], all: bool) {
+    let mut rows: Vec<Value> = Vec::new();
+    for approval in approvals {
+        let is_open =
+            approval.status() == ApprovalStatus::Pending || approval.access_ends_at_micros != 0;
+        if approval.requested_access().is_some() && (all || is_open) {
+            rows.push(access_row(approval));
+        }
+    }
+
+    let columns = [
+        ("REQUEST", "id"),
+        ("STATUS", "status"),
+        ("WHO", "principal"),
+        ("GROUP", "group"),
+        ("FOR", "duration"),
+        ("ENDS", "ends"),
+        ("EMERGENCY", "review"),
+        ("REASON", "reason"),
+    ];
+    print_rows(settings.format, &columns, &rows, "no pending or active temporary access");
 }

@@ -62,25 +62,27 @@ async fn watch_and_print_approvals(
     let mut admin = client::connect(settings).await?;
     let mut changes = admin.watch_approvals(v1::Empty {}).await?.into_inner();
 
-    while let Some(approval) = changes.next().await.transpose()? {
+    while let Some(approval) = changes.next().await {
+        let approval = approval?;
         let id = approval.id.clone();
         let status = approval.status();
+
         if status != ApprovalStatus::Pending {
-            if pending.remove(&id) {
+            let was_announced = pending.remove(&id);
+            if was_announced {
                 let word =
                     if status == ApprovalStatus::Used { "granted" } else { status_word(status) };
                 let verb = if status == ApprovalStatus::Expired { "has" } else { "is" };
-                print_note(
-                    format!("writ: {id} {verb} {word}: {}", approval.ended_reason)
-                        .trim_end_matches([':', ' ']),
-                );
+                let note = format!("writ: {id} {verb} {word}: {}", approval.ended_reason);
+                print_note(note.trim_end_matches([':', ' ']));
             }
-        } else if approval.request.is_some_and(|it| it.has_statement() && is_wanted(&it))
-            && !pending.contains(&id)
-        {
-            print_pending_request(
-                admin.show_approval(v1::ShowApprovalRequest { id: id.clone() }).await?.get_ref(),
-            );
+            continue;
+        }
+
+        let Some(request) = approval.request else { continue };
+        if request.has_statement() && is_wanted(&request) && !pending.contains(&id) {
+            let reply = admin.show_approval(v1::ShowApprovalRequest { id: id.clone() }).await?;
+            print_pending_request(reply.get_ref());
             pending.insert(id);
         }
     }

@@ -46,11 +46,21 @@ pub(super) async fn detail_lines(
     ]);
 
     let Some(run) = approval.deployment_run() else { return lines };
-    lines.push(("Statements", fetch_statement_list(settings, lake, approval).await));
-    match (run.ended_at, run.report) {
-        (None, _) => lines.push(("Runs until", format!("{}; to end it now: writ approvals revoke {} --reason …", format_time(run.until.0), approval.id))),
-        (Some(_), None) => lines.push(("Schema changes", "not reported yet; there is no report if the command never connected, or while its edge is down".to_owned())),
-        (Some(_), Some(report)) => lines.extend(report.sections().into_iter().map(|(title, all)| (title, all.join("\n")))),
+    let statements = fetch_statement_list(settings, lake, approval).await;
+    lines.push(("Statements", statements));
+
+    if run.ended_at.is_none() {
+        let until = format_time(run.until.0);
+        let id = &approval.id;
+        let text = format!("{until}; to end it now: writ approvals revoke {id} --reason …");
+        lines.push(("Runs until", text));
+    } else if let Some(report) = run.report {
+        for (title, entries) in report.sections() {
+            lines.push((title, entries.join("\n")));
+        }
+    } else {
+        let text = "not reported yet; there is no report if the command never connected, or while its edge is down";
+        lines.push(("Schema changes", text.to_owned()));
     }
 
     lines
@@ -61,61 +71,60 @@ async fn fetch_statement_list(
     lake: Option<String>,
     approval: &v1::Approval,
 ) -> String {
-    let ask = async {
+    let query_lake = async {
         let client = audit::connect(settings, &LakeAddress { lake_url: None, lake }).await?;
-        pg_client::query_rows(&client, &approval.deployment_statements_query(STATEMENTS_MAX + 1))
-            .await
+        let query = approval.deployment_statements_query(STATEMENTS_MAX + 1);
+        pg_client::query_rows(&client, &query).await
     };
-    let rows = match tokio::time::timeout(LAKE_WAIT_MAX, ask).await {
-        Ok(Ok(rows)) => rows,
-        Ok(Err(failure)) => return format!("unknown: {failure}"),
-        Err(_) => return "unknown: the lake did not answer in time".to_owned(),
+    let Ok(answer) = tokio::time::timeout(LAKE_WAIT_MAX, query_lake).await else {
+        return "unknown: the lake did not answer in time".to_owned();
+    };
+    let rows = match answer {
+        Ok(rows) => rows,
+        Err(failure) => return format!("unknown: {failure}"),
     };
 
-    let queries = rows.iter().map(|row| {
-        let [session, text, command_tag, sqlstate] =
-            ["session_id", "statement_text", "command_tag", "sqlstate"]
-                .map(|it| row.get(it).unwrap_or_default());
-        RecordedQuery { session, text, command_tag, sqlstate }
-    });
-    let queries: Vec<_> = queries.collect();
+    let mut queries = Vec::new();
+    for row in &rows {
+        queries.push(RecordedQuery {
+            session: row.get("session_id").unwrap_or_default(),
+            text: row.get("statement_text").unwrap_or_default(),
+            command_tag: row.get("command_tag").unwrap_or_default(),
+            sqlstate: row.get("sqlstate").unwrap_or_default(),
+        });
+    }
     let engine = approval.deployment_engine().map(writ_engines::support_for);
-    let remarks = engine.map(|it| it.annotate_uncommitted_queries(&queries)).unwrap_or_default();
+    let remarks =
+        engine.map(|engine| engine.annotate_uncommitted_queries(&queries)).unwrap_or_default();
 
-    let line = |(position, row): (usize, &tokio_postgres::SimpleQueryRow)| {
-        let value = |column| row.get(column).filter(|it| !it.is_empty());
-        let result = value("sqlstate").map_or_else(
-            || value("command_tag").unwrap_or("no result").to_owned(),
-            |code| format!("error {code}"),
-        );
-
+    let mut lines = Vec::new();
+    for (position, query) in queries.iter().take(STATEMENTS_MAX).enumerate() {
         // A tool may send a whole file, which starts with comments.
-        let sql = value("statement_text").unwrap_or_default();
-        let offsets = engine.map(|it| it.statement_offsets(sql)).unwrap_or_default();
-        let first = offsets.first().and_then(|it| sql.get(*it..)).unwrap_or(sql);
-        let text = first.split_whitespace().collect::<Vec<_>>().join(" ");
+        let sql = query.text;
+        let offsets = engine.map(|engine| engine.statement_offsets(sql)).unwrap_or_default();
+        let statements = offsets.first().and_then(|start| sql.get(*start..)).unwrap_or(sql);
+        let text = statements.split_whitespace().collect::<Vec<_>>().join(" ");
 
-        let result = match offsets.len() {
-            count @ 2.. if value("sqlstate").is_none() && value("command_tag").is_some() => {
-                format!("{count} statements")
-            }
-            _ => result,
+        let result = if let Some(remark) = remarks.get(&position) {
+            (*remark).to_owned()
+        } else if !query.sqlstate.is_empty() {
+            format!("error {}", query.sqlstate)
+        } else if query.command_tag.is_empty() {
+            "no result".to_owned()
+        } else if offsets.len() > 1 {
+            format!("{} statements", offsets.len())
+        } else {
+            query.command_tag.to_owned()
         };
-        let result = remarks.get(&position).copied().unwrap_or(&result);
 
-        let cut = if text.chars().count() > CELL_CHARS_MAX { "…" } else { "" };
-        format!("{result:<16} {}{cut}", text.chars().take(CELL_CHARS_MAX).collect::<String>())
-    };
+        let shown_text: String = text.chars().take(CELL_CHARS_MAX).collect();
+        let ellipsis = if text.chars().count() > CELL_CHARS_MAX { "…" } else { "" };
+        lines.push(format!("{result:<16} {shown_text}{ellipsis}"));
+    }
 
     let more = if rows.len() > STATEMENTS_MAX { "and more; " } else { "" };
-    let all = format!(
+    lines.push(format!(
         "{more}the lake's table statements has them all, also the reads, under this delegation_id"
-    );
-    rows.iter()
-        .take(STATEMENTS_MAX)
-        .enumerate()
-        .map(line)
-        .chain([all])
-        .collect::<Vec<_>>()
-        .join("\n")
+    ));
+    lines.join("\n")
 }

@@ -32,23 +32,11 @@ pub(super) async fn fetch_recent_table_users(
     let query = request.recent_table_users_query()?;
     let unknown = |why: &str| RecentUsers { users: Vec::new(), note: format!("unknown: {why}") };
 
-    let ask = async {
-        let client = audit::connect(settings, &LakeAddress { lake_url: None, lake }).await?;
-        let user = |row: &tokio_postgres::SimpleQueryRow| {
-            let text = |column| row.get(column).unwrap_or_default();
-            (text(0).to_owned(), text(1).parse().unwrap_or(0), text(2).chars().take(19).collect())
-        };
-        let users = pg_client::query_rows(&client, &query).await?.iter().map(user).collect();
-        let note = audit::query_read_restriction(&client)
-            .await?
-            .map(|scope| format!("counting only records {scope}"));
-        crate::failure::Result::Ok(RecentUsers { users, note: note.unwrap_or_default() })
+    let answer = query_recent_users(settings, lake, &query);
+    let Ok(answer) = tokio::time::timeout(LAKE_WAIT_MAX, answer).await else {
+        return Some(unknown("the lake did not answer in time"));
     };
-
-    Some(match tokio::time::timeout(LAKE_WAIT_MAX, ask).await {
-        Ok(answer) => answer.unwrap_or_else(|error| unknown(&error.to_string())),
-        Err(_) => unknown("the lake did not answer in time"),
-    })
+    Some(answer.unwrap_or_else(|error| unknown(&error.to_string())))
 }
 
 /// Returns the value of `impact` in the JSON output.
@@ -80,4 +68,26 @@ pub(super) fn impact_lines(
         lines.push(("Used in 30 days", text.join("\n")));
     }
     lines
+}
+
+/// Runs `query` in the lake, and notes if the caller may read only some of the records.
+async fn query_recent_users(
+    settings: &ClientSettings,
+    lake: Option<String>,
+    query: &str,
+) -> crate::failure::Result<RecentUsers> {
+    let client = audit::connect(settings, &LakeAddress { lake_url: None, lake }).await?;
+    let rows = pg_client::query_rows(&client, query).await?;
+
+    let mut users = Vec::new();
+    for row in &rows {
+        let name = row.get(0).unwrap_or_default().to_owned();
+        let count = row.get(1).unwrap_or_default().parse().unwrap_or(0);
+        let time = row.get(2).unwrap_or_default().chars().take(19).collect();
+        users.push((name, count, time));
+    }
+
+    let restriction = audit::query_read_restriction(&client).await?;
+    let note = restriction.map(|scope| format!("counting only records {scope}"));
+    Ok(RecentUsers { users, note: note.unwrap_or_default() })
 }

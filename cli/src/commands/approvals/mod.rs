@@ -145,48 +145,27 @@ async fn show(
     let mut value = approval_row(approval, now_micros());
     value["impact"] = impact::impact_json(&request, &users);
     details.extend(impact::impact_lines(&request, &users));
-    details.extend(request.config.iter().flat_map(|change| config_change_sections(&value, change)));
-
-    if settings.format == OutputFormat::Table {
-        value["statement"] =
-            json!(abbreviate_long_whitespace(value["statement"].as_str().unwrap_or_default()));
-        value["columns"] =
-            value["columns"].as_array().into_iter().flatten().map(format_touched_column).collect();
-        value["votes"] = value["votes"].as_array().into_iter().flatten().map(format_vote).collect();
-        join_array_field_as_lines(&mut value, "columns");
-        join_array_field_as_lines(&mut value, "votes");
-        join_array_field_as_lines(&mut value, "credential_holders");
-
-        value["sessions"] = value["sessions"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(format_waiting_session)
-            .collect();
-        join_array_field_as_lines(&mut value, "sessions");
-
-        details.iter().for_each(|(title, text)| value[*title] = json!(text));
-        value["approvers"] = json!(writ_model::ApprovalStep::describe_all(&request.steps()));
-
-        let is_measured = request.impact().is_some_and(|impact| impact.measured().is_some());
-        let hidden: &[&str] = match request.access {
-            _ if request.config.is_some() => &["database", "environment", "waiting", "reason"],
-            Some(_) => &["database", "environment", "waiting"],
-            None if request.runs_later() || !request.has_statement() => &["waiting"],
-            None if is_measured => &["rows_estimate"],
-            None => &[],
-        };
-        hidden.iter().for_each(|key| value[*key] = Value::Null);
+    if let Some(change) = &request.config {
+        details.extend(config_change_sections(&value, change));
     }
 
-    let reason = if request.has_statement() { "Why it is held" } else { "Reason" };
-    let details = details.iter().map(|(title, _)| (*title, *title));
-    let fields: Vec<_> = FIELDS_BEFORE_IMPACT
-        .into_iter()
-        .chain(details)
-        .chain([(reason, "reason")])
-        .chain(FIELDS_AFTER_IMPACT)
-        .collect();
+    if settings.format == OutputFormat::Table {
+        format_approval_fields_as_text(&mut value);
+        for (title, text) in &details {
+            value[*title] = json!(text);
+        }
+        value["approvers"] = json!(writ_model::ApprovalStep::describe_all(&request.steps()));
+        for key in hidden_approval_fields(&request) {
+            value[*key] = Value::Null;
+        }
+    }
+
+    let reason_title = if request.has_statement() { "Why it is held" } else { "Reason" };
+    let mut fields = FIELDS_BEFORE_IMPACT.to_vec();
+    fields.extend(details.iter().map(|(title, _)| (*title, *title)));
+    fields.push((reason_title, "reason"));
+    fields.extend(FIELDS_AFTER_IMPACT);
+
     print_object(settings.format, &fields, &value);
     Ok(CommandOutcome::Done)
 }
@@ -270,28 +249,26 @@ const FIELDS_AFTER_IMPACT: [(&str, &str); 11] = [
 /// thousands of empty lines.
 fn abbreviate_long_whitespace(text: &str) -> String {
     let mut shown: Vec<String> = Vec::new();
-    let mut empty = 0;
-    let say_gap = |empty: usize, shown: &mut Vec<String>| match empty {
-        0..=BLANK_LINES_MAX => shown.extend(std::iter::repeat_n(String::new(), empty)),
-        many => shown.push(format!("-- … {many} empty lines …")),
-    };
+    let mut empty_lines = 0;
 
     for line in text.lines() {
         if line.trim().is_empty() {
-            empty += 1;
+            empty_lines += 1;
             continue;
         }
-        say_gap(std::mem::take(&mut empty), &mut shown);
+        push_empty_lines(&mut shown, empty_lines);
+        empty_lines = 0;
 
         // Indentation must not push SQL off the screen either.
         let blanks = line.len() - line.trim_start().len();
-        match blanks {
-            0..=INDENT_BYTES_MAX => shown.push(line.to_owned()),
-            many => shown.push(format!("/* … {many} blanks … */ {}", line.trim_start())),
+        if blanks > INDENT_BYTES_MAX {
+            shown.push(format!("/* … {blanks} blanks … */ {}", line.trim_start()));
+        } else {
+            shown.push(line.to_owned());
         }
     }
 
-    say_gap(empty, &mut shown);
+    push_empty_lines(&mut shown, empty_lines);
     shown.join("\n")
 }
 
@@ -406,32 +383,33 @@ fn describe_status(approval: &v1::Approval) -> String {
 
 async fn watch(settings: &ClientSettings, admin: &mut AdminClient) -> Result<CommandOutcome> {
     let mut pending = HashMap::new();
-    let mut repeated = HashMap::new();
+    let mut already_printed = HashMap::new();
     loop {
         let mut changes = admin.watch_approvals(v1::Empty {}).await?.into_inner();
-        let ended = loop {
-            let approval = match changes.next().await {
-                Some(Ok(approval)) => approval,
-                Some(Err(status)) => break status,
-                None => return Ok(CommandOutcome::Done),
+        loop {
+            let Some(change) = changes.next().await else { return Ok(CommandOutcome::Done) };
+            let approval = match change {
+                Ok(approval) => approval,
+                // A stream ends with its token, which lasts only minutes with single sign-on.
+                Err(status) if status.code() == tonic::Code::Unauthenticated => break,
+                Err(status) => return Err(status.into()),
             };
 
-            if repeated.remove(&approval.id).as_ref() != Some(&approval) {
+            let printed_version = already_printed.remove(&approval.id);
+            if printed_version.as_ref() != Some(&approval) {
                 print_approval_update(settings, approval.clone());
             }
-            match approval.status() {
-                v1::ApprovalStatus::Pending => pending.insert(approval.id.clone(), approval),
-                _ => pending.remove(&approval.id),
-            };
-        };
 
-        // A stream ends with its token, which lasts only minutes with single sign-on.
-        if ended.code() != tonic::Code::Unauthenticated {
-            return Err(ended.into());
+            if approval.status() == v1::ApprovalStatus::Pending {
+                pending.insert(approval.id.clone(), approval);
+            } else {
+                pending.remove(&approval.id);
+            }
         }
+
         *admin = client::connect(settings).await?;
         // The new stream starts with the pending requests, most of which have been printed.
-        repeated = std::mem::take(&mut pending);
+        already_printed = std::mem::take(&mut pending);
     }
 }
 
@@ -468,6 +446,47 @@ pub(super) fn status_word(status: v1::ApprovalStatus) -> &'static str {
         v1::ApprovalStatus::Cancelled => "cancelled",
         v1::ApprovalStatus::Used => "used",
         v1::ApprovalStatus::Revoked => "revoked",
+    }
+}
+
+/// Replaces the statement and the lists of an approval with the text that a table shows.
+fn format_approval_fields_as_text(value: &mut Value) {
+    let statement = abbreviate_long_whitespace(value["statement"].as_str().unwrap_or_default());
+    value["statement"] = json!(statement);
+
+    let columns = value["columns"].as_array().into_iter().flatten();
+    value["columns"] = columns.map(format_touched_column).collect();
+    let votes = value["votes"].as_array().into_iter().flatten();
+    value["votes"] = votes.map(format_vote).collect();
+    let sessions = value["sessions"].as_array().into_iter().flatten();
+    value["sessions"] = sessions.map(format_waiting_session).collect();
+
+    for key in ["columns", "votes", "credential_holders", "sessions"] {
+        join_array_field_as_lines(value, key);
+    }
+}
+
+/// Returns the fields that a table leaves out for this kind of request.
+fn hidden_approval_fields(request: &v1::ApprovalRequest) -> &'static [&'static str] {
+    if request.config.is_some() {
+        &["database", "environment", "waiting", "reason"]
+    } else if request.access.is_some() {
+        &["database", "environment", "waiting"]
+    } else if request.runs_later() || !request.has_statement() {
+        &["waiting"]
+    } else if request.impact().is_some_and(|impact| impact.measured().is_some()) {
+        &["rows_estimate"]
+    } else {
+        &[]
+    }
+}
+
+/// Adds `count` empty lines, or a marker if they are too many.
+fn push_empty_lines(lines: &mut Vec<String>, count: usize) {
+    if count > BLANK_LINES_MAX {
+        lines.push(format!("-- … {count} empty lines …"));
+    } else {
+        lines.extend(std::iter::repeat_n(String::new(), count));
     }
 }
 

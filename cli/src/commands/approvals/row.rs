@@ -74,7 +74,11 @@ pub(super) fn approval_row(approval: v1::Approval, now: i64) -> Value {
         "follow_up": approval.follow_up,
         "sessions": approval.sessions.iter().map(waiting_session_json).collect::<Vec<_>>(),
     });
-    details.as_object().into_iter().flatten().for_each(|(key, detail)| value[key] = detail.clone());
+    if let Some(details) = details.as_object() {
+        for (key, detail) in details {
+            value[key] = detail.clone();
+        }
+    }
     value
 }
 

@@ -50,7 +50,8 @@ pub(super) async fn request_approval(
     let sql = std::fs::read_to_string(&file).map_err(|error| file_error(&file, error))?;
     let script = v1::QueryScript { sql, is_transaction, approval: String::new() };
 
-    let id = match send_script(settings, edge.as_deref(), &database, &script, &mut |_| {}).await? {
+    let reply = send_script(settings, edge.as_deref(), &database, &script, &mut |_| {}).await?;
+    let id = match reply {
         Some(Update::Requested(id)) => id,
         Some(Update::Error(error)) if error.sqlstate == sqlstate::NO_DATA.0 => {
             let text = format!("nothing in {} needs approval; you can run it now", file.display());
@@ -119,7 +120,8 @@ async fn run_if_granted(
         OutputFormat::Table => print_step(&step, terms.statements),
         OutputFormat::Json => steps.push(step_json(step)),
     };
-    let (status, text) = match send_script(settings, edge, database, &script, &mut on_step).await? {
+    let last_update = send_script(settings, edge, database, &script, &mut on_step).await?;
+    let (status, text) = match last_update {
         Some(Update::Result(result)) => ("succeeded", result.command),
         Some(Update::Error(error)) if error.is_outcome_unknown => {
             ("interrupted", describe_error(&error))
@@ -158,21 +160,23 @@ async fn send_script(
     let client =
         pg_client::connect_with_app_name(&target, PeerRole::Edge, SCRIPT_APPLICATION_NAME).await?;
 
-    let failed = |error| Failure::other(pg_client::format_error(&error));
-    let messages =
-        client.simple_query_raw(&hex::encode(script.encode_to_vec())).await.map_err(failed)?;
+    let to_failure = |error| Failure::other(pg_client::format_error(&error));
+    let script_hex = hex::encode(script.encode_to_vec());
+    let messages = client.simple_query_raw(&script_hex).await.map_err(to_failure)?;
     let mut messages = std::pin::pin!(messages);
 
     while let Some(message) = messages.next().await {
-        let row = match message {
-            Ok(SimpleQueryMessage::Row(row)) => row,
-            Ok(_) => continue,
-            Err(error) if error.as_db_error().is_some() => return Err(failed(error)),
+        let message = match message {
+            Ok(message) => message,
+            Err(error) if error.as_db_error().is_some() => return Err(to_failure(error)),
             Err(_) => break,
         };
-        let encoded =
-            hex::decode(row.try_get(0).map_err(failed)?.unwrap_or_default()).unwrap_or_default();
-        match v1::QueryUpdate::decode(encoded.as_slice()).ok().and_then(|it| it.update) {
+        let SimpleQueryMessage::Row(row) = message else { continue };
+
+        let update_hex = row.try_get(0).map_err(to_failure)?.unwrap_or_default();
+        let update_bytes = hex::decode(update_hex).unwrap_or_default();
+        let Ok(decoded) = v1::QueryUpdate::decode(update_bytes.as_slice()) else { break };
+        match decoded.update {
             Some(Update::Step(step)) => on_step(step),
             Some(Update::Session(_)) => {}
             last => return Ok(last),

@@ -85,67 +85,8 @@ pub(crate) async fn run(
         TemplatesCommand::Propose { file, edge, wait } => {
             propose(settings, &file, edge, wait).await
         }
-        TemplatesCommand::List { all } => {
-            let templates = list(&mut client::connect(settings).await?).await?;
-            let is_current = |it: &Value| {
-                let is_replaced = || {
-                    templates
-                        .iter()
-                        .any(|other| other["name"] == it["name"] && is_active_or_pending(other))
-                };
-                is_active_or_pending(it) || it["status"] == "suspended" && !is_replaced()
-            };
-            let shown: Vec<Value> =
-                templates.iter().filter(|it| all || is_current(it)).cloned().collect();
-
-            let columns = [
-                ("NAME", "name"),
-                ("STATUS", "status"),
-                ("DATABASE", "database"),
-                ("FOR", "users"),
-                ("MAX ROWS", "max_rows"),
-                ("RUNS/HOUR", "runs_per_hour"),
-                ("EXPIRES", "expires"),
-                ("REQUEST", "id"),
-            ];
-            print_rows(
-                settings.format,
-                &columns,
-                &shown,
-                "no templates; propose one with `writ templates propose FILE`",
-            );
-            Ok(CommandOutcome::Done)
-        }
-        TemplatesCommand::Revoke { name, reason } => {
-            let mut admin = client::connect(settings).await?;
-            let mut found = list(&mut admin).await?;
-            found.retain(|it| {
-                is_active_or_pending(it)
-                    && (it["name"] == name.as_str() || it["id"] == name.as_str())
-            });
-
-            let [Value::String(id)] =
-                &found.iter().map(|it| it["id"].clone()).collect::<Vec<_>>()[..]
-            else {
-                let count = found.len();
-                return Err(Failure::other(format!(
-                    "{count} active or pending templates are called {name}; give a request ID from `writ templates list`"
-                )));
-            };
-
-            client::submit(
-                &mut admin,
-                Command::RevokeApproval(v1::RevokeApproval { id: id.clone(), reason }),
-            )
-            .await?;
-
-            print_result(
-                settings.format,
-                &format!("template {name} is revoked"),
-                &json!({ "id": id, "status": "revoked" }),
-            );
-            Ok(CommandOutcome::Done)
-        }
+        TemplatesCommand::List { all } => print_templates(settings, all).await,
+        TemplatesCommand::Revoke { name, reason } => revoke_template(settings, &name, reason).await,
     }
 }
 
@@ -178,11 +119,10 @@ async fn propose(
     let mut admin = client::connect(settings).await?;
     let id = submit_proposal(settings, &database, edge, &proposal).await?;
 
-    let approval = match wait {
-        true => script::wait_for_decision(&mut admin, &id).await?,
-        false => {
-            admin.show_approval(v1::ShowApprovalRequest { id: id.clone() }).await?.into_inner()
-        }
+    let approval = if wait {
+        script::wait_for_decision(&mut admin, &id).await?
+    } else {
+        admin.show_approval(v1::ShowApprovalRequest { id: id.clone() }).await?.into_inner()
     };
 
     let name = &proposal.template.name;
@@ -240,4 +180,65 @@ fn template_row(approval: &v1::Approval) -> Option<Value> {
         json!(is_active.then(|| format_relative(approval.expires_at_micros, now_micros())));
     value["expires_at"] = json!(is_active.then(|| format_time(approval.expires_at_micros)));
     Some(value)
+}
+
+/// Prints the templates that are active, pending, or suspended without a replacement, or `all`.
+async fn print_templates(settings: &ClientSettings, all: bool) -> Result<CommandOutcome> {
+    let mut admin = client::connect(settings).await?;
+    let templates = list(&mut admin).await?;
+
+    let mut shown: Vec<Value> = Vec::new();
+    for template in &templates {
+        let is_replaced = templates
+            .iter()
+            .any(|other| other["name"] == template["name"] && is_active_or_pending(other));
+        let is_suspended = template["status"] == "suspended";
+        if all || is_active_or_pending(template) || (is_suspended && !is_replaced) {
+            shown.push(template.clone());
+        }
+    }
+
+    let columns = [
+        ("NAME", "name"),
+        ("STATUS", "status"),
+        ("DATABASE", "database"),
+        ("FOR", "users"),
+        ("MAX ROWS", "max_rows"),
+        ("RUNS/HOUR", "runs_per_hour"),
+        ("EXPIRES", "expires"),
+        ("REQUEST", "id"),
+    ];
+    let empty_text = "no templates; propose one with `writ templates propose FILE`";
+    print_rows(settings.format, &columns, &shown, empty_text);
+    Ok(CommandOutcome::Done)
+}
+
+/// Revokes the one active or pending template whose name or request ID is `name`.
+async fn revoke_template(
+    settings: &ClientSettings,
+    name: &str,
+    reason: String,
+) -> Result<CommandOutcome> {
+    let mut admin = client::connect(settings).await?;
+    let templates = list(&mut admin).await?;
+
+    let mut matching_ids = Vec::new();
+    for template in &templates {
+        if is_active_or_pending(template) && (template["name"] == name || template["id"] == name) {
+            matching_ids.push(template["id"].clone());
+        }
+    }
+    let [Value::String(id)] = matching_ids.as_slice() else {
+        let count = matching_ids.len();
+        return Err(Failure::other(format!(
+            "{count} active or pending templates are called {name}; give a request ID from `writ templates list`"
+        )));
+    };
+
+    let revoke = v1::RevokeApproval { id: id.clone(), reason };
+    client::submit(&mut admin, Command::RevokeApproval(revoke)).await?;
+
+    let text = format!("template {name} is revoked");
+    print_result(settings.format, &text, &json!({ "id": id, "status": "revoked" }));
+    Ok(CommandOutcome::Done)
 }

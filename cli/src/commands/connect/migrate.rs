@@ -62,17 +62,17 @@ impl OwnRequest {
 
         let started = tokio::time::Instant::now();
         loop {
-            match self.admin.run_deployment(request.clone()).await {
-                Err(status)
-                    if matches!(
-                        status.code(),
-                        Code::Unavailable | Code::Unknown | Code::Cancelled
-                    ) && started.elapsed() < OUTAGE_MAX =>
-                {
-                    tokio::time::sleep(POLL_INTERVAL).await;
-                }
-                reply => return Ok(reply?.into_inner()),
+            let status = match self.admin.run_deployment(request.clone()).await {
+                Ok(reply) => return Ok(reply.into_inner()),
+                Err(status) => status,
+            };
+
+            let is_outage =
+                matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled);
+            if !is_outage || started.elapsed() >= OUTAGE_MAX {
+                return Err(status.into());
             }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -140,7 +140,8 @@ impl OwnRequest {
 
 /// Runs `writ migrate`.
 pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result<CommandOutcome> {
-    let deployment_json = serde_json::to_string(&deployment_from_args(args)?).unwrap_or_default();
+    let deployment = deployment_from_args(args)?;
+    let deployment_json = serde_json::to_string(&deployment).unwrap_or_default();
     let mut admin = client::connect(settings).await?;
     let entry = client::find_database(&mut admin, &args.database).await?;
     let engine = client::engine_of(&entry)?;
@@ -149,9 +150,10 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
     let reference = qualified_name(&environment, &database);
 
     // Nobody is asked to approve a run that cannot connect.
-    match edge {
-        Some(edge) => drop(split_edge_address(edge)?),
-        None => drop(find_fastest_edge(settings, &reference).await?),
+    if let Some(edge) = edge {
+        split_edge_address(edge)?;
+    } else {
+        find_fastest_edge(settings, &reference).await?;
     }
 
     let run_key = rand::random::<[u8; 32]>().to_vec();
@@ -182,8 +184,10 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
     let route = EdgeRoute::for_deployment(settings, &reference, engine, edge, token).await;
     let route = route.map(Arc::new);
     let used_route = route.as_ref().ok().cloned();
-    let status =
-        async { run_migration_tool(&mut own, route?, args, Arc::clone(&was_used)).await }.await;
+    let status = match route {
+        Ok(route) => run_migration_tool(&mut own, route, args, Arc::clone(&was_used)).await,
+        Err(failure) => Err(failure),
+    };
 
     let outcome = match &status {
         Ok(status) if status.success() => COMMAND_SUCCEEDED.to_owned(),
@@ -231,12 +235,14 @@ async fn finish_deployment(own: &mut OwnRequest, outcome: &str, used_edge: Optio
     };
 
     for (title, lines) in report.iter().flat_map(DeploymentReport::sections) {
-        let more = (lines.len() > REPORT_LINES_MAX)
-            .then(|| format!("and {} more", lines.len() - REPORT_LINES_MAX));
-        for (number, line) in
-            lines.into_iter().take(REPORT_LINES_MAX).chain(more.as_deref()).enumerate()
-        {
-            print_note(&format!("    {:<18}{line}", if number == 0 { title } else { "" }));
+        let omitted_count = lines.len().saturating_sub(REPORT_LINES_MAX);
+        let mut heading = title;
+        for line in lines.into_iter().take(REPORT_LINES_MAX) {
+            print_note(&format!("    {heading:<18}{line}"));
+            heading = "";
+        }
+        if omitted_count > 0 {
+            print_note(&format!("    {heading:<18}and {omitted_count} more"));
         }
     }
 
@@ -266,47 +272,52 @@ async fn run_migration_tool(
     let access = LocalAccess { password, allows_any_user: true, was_used };
     let _server = AbortOnDropHandle::new(tokio::spawn(local_port::serve(listener, route, access)));
 
-    let mut ended = None;
+    let mut end_reason = None;
     let stop = async {
-        ended = Some(own.renew_lease_until_ended(Duration::from_millis(args.duration_ms)).await)
+        let reason = own.renew_lease_until_ended(Duration::from_millis(args.duration_ms)).await;
+        end_reason = Some(reason);
     };
-    let status = supervise_child_process(&args.command, variables, stop).await;
+    let status = supervise_child_process(&args.command, variables, stop)
+        .await
+        .map_err(|error| Failure::other(format!("could not run the command: {error}")))?;
 
-    match (status, ended) {
-        (Err(error), _) => Err(Failure::other(format!("could not run the command: {error}"))),
-        (Ok(status), Some(reason)) if !status.success() => {
-            Err(Failure::other(format!("{ENDED_EARLY_PREFIX}{reason}")))
-        }
-        (Ok(status), _) => Ok(status),
+    if !status.success()
+        && let Some(reason) = end_reason
+    {
+        return Err(Failure::other(format!("{ENDED_EARLY_PREFIX}{reason}")));
     }
+    Ok(status)
 }
 
 fn deployment_from_args(args: &MigrateArgs) -> Result<RequestedDeployment> {
     let program =
         std::path::Path::new(args.command.first().map(OsString::as_os_str).unwrap_or_default());
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let exists = match program.components().count() {
-        1 => std::env::split_paths(&path).any(|directory| directory.join(program).is_file()),
-        _ => program.is_file(),
+    let is_bare_name = program.components().count() == 1;
+    let exists = if is_bare_name {
+        std::env::split_paths(&path).any(|directory| directory.join(program).is_file())
+    } else {
+        program.is_file()
     };
     if !exists {
         return Err(Failure::usage(format!("the program {} was not found", program.display())));
     }
 
-    let plan = args
-        .plan
-        .as_ref()
-        .map(|path| std::fs::read_to_string(path).map_err(|error| file_error(path, error)));
-    let may_drop =
-        args.may_drop.iter().map(|it| it.trim().to_owned()).filter(|it| !it.is_empty()).collect();
+    let plan = match &args.plan {
+        Some(path) => std::fs::read_to_string(path).map_err(|error| file_error(path, error))?,
+        None => String::new(),
+    };
+    let names = args.may_drop.iter().map(|name| name.trim().to_owned());
+    let may_drop = names.filter(|name| !name.is_empty()).collect();
+    let commit = args.commit.clone().or_else(current_git_commit).unwrap_or_default();
 
     Ok(RequestedDeployment {
         engine: None,
         duration: DurationMs(args.duration_ms),
         allowance: DeploymentAllowance { may_drop, may_grant: args.may_grant },
         command: format_command_line(&args.command),
-        commit: args.commit.clone().or_else(current_git_commit).unwrap_or_default(),
-        plan: plan.transpose()?.unwrap_or_default(),
+        commit,
+        plan,
     })
 }
 

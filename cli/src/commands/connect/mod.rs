@@ -88,10 +88,12 @@ async fn serve_local_port(
     print_result(settings.format, &text, &value);
     let _ = std::io::stdout().flush();
 
-    let own = (principal.clone(), database.clone());
-    let _announcer = super::approvals::announce::spawn_approval_announcer(settings, move |it| {
-        (&it.principal, &it.database) == (&own.0, &own.1)
-    });
+    let own_principal = principal.clone();
+    let own_database = database.clone();
+    let _announcer =
+        super::approvals::announce::spawn_approval_announcer(settings, move |request| {
+            request.principal == own_principal && request.database == own_database
+        });
 
     let access = LocalAccess { password, allows_any_user, was_used: Arc::default() };
     let server = tokio::spawn(local_port::serve(listener, route, access));

@@ -134,9 +134,9 @@ impl EvidenceReader {
                 return Ok(Some(note));
             }
 
-            let Some(fewest_failures) =
-                self.lake.query_number("SELECT min(failures) FROM witnesses").await?
-            else {
+            let fewest_failures =
+                self.lake.query_number("SELECT min(failures) FROM witnesses").await?;
+            let Some(fewest_failures) = fewest_failures else {
                 return Ok(None);
             };
             if fewest_failures > 1 || begun.elapsed() > COSIGNATURE_TIMEOUT {
@@ -146,7 +146,8 @@ impl EvidenceReader {
                 return Ok(None);
             }
 
-            if !std::mem::replace(&mut has_waited, true) {
+            if !has_waited {
+                has_waited = true;
                 print_note("waiting for the witnesses to cosign the last checkpoint");
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -169,45 +170,47 @@ impl EvidenceReader {
         self.wait_for_checkpoint(period.period_end).await?;
 
         let retired = self.lake.fetch_retention_proof().await?;
-        let gone =
-            retired.as_ref().map(|gone| MerkleFrontier::from_bytes(&gone.frontier)).transpose();
-        let gone = gone.map_err(|_| invalid_column_error("proof"))?.unwrap_or_default();
+        let removed = match &retired {
+            Some(proof) => MerkleFrontier::from_bytes(&proof.frontier)
+                .map_err(|_| invalid_column_error("proof"))?,
+            None => MerkleFrontier::default(),
+        };
 
         let before = period.period_start.plus_micros(-CLOCK_SKEW_MARGIN_US);
-        let after = period.period_end.plus_micros(LATE_RECORD_GRACE_US);
-        let left = format!("tree_size >= {}", gone.size());
-        let first = format!("WHERE time < '{before}' AND {left} ORDER BY number DESC");
-        let first = self.lake.find_checkpoint(&first).await?;
-        if first.is_none() && gone.size() > 0 {
-            let next = self.lake.find_checkpoint(&format!("WHERE {left} ORDER BY number")).await?;
-            let since = next.map_or_else(String::new, |(next, _)| {
-                format!("; the log is complete from {}", Moment::from(next.content.at).short())
-            });
+        let is_retained = format!("tree_size >= {}", removed.size());
+        let latest_before =
+            format!("WHERE time < '{before}' AND {is_retained} ORDER BY number DESC");
+        let first = self.lake.find_checkpoint(&latest_before).await?;
+        if first.is_none() && removed.size() > 0 {
+            let earliest_retained = format!("WHERE {is_retained} ORDER BY number");
+            let earliest = self.lake.find_checkpoint(&earliest_retained).await?;
+            let mut since = String::new();
+            if let Some((checkpoint, _)) = earliest {
+                let time = Moment::from(checkpoint.content.at);
+                since = format!("; the log is complete from {}", time.short());
+            }
             return Err(Failure::other(format!(
                 "retention has removed records of this period{since}; choose a later --from"
             )));
         }
 
-        let last = match self
-            .lake
-            .find_checkpoint(&format!("WHERE time >= '{after}' ORDER BY number"))
-            .await?
-        {
-            None => self.lake.find_checkpoint("ORDER BY number DESC").await?,
-            last => last,
-        };
+        let after = period.period_end.plus_micros(LATE_RECORD_GRACE_US);
+        let earliest_after = format!("WHERE time >= '{after}' ORDER BY number");
+        let mut last = self.lake.find_checkpoint(&earliest_after).await?;
+        if last.is_none() {
+            last = self.lake.find_checkpoint("ORDER BY number DESC").await?;
+        }
         let (mut last, key) = last.ok_or_else(|| Failure::other("the lake has no records"))?;
 
         let cosigned = self.wait_for_cosignatures(last.content.tree_size).await?;
         if let Some(note) = &cosigned {
-            let found = self
-                .lake
-                .find_checkpoint(&format!(
-                    "WHERE tree_size = {} AND root = '{}'",
-                    note.size, note.root
-                ))
-                .await?;
-            (last, _) = found.ok_or_else(|| Failure::other("the lake does not have the checkpoint that its witnesses cosigned; run `writ audit verify`"))?;
+            let same_tree = format!("WHERE tree_size = {} AND root = '{}'", note.size, note.root);
+            let Some((checkpoint, _)) = self.lake.find_checkpoint(&same_tree).await? else {
+                return Err(Failure::other(
+                    "the lake does not have the checkpoint that its witnesses cosigned; run `writ audit verify`",
+                ));
+            };
+            last = checkpoint;
         }
 
         last.content.heads =
@@ -218,10 +221,11 @@ impl EvidenceReader {
                 self.lake.fetch_source_heads(first.content.tree_size, retired.as_ref()).await?;
         }
 
-        let key = key
-            .map(|key| key.parse().map_err(|_| invalid_column_error("public_key")))
-            .transpose()?;
-        Ok((CheckpointRange { first, last, key, cosigned }, gone))
+        let key = match key {
+            Some(text) => Some(text.parse().map_err(|_| invalid_column_error("public_key"))?),
+            None => None,
+        };
+        Ok((CheckpointRange { first, last, key, cosigned }, removed))
     }
 
     /// Writes a pack with all records between the checkpoints and the earlier records that the tests need.

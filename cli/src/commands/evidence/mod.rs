@@ -35,11 +35,9 @@ pub(crate) async fn run(
         args::Evidence::Export(export) => self::export(settings, &export).await,
         args::Evidence::Verify { dir, trusted } => verify(settings, &dir, &trusted),
         args::Evidence::Anchor { lake } => {
-            let anchor = lake::EvidenceReader::connect(settings, &lake, "anchor")
-                .await?
-                .latest_checkpoint_anchor()
-                .await?;
-            print_result(settings.format, &anchor.to_string(), &json!(anchor.to_string()));
+            let reader = lake::EvidenceReader::connect(settings, &lake, "anchor").await?;
+            let anchor = reader.latest_checkpoint_anchor().await?.to_string();
+            print_result(settings.format, &anchor, &json!(anchor));
             Ok(CommandOutcome::Done)
         }
         args::Evidence::Sample { dir, seed, size, from, trusted } => {
@@ -53,7 +51,9 @@ pub(crate) async fn run(
             let evidence = match verdict.evidence {
                 Some(evidence) if verdict.findings.is_empty() => evidence,
                 _ => {
-                    verdict.findings.iter().for_each(|finding| say!("{finding}"));
+                    for finding in &verdict.findings {
+                        say!("{finding}");
+                    }
                     return Err(Failure::other("cannot sample a pack that failed verification"));
                 }
             };
@@ -116,12 +116,13 @@ fn export_options_from_args(export: &args::Export, now: Moment) -> Result<Export
         bulk_rows,
     } = export.limits;
 
-    let (framework, usual) = match export.framework {
-        args::Framework::Soc2 => (Framework::Soc2, true),
-        args::Framework::Nist80053 => (Framework::Nist80053, true),
-        args::Framework::Fedramp => (Framework::Fedramp, false),
+    let framework = match export.framework {
+        args::Framework::Soc2 => Framework::Soc2,
+        args::Framework::Nist80053 => Framework::Nist80053,
+        args::Framework::Fedramp => Framework::Fedramp,
     };
-    if !usual && [dormant_days, leaver_hours, review_days].contains(&None) {
+    let lacks_threshold = [dormant_days, leaver_hours, review_days].contains(&None);
+    if matches!(framework, Framework::Fedramp) && lacks_threshold {
         return Err(Failure::usage(
             "FedRAMP requires your own thresholds: set --dormant-days, --leaver-hours and --review-days",
         ));
@@ -136,12 +137,14 @@ fn export_options_from_args(export: &args::Export, now: Moment) -> Result<Export
         bulk_rows,
     };
 
+    let leavers = parse_file(export.leavers.as_deref(), leavers::parse)?;
+    let responses = parse_file(export.responses.as_deref(), responses::parse)?;
     let setup = ExportOptions {
         framework,
         settings: limits.for_period(from, to),
         with_text: export.with_text,
-        leavers: parse_file(export.leavers.as_deref(), leavers::parse)?,
-        responses: parse_file(export.responses.as_deref(), responses::parse)?.unwrap_or_default(),
+        leavers,
+        responses: responses.unwrap_or_default(),
         published_at: export.published_at.as_ref().map(ToString::to_string),
         organization: export.organization.clone(),
         system: export.system.clone(),
@@ -150,9 +153,10 @@ fn export_options_from_args(export: &args::Export, now: Moment) -> Result<Export
         writ_version: VERSION.to_owned(),
     };
 
-    setup
-        .first_invalid_option()
-        .map_or(Ok(setup), |fault| Err(Failure::usage(format!("invalid export options: {fault}"))))
+    if let Some(fault) = setup.first_invalid_option() {
+        return Err(Failure::usage(format!("invalid export options: {fault}")));
+    }
+    Ok(setup)
 }
 
 async fn export(settings: &ClientSettings, export: &args::Export) -> Result<CommandOutcome> {
@@ -278,14 +282,12 @@ fn describe_verification(
         (None, None) => "The pack has no cosignatures, so only an anchor can reveal a history that was rewritten with the lake's key.".to_owned(),
     });
 
-    let key = match (has_key || cosigned.is_some(), evidence.checkpoints.key.is_some()) {
-        (true, _) => "The signatures match the key that you provided.",
-        (false, true) => {
-            "The key came from the pack. Use --key FILE to check against a key that you trust."
-        }
-        (false, false) => {
-            "The pack contains no key, so signatures were NOT checked. Use --key FILE."
-        }
+    let key = if has_key || cosigned.is_some() {
+        "The signatures match the key that you provided."
+    } else if evidence.checkpoints.key.is_some() {
+        "The key came from the pack. Use --key FILE to check against a key that you trust."
+    } else {
+        "The pack contains no key, so signatures were NOT checked. Use --key FILE."
     };
     lines.push(key.to_owned());
 

@@ -93,19 +93,22 @@ pub(super) async fn apply_script(
         )));
     }
 
-    let beside_main = match entry.credential.as_ref().and_then(|it| it.from.as_ref()) {
+    let main_credential = entry.credential.as_ref().and_then(|credential| credential.from.as_ref());
+    let main_password_dir = match main_credential {
         Some(v1::credential_ref::From::File(file)) => {
-            Path::new(file).parent().filter(|it| it.is_absolute())
+            Path::new(file).parent().filter(|parent| parent.is_absolute())
         }
         _ => None,
     };
 
     // A name without a directory works on every edge, wherever its credentials_dir is.
-    let prefix = match beside_main {
-        Some(directory) if dir.is_none() => directory.to_owned(),
-        _ => PathBuf::new(),
+    let (dir, prefix) = if let Some(dir) = dir {
+        (dir, PathBuf::new())
+    } else if let Some(dir) = main_password_dir {
+        (dir.to_owned(), dir.to_owned())
+    } else {
+        (layout::credentials_dir(), PathBuf::new())
     };
-    let dir = dir.as_deref().or(beside_main).map_or_else(layout::credentials_dir, Path::to_owned);
     let dir = std::path::absolute(dir)
         .map_err(|error| Failure::usage(format!("--credentials-dir: {error}")))?;
 
@@ -124,7 +127,9 @@ pub(super) async fn apply_script(
             "If a writ.yaml lists this database, add these lines there, or `writ apply` removes the roles:",
         );
         for (key, login) in [("restricted", &entry.restricted), ("writer", &entry.writer)] {
-            login.iter().for_each(|it| print_note(&format!("  {key}: {}", login_as_yaml(it))));
+            if let Some(login) = login {
+                print_note(&format!("  {key}: {}", login_as_yaml(login)));
+            }
         }
     }
     Ok(())
@@ -144,16 +149,18 @@ async fn create_roles(
     let mut created = Vec::new();
     for login in &logins {
         if let CredentialRef::File(name) = &login.credential {
-            created.extend(ensure_password_file(&dir, name)?);
+            let new_file = ensure_password_file(&dir, name)?;
+            created.extend(new_file);
         }
     }
 
-    let administrator = administrator.map(|(username, variable)| LimitedLogin {
-        username,
-        credential: CredentialRef::Variable(variable),
-    });
-    let connecting =
-        administrator.map_or_else(|| database.clone(), |login| database.with_login(&login));
+    let connecting = match administrator {
+        Some((username, variable)) => {
+            let credential = CredentialRef::Variable(variable);
+            database.with_login(&LimitedLogin { username, credential })
+        }
+        None => database.clone(),
+    };
 
     // An administrator chose the host and the secret, so the edge's lists apply here too.
     let lists: crate::planes::CredentialLists = crate::planes::load_given_or_default_path(None)?;

@@ -21,16 +21,15 @@ fn resolve_limited_roles(
     entry: &v1::Database,
     given: [LoginOptions; 2],
 ) -> Result<Vec<ChosenRole>> {
-    let known = [
-        (LoginKind::Restricted, &entry.restricted, "restricted"),
-        (LoginKind::Writer, &entry.writer, "writer"),
+    let [restricted, writer] = given;
+    let logins = [
+        (LoginKind::Restricted, "restricted", restricted, entry.restricted.as_ref()),
+        (LoginKind::Writer, "writer", writer, entry.writer.as_ref()),
     ];
 
-    let choose = |((kind, known, suffix), given): (
-        (LoginKind, &Option<v1::LimitedLogin>, &str),
-        LoginOptions,
-    )| {
-        let name = given.username.or_else(|| Some(known.as_ref()?.username.clone()));
+    let mut roles = Vec::new();
+    for (kind, suffix, options, current_login) in logins {
+        let name = options.username.or_else(|| current_login.map(|login| login.username.clone()));
         let is_named = name.is_some();
         let name = name.unwrap_or_else(|| format!("{}_{suffix}", entry.name));
         if name == entry.username {
@@ -39,12 +38,20 @@ fn resolve_limited_roles(
             )));
         }
 
-        let known = known.as_ref().filter(|it| it.username == name);
-        let credential = given.credential.or_else(|| known?.credential.clone());
-        Ok(ChosenRole { kind, name, credential, is_named, is_in_use: known.is_some() })
-    };
+        // The current credential applies only if the role keeps its name.
+        let kept_login = current_login.filter(|login| login.username == name);
+        let kept_credential = kept_login.and_then(|login| login.credential.clone());
+        let credential = options.credential.or(kept_credential);
+        roles.push(ChosenRole {
+            kind,
+            name,
+            credential,
+            is_named,
+            is_in_use: kept_login.is_some(),
+        });
+    }
 
-    known.into_iter().zip(given).map(choose).collect()
+    Ok(roles)
 }
 
 /// Runs `writ databases harden`.

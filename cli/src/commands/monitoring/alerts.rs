@@ -25,15 +25,14 @@ pub(crate) async fn run(
             for number in &numbers {
                 let alert = fetch(&mut client, *number).await?;
                 // Nothing is done on account of an alert that the caller then cannot close.
-                if (end_sessions || disable)
-                    && alert.closed_by.is_empty()
-                    && alert.why_caller_cannot_close.is_empty()
-                {
+                let can_close =
+                    alert.closed_by.is_empty() && alert.why_caller_cannot_close.is_empty();
+                if can_close && (end_sessions || disable) {
                     contain(settings, &alert, end_sessions, disable).await?;
                 }
-                client
-                    .close_alert(v1::CloseAlertRequest { number: *number, reason: reason.clone() })
-                    .await?;
+
+                let request = v1::CloseAlertRequest { number: *number, reason: reason.clone() };
+                client.close_alert(request).await?;
             }
 
             let text: Vec<_> = numbers.iter().map(|it| format!("Alert {it} is closed.")).collect();
@@ -66,10 +65,8 @@ async fn contain(
     if end_sessions {
         for session in &alert.sessions {
             let reason = format!("alert {}", alert.number);
-            match admin
-                .kill_session(v1::KillSessionRequest { session: session.clone(), reason })
-                .await
-            {
+            let request = v1::KillSessionRequest { session: session.clone(), reason };
+            match admin.kill_session(request).await {
                 Ok(_) => print_note(&format!("Session {session} is ended.")),
                 Err(status) if status.code() == tonic::Code::NotFound => {
                     print_note(&format!("Session {session} was not found: {}", status.message()));
@@ -84,7 +81,9 @@ async fn contain(
         let reply =
             client::submit(&mut admin, v1::command::Command::DisablePrincipal(command)).await?;
         print_note(&format!("{} is disabled.", alert.subject));
-        reply.next_steps.iter().for_each(|step| print_note(step));
+        for step in &reply.next_steps {
+            print_note(step);
+        }
     }
 
     Ok(())

@@ -73,21 +73,7 @@ fn read_rule_file(path: &Path) -> Result<RuleFile> {
 }
 
 fn list(format: OutputFormat, reply: &v1::ListDetectionsReply) {
-    let row = |it: &v1::Detection| {
-        let rule =
-            DetectionRule::parse(&RuleFile { name: it.name.clone(), text: it.text.clone() }).ok();
-        let state = match (it.is_disabled, it.problem.as_str(), it.checked_at_micros) {
-            (true, ..) => "disabled".to_owned(),
-            (false, "", 0) => "not run yet".to_owned(),
-            (false, "", at) => format!("checked {}", format_ago(at, now_micros())),
-            (false, problem, _) => format!("failing: {problem}"),
-        };
-        json!({
-            "name": it.name, "title": rule.as_ref().map(|it| &it.title), "severity": rule.as_ref().map(|it| it.severity),
-            "interval": rule.as_ref().map(|it| it.interval.describe()), "source": if it.is_built_in { "built-in" } else { "added" },
-            "state": state, "disabled": it.is_disabled, "problem": it.problem, "checked_at": format_time(it.checked_at_micros),
-        })
-    };
+    let rows: Vec<Value> = reply.detections.iter().map(detection_row).collect();
 
     let columns = [
         ("RULE", "name"),
@@ -96,12 +82,7 @@ fn list(format: OutputFormat, reply: &v1::ListDetectionsReply) {
         ("SOURCE", "source"),
         ("STATE", "state"),
     ];
-    print_rows_wrapped(
-        format,
-        &columns,
-        &reply.detections.iter().map(row).collect::<Vec<_>>(),
-        "no rules",
-    );
+    print_rows_wrapped(format, &columns, &rows, "no rules");
 
     if !reply.problem.is_empty() {
         print_note(&format!("warning: no rule runs, because {}", reply.problem));
@@ -126,25 +107,26 @@ async fn apply(settings: &ClientSettings, directory: &Path) -> Result<()> {
     }
     files.sort_by(|a, b| a.name.cmp(&b.name));
 
-    let known = fetch_rules(settings).await?.detections;
-    let change = |file: &v1::DetectionFile| match known.iter().find(|it| it.name == file.name) {
-        None => Some((file.name.clone(), "added")),
-        Some(old) if old.is_built_in => Some((file.name.clone(), "replaces the built-in rule")),
-        Some(old) => (old.text != file.text).then(|| (file.name.clone(), "changed")),
-    };
-    let removed =
-        known.iter().filter(|it| !it.is_built_in && files.iter().all(|file| file.name != it.name));
-    let changes: BTreeMap<_, _> = files
-        .iter()
-        .filter_map(change)
-        .chain(removed.map(|it| (it.name.clone(), "removed")))
-        .collect();
+    let old_rules = fetch_rules(settings).await?.detections;
+    let mut changes = BTreeMap::new();
+    for file in &files {
+        let change = match old_rules.iter().find(|old| old.name == file.name) {
+            None => "added",
+            Some(old) if old.is_built_in => "replaces the built-in rule",
+            Some(old) if old.text != file.text => "changed",
+            Some(_) => continue,
+        };
+        changes.insert(file.name.clone(), change);
+    }
+    for old in &old_rules {
+        let has_file = files.iter().any(|file| file.name == old.name);
+        if !old.is_built_in && !has_file {
+            changes.insert(old.name.clone(), "removed");
+        }
+    }
 
-    submit(
-        settings,
-        v1::SetDetectionsRequest { added: Some(v1::DetectionFiles { files }), disabled: None },
-    )
-    .await?;
+    let added = Some(v1::DetectionFiles { files });
+    submit(settings, v1::SetDetectionsRequest { added, disabled: None }).await?;
 
     let lines: Vec<String> =
         changes.iter().map(|(name, change)| format!("{name}: {change}")).collect();
@@ -179,7 +161,8 @@ async fn test(
         if is_file { read_rule_file(Path::new(rule))? } else { find_rule(settings, rule).await? };
     let rule = parse_rule(&file)?;
 
-    let lake = LakeReader::new(audit::connect_and_warn_if_restricted(settings, lake).await?);
+    let client = audit::connect_and_warn_if_restricted(settings, lake).await?;
+    let lake = LakeReader::new(client);
     let failed = |LakeError(error)| Failure::other(error);
     let bound = |function| {
         format!(
@@ -188,22 +171,18 @@ async fn test(
         )
     };
     let first = lake.query_number(&bound("min")).await.map_err(failed)?;
-    let records = first.zip(lake.query_number(&bound("max")).await.map_err(failed)?);
-    let (first, last) = records.ok_or_else(|| {
-        Failure::other("there are no records in that period; choose a longer --since")
-    })?;
+    let last = lake.query_number(&bound("max")).await.map_err(failed)?;
+    let (Some(first), Some(last)) = (first, last) else {
+        return Err(Failure::other("there are no records in that period; choose a longer --since"));
+    };
 
     let started = std::time::Instant::now();
-    let findings =
-        lake.run_rule(&rule, &(first..=last), Timestamp(now_micros())).await.map_err(|error| {
-            match error {
-                RunError::TooManyRows => Failure::other(format!(
-                    "the rule {} failed: {error}, or choose a shorter --since",
-                    rule.name
-                )),
-                error => Failure::other(format!("the rule {} failed: {error}", rule.name)),
-            }
-        })?;
+    let outcome = lake.run_rule(&rule, &(first..=last), Timestamp(now_micros())).await;
+    let findings = outcome.map_err(|error| {
+        let has_too_many_rows = matches!(error, RunError::TooManyRows);
+        let hint = if has_too_many_rows { ", or choose a shorter --since" } else { "" };
+        Failure::other(format!("the rule {} failed: {error}{hint}", rule.name))
+    })?;
 
     let columns = [("LAST SEEN", "last_seen_at"), ("TIMES", "count"), ("WHAT HAPPENED", "summary")];
     let rows: Vec<Value> = findings.iter().map(finding_to_json).collect();
@@ -225,4 +204,31 @@ fn finding_to_json(finding: &Finding) -> Value {
     let mut value = json!(finding);
     value["last_seen_at"] = json!(format_time(finding.at.0));
     value
+}
+
+/// Describes a rule and the state of its last run.
+fn detection_row(detection: &v1::Detection) -> Value {
+    let file = RuleFile { name: detection.name.clone(), text: detection.text.clone() };
+    let rule = DetectionRule::parse(&file).ok();
+    let state = if detection.is_disabled {
+        "disabled".to_owned()
+    } else if !detection.problem.is_empty() {
+        format!("failing: {}", detection.problem)
+    } else if detection.checked_at_micros == 0 {
+        "not run yet".to_owned()
+    } else {
+        format!("checked {}", format_ago(detection.checked_at_micros, now_micros()))
+    };
+
+    json!({
+        "name": detection.name,
+        "title": rule.as_ref().map(|rule| &rule.title),
+        "severity": rule.as_ref().map(|rule| rule.severity),
+        "interval": rule.as_ref().map(|rule| rule.interval.describe()),
+        "source": if detection.is_built_in { "built-in" } else { "added" },
+        "state": state,
+        "disabled": detection.is_disabled,
+        "problem": detection.problem,
+        "checked_at": format_time(detection.checked_at_micros),
+    })
 }

@@ -104,13 +104,20 @@ pub(crate) async fn find_exposure(
         return Ok(CommandOutcome::Done);
     }
 
-    let rows = report.tags.iter().map(|it| {
-        let all = (it.possible_statements > 0).then(|| format!("yes, in {}", pluralize(it.possible_statements, "statement")));
-        json!({
-            "environment": it.environment, "tag": it.tag, "people": format_thousands(it.distinct_values),
-            "statements": format_thousands(it.statements), "all": all.as_deref().unwrap_or("no"),
-        })
-    });
+    let mut rows = Vec::new();
+    for exposure in &report.tags {
+        let possibly_all_rows = match exposure.possible_statements {
+            0 => "no".to_owned(),
+            count => format!("yes, in {}", pluralize(count, "statement")),
+        };
+        rows.push(json!({
+            "environment": exposure.environment,
+            "tag": exposure.tag,
+            "people": format_thousands(exposure.distinct_values),
+            "statements": format_thousands(exposure.statements),
+            "all": possibly_all_rows,
+        }));
+    }
     let columns = [
         ("ENVIRONMENT", "environment"),
         ("TAG", "tag"),
@@ -119,7 +126,7 @@ pub(crate) async fn find_exposure(
         ("POSSIBLY ALL ROWS", "all"),
     ];
     let none = format!("The index has no value that {principal} saw unmasked in this period.");
-    print_rows_wrapped(OutputFormat::Table, &columns, &rows.collect::<Vec<_>>(), &none);
+    print_rows_wrapped(OutputFormat::Table, &columns, &rows, &none);
 
     if !report.tags.is_empty() {
         say!("PEOPLE is the number of different values.\n");
@@ -139,22 +146,15 @@ fn print_statements(list: &StatementList, more: &[(&str, &str)]) {
         return;
     }
 
-    let row = |it: &DisclosingStatement| {
-        let behalf = (!it.on_behalf_of.is_empty()).then(|| format!(" for {}", it.on_behalf_of));
-        json!({
-            "time": format_time(it.time_micros), "who": format!("{}{}", it.principal, behalf.unwrap_or_default()),
-            "data": format!("{}/{}: {}", it.environment, it.database, it.columns.join(", ")), "values": it.value_count,
-            "possible": it.possible.iter().map(|it| describe_possible(it)).collect::<Vec<_>>().join(", "),
-            "access": it.access.join(", "), "why": it.why.join("; "), "record": it.lake_index,
-        })
-    };
+    let mut columns = vec![("TIME", "time"), ("WHO", "who"), ("DATA", "data")];
+    columns.extend_from_slice(more);
+    columns.push(("ACCESS", "access"));
+    if list.statements.iter().any(|statement| !statement.why.is_empty()) {
+        columns.push(("WHY", "why"));
+    }
+    columns.push(("RECORD", "record"));
 
-    let has_reason = list.statements.iter().any(|it| !it.why.is_empty());
-    let mut columns =
-        [&[("TIME", "time"), ("WHO", "who"), ("DATA", "data")], more, &[("ACCESS", "access")]]
-            .concat();
-    columns.extend(has_reason.then_some(("WHY", "why")).into_iter().chain([("RECORD", "record")]));
-    let rows: Vec<Value> = list.statements.iter().map(row).collect();
+    let rows: Vec<Value> = list.statements.iter().map(disclosing_statement_row).collect();
     print_rows_wrapped(OutputFormat::Table, &columns, &rows, "");
 
     if list.total > rows.len() as u64 {
@@ -174,20 +174,19 @@ pub(crate) async fn configure_index(
     let mut client = client::connect_monitoring(settings).await?;
     let old = client.show_disclosure_index(v1::Empty {}).await?.into_inner();
 
-    let services = |names: &[String]| {
-        names.iter().map(|it| with_default_kind(it, "service")).collect::<Vec<_>>()
+    let service_ids = |names: &[String]| -> Vec<_> {
+        names.iter().map(|name| with_default_kind(name, "service")).collect()
     };
-    let new = v1::DisclosureSettings {
-        tags: edit_list(&old.tags, &args.add_tag, &args.remove_tag)?,
-        services: edit_list(
-            &old.services,
-            &services(&args.add_service),
-            &services(&args.remove_service),
-        )?,
-    };
+    let added_services = service_ids(&args.add_service);
+    let removed_services = service_ids(&args.remove_service);
+
+    let tags = edit_list(&old.tags, &args.add_tag, &args.remove_tag)?;
+    let services = edit_list(&old.services, &added_services, &removed_services)?;
+    let new = v1::DisclosureSettings { tags, services };
 
     if new != old {
-        client::finish_change(settings, client.set_disclosure_index(new.clone()).await).await?;
+        let response = client.set_disclosure_index(new.clone()).await;
+        client::finish_change(settings, response).await?;
     }
 
     let text = describe_coverage(&new.tags, &new.services);
@@ -206,4 +205,24 @@ fn edit_list(list: &[String], added: &[String], removed: &[String]) -> Result<Ve
     all.sort();
     all.dedup();
     Ok(all)
+}
+
+/// Converts a statement to a row of a printed list.
+fn disclosing_statement_row(statement: &DisclosingStatement) -> Value {
+    let DisclosingStatement { principal, on_behalf_of, environment, database, .. } = statement;
+    let behalf =
+        if on_behalf_of.is_empty() { String::new() } else { format!(" for {on_behalf_of}") };
+    let possible: Vec<_> =
+        statement.possible.iter().map(|reason| describe_possible(reason)).collect();
+
+    json!({
+        "time": format_time(statement.time_micros),
+        "who": format!("{principal}{behalf}"),
+        "data": format!("{environment}/{database}: {}", statement.columns.join(", ")),
+        "values": statement.value_count,
+        "possible": possible.join(", "),
+        "access": statement.access.join(", "),
+        "why": statement.why.join("; "),
+        "record": statement.lake_index,
+    })
 }

@@ -131,28 +131,32 @@ async fn decide(
         let note = note.clone().unwrap_or_default();
         let request =
             v1::DecideMembershipRequest { principal: principal.clone(), group, remove, note };
-        result = client::finish_change(settings, client.decide_membership(request).await).await;
+        let response = client.decide_membership(request).await;
+        result = client::finish_change(settings, response).await;
         if result.is_err() {
             break;
         }
         decided.push(principal);
     }
 
-    let mut items = fetch_all(client).await.map(|it| it.items).unwrap_or_default();
-    items.retain(|it| it.group == group && decided.contains(&it.principal));
-    let sentence =
-        |v1::ReviewItem { principal, provider, provider_group, status, .. }: &v1::ReviewItem| {
-            match status.as_str() {
-                "kept" => format!("{principal} stays in {group}."),
-                "awaiting_provider" => format!(
-                    "{principal} is still in {group}. Remove the user from {provider_group} at {provider}; the review stays open until then."
-                ),
-                _ => format!("{principal} is removed from {group}."),
-            }
+    // The decisions that were made are printed even if a later one failed.
+    let mut items = fetch_all(client).await.map(|reply| reply.items).unwrap_or_default();
+    items.retain(|item| item.group == group && decided.contains(&item.principal));
+
+    let mut sentences = Vec::new();
+    for v1::ReviewItem { principal, provider, provider_group, status, .. } in &items {
+        let sentence = match status.as_str() {
+            "kept" => format!("{principal} stays in {group}."),
+            "awaiting_provider" => format!(
+                "{principal} is still in {group}. Remove the user from {provider_group} at {provider}; the review stays open until then."
+            ),
+            _ => format!("{principal} is removed from {group}."),
         };
+        sentences.push(sentence);
+    }
 
     if !items.is_empty() {
-        let text = items.iter().map(sentence).collect::<Vec<_>>().join("\n");
+        let text = sentences.join("\n");
         print_result(settings.format, &text, &items.iter().map(item_to_json).collect());
     }
     result
@@ -168,18 +172,30 @@ async fn change_settings(
     let old = reply.settings.clone().ok_or_else(denied)?;
 
     let mut new = old.clone();
-    new.interval_ms = every.map_or(if no_schedule { 0 } else { old.interval_ms }, |it| it.0.max(1));
-    new.due_after_ms = due_after.map_or(old.due_after_ms, |it| it.0);
+    if let Some(interval) = every {
+        // An interval of 0 would turn the schedule off.
+        new.interval_ms = interval.0.max(1);
+    } else if no_schedule {
+        new.interval_ms = 0;
+    }
+    if let Some(due_after) = due_after {
+        new.due_after_ms = due_after.0;
+    }
+
     for pair in &reviewer {
-        let invalid = || Failure::usage(format!("invalid reviewer `{pair}`; use GROUP=REVIEWERS"));
-        match pair.split_once('=').ok_or_else(invalid)? {
-            (group, "admins") => new.reviewers.remove(group),
-            (group, reviewers) => new.reviewers.insert(group.to_owned(), reviewers.to_owned()),
+        let Some((group, reviewers)) = pair.split_once('=') else {
+            return Err(Failure::usage(format!("invalid reviewer `{pair}`; use GROUP=REVIEWERS")));
         };
+        if reviewers == "admins" {
+            new.reviewers.remove(group);
+        } else {
+            new.reviewers.insert(group.to_owned(), reviewers.to_owned());
+        }
     }
 
     if new != old {
-        client::finish_change(settings, client.set_review_settings(new).await).await?;
+        let response = client.set_review_settings(new).await;
+        client::finish_change(settings, response).await?;
         reply = fetch_all(client).await?;
     }
 

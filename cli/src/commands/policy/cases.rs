@@ -154,13 +154,12 @@ impl PolicyCase {
             } else {
                 found.reason().to_owned()
             };
-            return Err(format!(
+            let message = format!(
                 "expected {expected}, got {} by {}: {why}",
                 found.decision(),
                 rules.join(", ")
-            )
-            .trim_end_matches([':', ' '])
-            .to_owned());
+            );
+            return Err(message.trim_end_matches([':', ' ']).to_owned());
         }
 
         if let Some(rule) = self.rule.as_deref().filter(|rule| !rules.contains(rule)) {
@@ -168,15 +167,15 @@ impl PolicyCase {
         }
 
         let Some(listed) = &self.masked else { return Ok(()) };
-        let names =
-            |short: &String, full: &&str| full == short || full.ends_with(&format!(".{short}"));
-        let is_same = listed.iter().all(|it| masked.iter().any(|full| names(it, full)))
-            && masked.iter().all(|full| listed.iter().any(|it| names(it, full)));
-        if is_same {
-            Ok(())
-        } else {
-            Err(format!("expected masks on [{}], got [{}]", listed.join(", "), masked.join(", ")))
+        // A case may leave out the leading parts of a column's name.
+        let is_same_column =
+            |short: &str, full: &str| full == short || full.ends_with(&format!(".{short}"));
+        let is_masked = |short: &String| masked.iter().any(|full| is_same_column(short, full));
+        let is_listed = |full: &&str| listed.iter().any(|short| is_same_column(short, full));
+        if listed.iter().all(is_masked) && masked.iter().all(is_listed) {
+            return Ok(());
         }
+        Err(format!("expected masks on [{}], got [{}]", listed.join(", "), masked.join(", ")))
     }
 }
 
@@ -199,8 +198,9 @@ fn run_test_file(
     snapshots: &[SchemaSnapshot],
 ) -> Result<Vec<CaseResult>> {
     let invalid = |why: String| Failure::usage(format!("{}: {why}", path.display()));
-    let PolicyTestFile { database, principals: own, cases } =
-        crate::apply::parse_yaml(&files::read_text(path)?).map_err(invalid)?;
+    let text = files::read_text(path)?;
+    let PolicyTestFile { database, principals: test_principals, cases } =
+        crate::apply::parse_yaml(&text).map_err(invalid)?;
     if cases.is_empty() {
         return Err(invalid("the file has no cases".to_owned()));
     }
@@ -209,7 +209,7 @@ fn run_test_file(
     let database = SnapshotDatabase::new(snapshot);
 
     let mut principals = snapshot.principals();
-    for (id, TestPrincipal { groups, on_behalf_of }) in own {
+    for (id, TestPrincipal { groups, on_behalf_of }) in test_principals {
         principals.insert(
             id.clone(),
             Principal {
@@ -239,15 +239,16 @@ fn run_test_file(
         case.check_expectation(&database.explain(policies, &actor, &context, masks, &case.sql))
     };
 
-    let result = |case: &PolicyCase| CaseResult {
-        file: path.display().to_string(),
-        name: case
-            .name
-            .clone()
-            .unwrap_or_else(|| format!("{}: {}", case.principal, case.sql.trim())),
-        failure: check(case).err(),
-    };
-    Ok(cases.iter().map(result).collect())
+    let mut results = Vec::new();
+    for case in &cases {
+        let name = match &case.name {
+            Some(name) => name.clone(),
+            None => format!("{}: {}", case.principal, case.sql.trim()),
+        };
+        let failure = check(case).err();
+        results.push(CaseResult { file: path.display().to_string(), name, failure });
+    }
+    Ok(results)
 }
 
 /// Runs `writ policy test`. `max_age` is in milliseconds.
@@ -261,11 +262,11 @@ pub(super) fn run(format: OutputFormat, dir: &Path, max_age: u64) -> Result<Comm
     }
 
     let dirs = [dir.to_owned()];
-    let policies = files::compile(&files::read(&dirs)?)?;
+    let policy_files = files::read(&dirs)?;
+    let policies = files::compile(&policy_files)?;
     let snapshots = snapshot::load_from_directories(&dirs)?;
-    if let Some(old) =
-        snapshots.iter().find(|it| Timestamp(now_micros()).since(it.taken_at) > DurationMs(max_age))
-    {
+    let is_too_old = |taken_at| Timestamp(now_micros()).since(taken_at) > DurationMs(max_age);
+    if let Some(old) = snapshots.iter().find(|snapshot| is_too_old(snapshot.taken_at)) {
         let name = qualified_database_name(&old.database);
         let age = DurationMs(max_age).describe();
         return Err(Failure::other(format!(
@@ -273,29 +274,27 @@ pub(super) fn run(format: OutputFormat, dir: &Path, max_age: u64) -> Result<Comm
         )));
     }
 
-    let results = paths
-        .iter()
-        .map(|path| run_test_file(path, &policies, &snapshots))
-        .collect::<Result<Vec<_>>>()?;
-    let results: Vec<CaseResult> = results.into_iter().flatten().collect();
-    let failed = results.iter().filter(|it| it.failure.is_some()).count();
+    let mut results: Vec<CaseResult> = Vec::new();
+    for path in &paths {
+        let file_results = run_test_file(path, &policies, &snapshots)?;
+        results.extend(file_results);
+    }
+    let failed = results.iter().filter(|result| result.failure.is_some()).count();
+    let passed = results.len() - failed;
 
     if format == OutputFormat::Json {
-        let cases = results
+        let cases: Vec<_> = results
             .iter()
-            .map(|it| json!({ "file": it.file, "name": it.name, "failure": it.failure }));
-        crate::output::print_json(
-            &json!({ "passed": results.len() - failed, "failed": failed, "cases": cases.collect::<Vec<_>>() }),
-        );
+            .map(|case| json!({ "file": case.file, "name": case.name, "failure": case.failure }))
+            .collect();
+        crate::output::print_json(&json!({ "passed": passed, "failed": failed, "cases": cases }));
     } else {
         for CaseResult { file, name, failure } in &results {
-            failure.iter().for_each(|why| say!("FAILED  {file}: {name}\n        {why}"));
+            if let Some(why) = failure {
+                say!("FAILED  {file}: {name}\n        {why}");
+            }
         }
-        say!(
-            "{}: {} passed, {failed} failed",
-            pluralize(results.len() as u64, "case"),
-            results.len() - failed
-        );
+        say!("{}: {passed} passed, {failed} failed", pluralize(results.len() as u64, "case"));
     }
 
     Ok(if failed == 0 { CommandOutcome::Done } else { CommandOutcome::No })

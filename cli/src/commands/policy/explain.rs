@@ -91,17 +91,15 @@ impl SnapshotDatabase {
 
         let mut masked = Vec::new();
         for table in &outcome.facts.reads {
-            let of_table = masks
+            let table_masks = masks
                 .iter()
-                .filter_map(|it| it.masks_of_relation(&table.schema, &table.name))
-                .flatten();
-            let read = of_table.filter(|(column, _)| table.columns.contains(*column));
-            masked.extend(read.map(|(column, mask)| {
-                (
-                    format!("{}.{}.{column}", table.schema, table.name),
-                    access_summary::describe_mask(mask),
-                )
-            }));
+                .filter_map(|masks| masks.masks_of_relation(&table.schema, &table.name));
+            for (column, mask) in table_masks.flatten() {
+                if table.columns.contains(column) {
+                    let name = format!("{}.{}.{column}", table.schema, table.name);
+                    masked.push((name, access_summary::describe_mask(mask)));
+                }
+            }
         }
 
         ExplainedStatement { outcome, masked }
@@ -116,17 +114,15 @@ pub(super) async fn run(
     let ExplainArgs { who, database, sql, policies, offline } = arguments;
     let (snapshot, files) = if *offline {
         let mut snapshots = snapshot::load_from_directories(policies)?;
-        (
-            snapshots.swap_remove(snapshot::index_by_database_name(&snapshots, database)?),
-            files::read(policies)?,
-        )
+        let index = snapshot::index_by_database_name(&snapshots, database)?;
+        let files = files::read(policies)?;
+        (snapshots.swap_remove(index), files)
     } else {
         let mut admin = client::connect(settings).await?;
         let database = installation::fetch_database(&mut admin, database).await?;
-        (
-            SchemaSnapshot::capture(settings, &mut admin, database).await?,
-            files::read_or_fetch_active(&mut admin, policies).await?,
-        )
+        let snapshot = SchemaSnapshot::capture(settings, &mut admin, database).await?;
+        let files = files::read_or_fetch_active(&mut admin, policies).await?;
+        (snapshot, files)
     };
 
     let now = Timestamp(now_micros());
@@ -136,13 +132,9 @@ pub(super) async fn run(
     let delegated = default_agent_delegation(&actor).map(Into::into);
     let context = RequestContext { delegated, ..RequestContext::at_time(now) };
 
-    let explained = SnapshotDatabase::new(&snapshot).explain(
-        &files::compile(&files)?,
-        &actor,
-        &context,
-        &mut None,
-        sql,
-    );
+    let database = SnapshotDatabase::new(&snapshot);
+    let compiled = files::compile(&files)?;
+    let explained = database.explain(&compiled, &actor, &context, &mut None, sql);
 
     let mut value = explanation_json(&explained);
     if settings.format == crate::output::OutputFormat::Table {
@@ -179,18 +171,15 @@ fn explanation_json(explained: &ExplainedStatement) -> Value {
     }
 
     if let Verdict::Hold(terms) = &decision.verdict {
-        let steps = [
-            terms.confirm.then(|| "the agent's person".to_owned()),
-            Some(ApprovalStep::describe_all(&terms.steps())),
-        ];
-        value["approvers"] = json!(
-            steps
-                .into_iter()
-                .flatten()
-                .filter(|it| !it.is_empty())
-                .collect::<Vec<_>>()
-                .join(", then ")
-        );
+        let mut approvers = Vec::new();
+        if terms.confirm {
+            approvers.push("the agent's person".to_owned());
+        }
+        let steps = ApprovalStep::describe_all(&terms.steps());
+        if !steps.is_empty() {
+            approvers.push(steps);
+        }
+        value["approvers"] = json!(approvers.join(", then "));
         if !terms.ticket_patterns.is_empty() {
             value["ticket"] = json!(terms.ticket_patterns.join(" and "));
         }

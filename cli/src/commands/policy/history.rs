@@ -43,20 +43,34 @@ fn version_files(history: &PolicyHistory, number: usize) -> Result<&[PolicyFile]
 
 /// Runs `writ policy history`.
 pub(super) async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
-    let history = load(&mut client::connect(settings).await?).await?;
+    let mut admin = client::connect(settings).await?;
+    let history = load(&mut admin).await?;
 
-    let row = |(number, pair): (usize, &[PolicyVersion])| {
-        let before = &pair[0].files;
+    let mut list: Vec<Value> = Vec::new();
+    for (number, pair) in (1_usize..).zip(history.versions.windows(2)) {
+        let previous_files = &pair[0].files;
         let PolicyVersion { applied_at, applied_by, approved_by, files, epoch } = &pair[1];
-        let changes = changed_files(before, files).into_iter().map(|(name, texts)| match texts {
-            (None, _) => format!("added {name}"),
-            (_, None) => format!("removed {name}"),
-            _ => format!("changed {name}"),
-        });
-        let changes: Vec<String> = changes.collect();
-        json!({ "version": number, "at": format_time(*applied_at), "by": applied_by, "approved_by": approved_by, "epoch": epoch, "digest": policy_digest(files), "changes": changes })
-    };
-    let list: Vec<Value> = (1..).zip(history.versions.windows(2)).map(row).collect();
+
+        let mut changes = Vec::new();
+        for (name, texts) in changed_files(previous_files, files) {
+            let verb = match texts {
+                (None, _) => "added",
+                (_, None) => "removed",
+                _ => "changed",
+            };
+            changes.push(format!("{verb} {name}"));
+        }
+
+        list.push(json!({
+            "version": number,
+            "at": format_time(*applied_at),
+            "by": applied_by,
+            "approved_by": approved_by,
+            "epoch": epoch,
+            "digest": policy_digest(files),
+            "changes": changes,
+        }));
+    }
 
     let columns = [
         ("VERSION", "version"),
@@ -81,7 +95,8 @@ pub(super) async fn diff(
     from: Option<String>,
     to: Option<String>,
 ) -> Result<CommandOutcome> {
-    let history = load(&mut client::connect(settings).await?).await?;
+    let mut admin = client::connect(settings).await?;
+    let history = load(&mut admin).await?;
 
     let current = history.current_version().to_string();
     let (from, to) = match (from, to) {
@@ -91,15 +106,17 @@ pub(super) async fn diff(
         (None, _) => (previous_version(&history)?.to_string(), current),
     };
 
-    let read = |name: &str| match name.parse() {
-        Ok(number) => Ok::<_, Failure>((
-            format!("version {number}"),
-            version_files(&history, number)?.to_vec(),
-        )),
-        Err(_) => Ok((name.to_owned(), files::read(&[name.into()])?)),
+    // A name is a version number, or else a path.
+    let read_labelled_files = |name: &str| -> Result<_> {
+        if let Ok(number) = name.parse() {
+            let files = version_files(&history, number)?.to_vec();
+            return Ok((format!("version {number}"), files));
+        }
+        let files = files::read(&[name.into()])?;
+        Ok((name.to_owned(), files))
     };
-    let (from, before) = read(&from)?;
-    let (to, after) = read(&to)?;
+    let (from, before) = read_labelled_files(&from)?;
+    let (to, after) = read_labelled_files(&to)?;
 
     let patch = text_diff::unified_diff(&from, &to, changed_files(&before, &after));
     let text = if patch.is_empty() {

@@ -69,31 +69,27 @@ async fn check(
 ) -> Result<CommandOutcome> {
     let files = files::read(paths)?;
     let all = writ_policy::with_default_pack(&files);
-    let (mut problems, mut warnings): (Vec<String>, Vec<String>) =
-        match writ_policy::Policies::compile(&all) {
-            Ok(policies) => {
-                (Vec::new(), policies.warnings().iter().map(ToString::to_string).collect())
-            }
-            Err(error) => (error.problems.iter().map(ToString::to_string).collect(), Vec::new()),
-        };
+    let mut problems: Vec<String> = Vec::new();
+    let mut warnings: Vec<String> = Vec::new();
+    match writ_policy::Policies::compile(&all) {
+        Ok(policies) => warnings.extend(policies.warnings().iter().map(ToString::to_string)),
+        Err(error) => problems.extend(error.problems.iter().map(ToString::to_string)),
+    }
 
     let snapshots = snapshot::load_from_directories(paths)?;
-    let unknown = match (snapshots.is_empty(), settings.has_login()) {
-        _ if !problems.is_empty() => Ok(Vec::new()),
-        (false, _) => Ok(KnownNames::from_snapshots(&snapshots).unknown_name_messages(&files)),
-        (true, true) => {
-            async {
-                names::find_unknown_names_online(
-                    settings,
-                    &mut client::connect(settings).await?,
-                    &files,
-                    &[],
-                )
-                .await
+    let unknown = if !problems.is_empty() {
+        Ok(Vec::new())
+    } else if !snapshots.is_empty() {
+        Ok(KnownNames::from_snapshots(&snapshots).unknown_name_messages(&files))
+    } else if settings.has_login() {
+        match client::connect(settings).await {
+            Ok(mut admin) => {
+                names::find_unknown_names_online(settings, &mut admin, &files, &[]).await
             }
-            .await
+            Err(failure) => Err(failure),
         }
-        (true, false) => Err(Failure::other("you are not logged in")),
+    } else {
+        Err(Failure::other("you are not logged in"))
     };
 
     let names_checked = unknown.is_ok();
@@ -104,7 +100,9 @@ async fn check(
             "the names of groups, tables and tags were not checked: {why}; log in as an administrator, or run `writ policy snapshot`"
         )),
     }
-    warnings.iter().for_each(|warning| print_note(&format!("warning: {warning}")));
+    for warning in &warnings {
+        print_note(&format!("warning: {warning}"));
+    }
 
     let is_valid = problems.is_empty();
     let problem = problems.join("\n");
@@ -132,16 +130,17 @@ pub(crate) async fn read_and_validate_policies(
     allow_unknown: bool,
 ) -> Result<Vec<PolicyFile>> {
     let files = files::read(paths)?;
-    files::compile(&files)?
-        .warnings()
-        .iter()
-        .for_each(|warning| print_note(&format!("warning: {warning}")));
+    let policies = files::compile(&files)?;
+    for warning in policies.warnings() {
+        print_note(&format!("warning: {warning}"));
+    }
 
     let mut admin = client::connect(settings).await?;
     let unknown = names::find_unknown_names_online(settings, &mut admin, &files, declared).await?;
-    unknown.iter().for_each(|line| {
-        print_note(&format!("{}{line}", if allow_unknown { "warning: " } else { "" }))
-    });
+    let prefix = if allow_unknown { "warning: " } else { "" };
+    for line in &unknown {
+        print_note(&format!("{prefix}{line}"));
+    }
     if !unknown.is_empty() && !allow_unknown {
         return Err(Failure::other(
             "nothing was applied; correct the names, or add --allow-unknown if they will exist later",

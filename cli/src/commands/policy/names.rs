@@ -168,7 +168,9 @@ pub(super) async fn find_unknown_names_online(
     declared: &[(Kind, String)],
 ) -> Result<Vec<String>> {
     let mut known = KnownNames::built_in();
-    declared.iter().for_each(|(kind, name)| known.add(*kind, name));
+    for (kind, name) in declared {
+        known.add(*kind, name);
+    }
     if known.unknown_references(files).is_empty() {
         return Ok(Vec::new());
     }
@@ -178,27 +180,25 @@ pub(super) async fn find_unknown_names_online(
 
     let environments =
         admin.list_environments(writ_proto::v1::Empty {}).await?.into_inner().environments;
-    environments.into_iter().for_each(|it| known.add(Kind::Environment, it.name));
+    for environment in environments {
+        known.add(Kind::Environment, environment.name);
+    }
 
     let databases = installation::fetch_databases(admin).await?;
-    databases.iter().for_each(|it| known.add_database(it, &[]));
+    for database in &databases {
+        known.add_database(database, &[]);
+    }
 
     for database in &databases {
-        let may_have = |known: &KnownNames, kinds: &[Kind]| {
-            let is_here = |it: &PolicyReference| {
-                it.name.split_once('/').is_some_and(|(name, _)| name == database.name.as_str())
-            };
-            known.unknown_references(files).iter().any(|it| is_here(it) || kinds.contains(&it.kind))
-        };
-        if may_have(&known, &[Kind::ColumnOfAnyDatabase, Kind::Tag, Kind::TagPattern]) {
-            known.add_database(
-                database,
-                &installation::fetch_classifications(admin, database).await?,
-            );
+        let name = database.name.as_str();
+        let classified_kinds = [Kind::ColumnOfAnyDatabase, Kind::Tag, Kind::TagPattern];
+        if may_define_any(name, &known.unknown_references(files), &classified_kinds) {
+            let classifications = installation::fetch_classifications(admin, database).await?;
+            known.add_database(database, &classifications);
         }
 
         // Only an edge knows views and functions.
-        if may_have(&known, &[Kind::ColumnOfAnyDatabase]) {
+        if may_define_any(name, &known.unknown_references(files), &[Kind::ColumnOfAnyDatabase]) {
             match installation::fetch_catalog(settings, database).await {
                 Ok(catalog) => known.add_catalog(database, &catalog),
                 Err(why) => print_note(&format!(
@@ -210,6 +210,15 @@ pub(super) async fn find_unknown_names_online(
     }
 
     Ok(known.unknown_name_messages(files))
+}
+
+/// Returns true if one of `references` names something in `database`, or is of one of `kinds`.
+fn may_define_any(database: &str, references: &[PolicyReference], kinds: &[Kind]) -> bool {
+    references.iter().any(|reference| {
+        let is_in_database =
+            reference.name.split_once('/').is_some_and(|(name, _)| name == database);
+        is_in_database || kinds.contains(&reference.kind)
+    })
 }
 
 #[cfg(test)]

@@ -26,44 +26,36 @@ pub(super) async fn run(
         let v1::Approval { id, access_ends_at_micros: ends_at, .. } =
             admin.observe_service(request).await?.into_inner();
 
-        let (status, text) = match ends_at {
-            0 => (
-                "pending",
-                format!(
-                    "observe mode for {service} waits for another administrator: writ approvals approve {id}"
-                ),
-            ),
-            _ => ("active", format!("{service} is in observe mode until {}", format_time(ends_at))),
+        let is_pending = ends_at == 0;
+        let status = if is_pending { "pending" } else { "active" };
+        let text = if is_pending {
+            format!(
+                "observe mode for {service} waits for another administrator: writ approvals approve {id}"
+            )
+        } else {
+            format!("{service} is in observe mode until {}", format_time(ends_at))
         };
-        print_result(
-            settings.format,
-            &text,
-            &json!({ "id": id, "status": status, "ends_at": format_time(ends_at) }),
-        );
+        let value = json!({ "id": id, "status": status, "ends_at": format_time(ends_at) });
+        print_result(settings.format, &text, &value);
         return Ok(CommandOutcome::Done);
     }
 
-    let mut open = admin
-        .list_approvals(v1::ListApprovalsRequest { all: true, recent: 0 })
-        .await?
-        .into_inner()
-        .approvals;
-    open.retain(|it| {
-        let is_open = it.status() == ApprovalStatus::Pending || it.access_ends_at_micros != 0;
-        is_open
-            && it.is_for_observe_mode()
-            && it.request.as_ref().is_some_and(|it| it.principal == service)
+    let request = v1::ListApprovalsRequest { all: true, recent: 0 };
+    let mut open = admin.list_approvals(request).await?.into_inner().approvals;
+    open.retain(|approval| {
+        let is_open =
+            approval.status() == ApprovalStatus::Pending || approval.access_ends_at_micros != 0;
+        let is_for_service =
+            approval.request.as_ref().is_some_and(|request| request.principal == service);
+        is_open && is_for_service && approval.is_for_observe_mode()
     });
     if open.is_empty() {
         return Err(Failure::other(format!("{service} is not in observe mode")));
     }
 
     for v1::Approval { id, .. } in open {
-        client::submit(
-            &mut admin,
-            Command::RevokeApproval(v1::RevokeApproval { id, reason: reason.clone() }),
-        )
-        .await?;
+        let revoke = v1::RevokeApproval { id, reason: reason.clone() };
+        client::submit(&mut admin, Command::RevokeApproval(revoke)).await?;
     }
 
     print_result(

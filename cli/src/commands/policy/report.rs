@@ -80,7 +80,8 @@ impl PlanReport {
         let before = current.rule_sources();
         let after = proposed.rule_sources();
         let mut rules: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-        for id in before.keys().chain(after.keys().filter(|id| !before.contains_key(*id))) {
+        let added_ids = after.keys().filter(|id| !before.contains_key(*id));
+        for id in before.keys().chain(added_ids) {
             let kind = match (before.get(id), after.get(id)) {
                 (None, _) => "added",
                 (_, None) => "removed",
@@ -179,19 +180,17 @@ impl PlanReport {
     pub(super) fn render_paragraphs(&self, format: PlanFormat) -> Vec<String> {
         let is_markdown = format == PlanFormat::Markdown;
         // Clients choose SQL and names, and must not be able to add links or markup to a pull request.
-        let code = |text: &str| match is_markdown {
-            true => format!(
-                "`{}`",
-                text.replace('`', "'").replace('|', "\\|").replace(['\n', '\r'], " ")
-            ),
-            false => text.to_owned(),
+        let code = |text: &str| {
+            if !is_markdown {
+                return text.to_owned();
+            }
+            let escaped = text.replace('`', "'").replace('|', "\\|").replace(['\n', '\r'], " ");
+            format!("`{escaped}`")
         };
 
-        let mut all = vec![if is_markdown {
-            format!("### Policy plan\n\n**{}**", self.summary_sentence())
-        } else {
-            self.summary_sentence()
-        }];
+        let summary = self.summary_sentence();
+        let heading =
+            if is_markdown { format!("### Policy plan\n\n**{summary}**") } else { summary };
 
         let replayed = format_thousands(self.replayed_count());
         let period = self.period.describe();
@@ -200,55 +199,66 @@ impl PlanReport {
             pluralize(self.statements, "statement")
         )];
         for (kind, ids) in &self.rules {
+            let ids: Vec<String> = ids.iter().map(|id| code(id)).collect();
+            facts.push(format!("Rules {kind}: {}", ids.join(", ")));
+        }
+        for warning in &self.warnings {
+            facts.push(format!("Warning: {}", code(warning)));
+        }
+        for (why, tally) in &self.skipped {
+            let count = pluralize(tally.count, "statement");
+            let example = code(&tally.first_example());
             facts.push(format!(
-                "Rules {kind}: {}",
-                ids.iter().map(|id| code(id)).collect::<Vec<_>>().join(", ")
+                "Not replayed: {count}, because {}. Example: {example}",
+                why.as_str()
             ));
         }
-        facts.extend(self.warnings.iter().map(|warning| format!("Warning: {}", code(warning))));
-        facts.extend(self.skipped.iter().map(|(why, tally)| {
-            format!(
-                "Not replayed: {}, because {}. Example: {}",
-                pluralize(tally.count, "statement"),
-                why.as_str(),
-                code(&tally.first_example())
-            )
-        }));
-        all.push(if is_markdown { format!("- {}", facts.join("\n- ")) } else { facts.join("\n") });
+        let facts =
+            if is_markdown { format!("- {}", facts.join("\n- ")) } else { facts.join("\n") };
 
-        let rows = self.changes.iter().take(ROWS_MAX).map(|((change, cause, principal), tally)| {
-            vec![
+        let mut rows = Vec::new();
+        for ((change, cause, principal), tally) in self.changes.iter().take(ROWS_MAX) {
+            rows.push(vec![
                 change.as_str().to_owned(),
                 code(cause),
                 code(principal),
                 format_thousands(tally.count),
                 code(&tally.first_example()),
-            ]
-        });
-        let rows: Vec<Vec<String>> = rows.collect();
-
-        match format {
-            _ if rows.is_empty() => {}
-            PlanFormat::List => {
-                let item = |row: &Vec<String>| {
-                    format!("{} for {}: {} ({}×)\n  {}", row[0], row[2], row[1], row[3], row[4])
-                };
-                all.push(rows.iter().map(item).collect::<Vec<_>>().join("\n"));
-            }
-            PlanFormat::Markdown => {
-                let lines: String =
-                    rows.iter().map(|row| format!("\n| {} |", row.join(" | "))).collect();
-                all.push(format!("| Change | Rule or column | Principal | Statements | Example |\n|---|---|---|---:|---|{lines}"));
-            }
-            PlanFormat::Text => all.push(render_grid(
-                &["CHANGE", "RULE OR COLUMN", "PRINCIPAL", "STATEMENTS", "EXAMPLE"],
-                rows,
-            )),
+            ]);
         }
 
-        all.extend((self.changes.len() > ROWS_MAX).then(|| {
-            format!("{} more rows are in the output of --json.", self.changes.len() - ROWS_MAX)
-        }));
-        all
+        let mut paragraphs = vec![heading, facts];
+        if !rows.is_empty() {
+            paragraphs.push(render_change_rows(format, rows));
+        }
+        if self.changes.len() > ROWS_MAX {
+            let omitted = self.changes.len() - ROWS_MAX;
+            paragraphs.push(format!("{omitted} more rows are in the output of --json."));
+        }
+        paragraphs
+    }
+}
+
+/// Renders rows of a change, its cause, the principal, a count and an example.
+fn render_change_rows(format: PlanFormat, rows: Vec<Vec<String>>) -> String {
+    match format {
+        PlanFormat::List => {
+            let mut items = Vec::new();
+            for row in &rows {
+                let [change, cause, principal, count, example] = row.as_slice() else { continue };
+                items.push(format!("{change} for {principal}: {cause} ({count}×)\n  {example}"));
+            }
+            items.join("\n")
+        }
+        PlanFormat::Markdown => {
+            let lines: String =
+                rows.iter().map(|row| format!("\n| {} |", row.join(" | "))).collect();
+            format!(
+                "| Change | Rule or column | Principal | Statements | Example |\n|---|---|---|---:|---|{lines}"
+            )
+        }
+        PlanFormat::Text => {
+            render_grid(&["CHANGE", "RULE OR COLUMN", "PRINCIPAL", "STATEMENTS", "EXAMPLE"], rows)
+        }
     }
 }

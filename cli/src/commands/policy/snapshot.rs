@@ -93,48 +93,36 @@ impl SchemaSnapshot {
             items.into_iter().map(|it| format!("{it:?}")).collect()
         }
 
-        let parts = |it: &Self| {
-            let code = &it.catalog.implicit_code;
+        let named_parts = |snapshot: &Self| {
+            let catalog = &snapshot.catalog;
+            let code = &catalog.implicit_code;
+            let tags = snapshot.classifications.iter().map(|entry| (&entry.column, &entry.tag));
+            let tables = catalog
+                .relations
+                .iter()
+                .map(|table| Relation { row_estimate: 0.0, ..table.clone() });
+            let functions =
+                &debug_string_set(&catalog.functions) | &debug_string_set(&code.functions);
             [
-                ("database settings", debug_string_set([&it.database])),
-                ("groups", debug_string_set(&it.groups)),
-                ("principals", debug_string_set(&it.principals)),
-                (
-                    "tags",
-                    debug_string_set(it.classifications.iter().map(|it| (&it.column, &it.tag))),
-                ),
-                (
-                    "tables",
-                    debug_string_set(
-                        it.catalog
-                            .relations
-                            .iter()
-                            .map(|it| Relation { row_estimate: 0.0, ..it.clone() }),
-                    ),
-                ),
-                (
-                    "constraints",
-                    debug_string_set(
-                        code.keys.iter().map(|it| writ_model::implicit_code::RelationConstraint {
-                            ..it.clone()
-                        }),
-                    ),
-                ),
-                (
-                    "functions",
-                    &debug_string_set(&it.catalog.functions) | &debug_string_set(&code.functions),
-                ),
+                ("database settings", debug_string_set([&snapshot.database])),
+                ("groups", debug_string_set(&snapshot.groups)),
+                ("principals", debug_string_set(&snapshot.principals)),
+                ("tags", debug_string_set(tags)),
+                ("tables", debug_string_set(tables)),
+                ("constraints", debug_string_set(code.keys.iter())),
+                ("functions", functions),
                 ("triggers", debug_string_set(&code.hooks)),
-                ("definitions", debug_string_set(&it.catalog.engine_definitions)),
+                ("definitions", debug_string_set(&catalog.engine_definitions)),
             ]
         };
 
-        parts(self)
-            .into_iter()
-            .zip(parts(other))
-            .filter(|(own, theirs)| own != theirs)
-            .map(|((name, _), _)| name)
-            .collect()
+        let mut differing = Vec::new();
+        for ((name, ours), (_, theirs)) in named_parts(self).into_iter().zip(named_parts(other)) {
+            if ours != theirs {
+                differing.push(name);
+            }
+        }
+        differing
     }
 }
 
@@ -195,14 +183,13 @@ pub(super) async fn run(
 
     let saved = load_from_directories(std::slice::from_ref(dir))?;
     let mut admin = client::connect(settings).await?;
-    let names: Vec<String> = match (databases.is_empty(), saved.is_empty()) {
-        (false, _) => databases.clone(),
-        (true, false) => saved.iter().map(|it| qualified_database_name(&it.database)).collect(),
-        (true, true) => installation::fetch_databases(&mut admin)
-            .await?
-            .iter()
-            .map(qualified_database_name)
-            .collect(),
+    let names: Vec<String> = if !databases.is_empty() {
+        databases.clone()
+    } else if !saved.is_empty() {
+        saved.iter().map(|snapshot| qualified_database_name(&snapshot.database)).collect()
+    } else {
+        let all_databases = installation::fetch_databases(&mut admin).await?;
+        all_databases.iter().map(qualified_database_name).collect()
     };
     if names.is_empty() {
         return Err(Failure::other("there are no databases; add one with `writ databases add`"));
@@ -217,15 +204,19 @@ pub(super) async fn run(
             .await?
             .strip_personal_and_transient();
 
-        let differences = index_by_database_name(&saved, &name)
-            .map(|position| saved[position].differing_parts(&fresh));
-        let status = match differences {
-            _ if !check => std::fs::write(&path, fresh.to_json()?)
-                .map(|()| "saved".to_owned())
-                .map_err(|it| file_error(&path, it))?,
-            Err(_) => "missing".to_owned(),
-            Ok(parts) if parts.is_empty() => "up to date".to_owned(),
-            Ok(parts) => format!("out of date: {}", parts.join(", ")),
+        let status = if !check {
+            let text = fresh.to_json()?;
+            std::fs::write(&path, text).map_err(|error| file_error(&path, error))?;
+            "saved".to_owned()
+        } else if let Ok(position) = index_by_database_name(&saved, &name) {
+            let parts = saved[position].differing_parts(&fresh);
+            if parts.is_empty() {
+                "up to date".to_owned()
+            } else {
+                format!("out of date: {}", parts.join(", "))
+            }
+        } else {
+            "missing".to_owned()
         };
         results.push(json!({ "database": name, "file": path, "status": status }));
     }

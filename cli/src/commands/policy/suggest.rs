@@ -79,22 +79,20 @@ impl SuggestedRule {
                 ("call".to_owned(), String::new(), "Call", format!("== Function::{function:?}"))
             }
             SuggestedPermission::Exemption { holds, kinds } => {
-                conditions.extend(self.values.iter().map(|(attribute, values)| {
-                    match values.is_empty() {
-                        true => format!("context.{attribute}.isEmpty()"),
-                        false => {
-                            format!("{:?}.containsAll(context.{attribute})", Vec::from_iter(values))
-                        }
+                for (attribute, values) in &self.values {
+                    if values.is_empty() {
+                        conditions.push(format!("context.{attribute}.isEmpty()"));
+                    } else {
+                        let list = Vec::from_iter(values);
+                        conditions.push(format!("{list:?}.containsAll(context.{attribute})"));
                     }
-                }));
-                conditions.extend(
-                    self.excludes_public
-                        .then(|| "!context.schemas.contains(\"public\")".to_owned()),
-                );
-                conditions.extend(
-                    (!self.values.contains_key("defines"))
-                        .then(|| "!context.written.isEmpty()".to_owned()),
-                );
+                }
+                if self.excludes_public {
+                    conditions.push("!context.schemas.contains(\"public\")".to_owned());
+                }
+                if !self.values.contains_key("defines") {
+                    conditions.push("!context.written.isEmpty()".to_owned());
+                }
                 (
                     kinds.join("-"),
                     format!("@exempt_from({holds:?})\n"),
@@ -150,22 +148,22 @@ fn suggest_rules(
     traffic: &RecordedTraffic,
     holds: &BTreeSet<String>,
 ) -> BTreeMap<RuleKey, SuggestedRule> {
-    let mut all: BTreeMap<RuleKey, SuggestedRule> = BTreeMap::new();
+    let mut rules: BTreeMap<RuleKey, SuggestedRule> = BTreeMap::new();
     for (group, facts) in observe_mode_statements(traffic) {
         let environment = group.inputs.environment.as_str();
         let database = group.inputs.database.as_str();
-        let held_by: Vec<&str> = group.rules().filter(|rule| holds.contains(*rule)).collect();
-        let kinds = facts.kinds.iter().map(|it| it.as_str()).collect();
-        let exemption = (!held_by.is_empty())
-            .then(|| SuggestedPermission::Exemption { holds: held_by.join(", "), kinds });
 
         let mut permissions = Vec::new();
-        if group.rules().any(|it| it == OBSERVED_REFUSAL_RULE) {
+        if group.rules().any(|rule| rule == OBSERVED_REFUSAL_RULE) {
             for (schema, name) in facts.opaque.iter().filter_map(user_function_name) {
                 permissions.push(SuggestedPermission::Call(entity_id(&[database, schema, name])));
             }
         }
-        permissions.extend(exemption);
+        let held_by: Vec<&str> = group.rules().filter(|rule| holds.contains(*rule)).collect();
+        if !held_by.is_empty() {
+            let kinds = facts.kinds.iter().map(|kind| kind.as_str()).collect();
+            permissions.push(SuggestedPermission::Exemption { holds: held_by.join(", "), kinds });
+        }
 
         for permission in permissions {
             let key = RuleKey {
@@ -173,24 +171,28 @@ fn suggest_rules(
                 database: database.to_owned(),
                 permission,
             };
-            all.entry(key).or_default().add_statement_group(group, facts);
+            rules.entry(key).or_default().add_statement_group(group, facts);
         }
     }
 
     // A service that creates schemas, such as one per tenant, will use schemas that do not exist yet.
-    for group in traffic.groups.iter().filter(|it| it.inputs.decision != "deny") {
-        let creates = |facts: &StatementFacts| {
-            facts.kinds.contains(&StatementKind::Create) && facts.ddl.kinds.contains("schema")
-        };
-        if traffic.facts_for_group(group).is_some_and(|(facts, _)| creates(facts)) {
-            let here = all.iter_mut().filter(|(key, _)| {
-                key.environment == group.inputs.environment && key.database == group.inputs.database
-            });
-            here.for_each(|(_, rule)| rule.extend_to_future_schemas());
+    let creates_schema = |facts: &StatementFacts| {
+        facts.kinds.contains(&StatementKind::Create) && facts.ddl.kinds.contains("schema")
+    };
+    for group in traffic.groups.iter().filter(|group| group.inputs.decision != "deny") {
+        let Some((facts, _)) = traffic.facts_for_group(group) else { continue };
+        if !creates_schema(facts) {
+            continue;
+        }
+        for (key, rule) in &mut rules {
+            if key.environment == group.inputs.environment && key.database == group.inputs.database
+            {
+                rule.extend_to_future_schemas();
+            }
         }
     }
 
-    all
+    rules
 }
 
 /// Returns the syntax of templates for the database of `group`, or `None` if its engine has no templates. The engine of
@@ -219,9 +221,10 @@ fn write_templates_for_holds(
     directory: &Path,
 ) -> Result<u64> {
     let mut templates = BTreeMap::new();
-    for (group, facts) in observe_mode_statements(traffic)
-        .filter(|(_, facts)| facts.opaque.is_empty() && facts.defines.is_empty())
-    {
+    for (group, facts) in observe_mode_statements(traffic) {
+        if !facts.opaque.is_empty() || !facts.defines.is_empty() {
+            continue;
+        }
         let Some(syntax) = template_syntax(databases, group) else { continue };
         let mut texts = vec![group.examples[0].as_str(), &group.examples[1]];
         if texts[0].contains('…') {
@@ -232,11 +235,8 @@ fn write_templates_for_holds(
         };
 
         texts.retain(|text| syntax.key(text).as_ref() == Some(&key));
-        let (Some((sql, parameters)), Some(kind)) =
-            (syntax.suggest(&texts), facts.kinds.iter().find(|it| it.is_modifying()))
-        else {
-            continue;
-        };
+        let Some((sql, parameters)) = syntax.suggest(&texts) else { continue };
+        let Some(kind) = facts.kinds.iter().find(|kind| kind.is_modifying()) else { continue };
 
         let database = format!("{}/{}", group.inputs.environment, group.inputs.database);
         let name =
@@ -270,14 +270,15 @@ pub(super) async fn run(
     arguments: &SuggestArgs,
 ) -> Result<CommandOutcome> {
     let SuggestArgs { service, since, templates, lake } = arguments;
-    let in_force =
-        files::compile(&files::fetch_active(&mut client::connect(settings).await?).await?)?;
+    let mut admin = client::connect(settings).await?;
+    let active_files = files::fetch_active(&mut admin).await?;
+    let in_force = files::compile(&active_files)?;
     let holds = in_force
         .rule_summaries(&[])
         .into_iter()
         // An exemption from the hold on stored code gives the rights of the database's owner.
-        .filter(|it| it.effect == "hold" && it.id.as_str() != "pack.hold-code")
-        .map(|it| it.id.to_string())
+        .filter(|rule| rule.effect == "hold" && rule.id.as_str() != "pack.hold-code")
+        .map(|rule| rule.id.to_string())
         .collect();
 
     let traffic =
@@ -297,8 +298,8 @@ pub(super) async fn run(
     }
 
     if let Some(directory) = templates {
-        let databases =
-            installation::fetch_databases(&mut client::connect(settings).await?).await?;
+        let mut admin = client::connect(settings).await?;
+        let databases = installation::fetch_databases(&mut admin).await?;
         let count = write_templates_for_holds(&traffic, &databases, service, directory)?;
         print_note(&format!("wrote {} to {}", pluralize(count, "template"), directory.display()));
     }

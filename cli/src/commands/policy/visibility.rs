@@ -38,15 +38,16 @@ pub(crate) async fn run(
     let mut admin = client::connect(settings).await?;
     let VisibilityQuery { principal, database, column, policies } = query;
     let database = installation::fetch_database(&mut admin, &database).await?;
-    let known = installation::fetch_classifications(&mut admin, &database).await?;
-    let policies = files::compile(&files::read_or_fetch_active(&mut admin, &policies).await?)?;
+    let classifications = installation::fetch_classifications(&mut admin, &database).await?;
+    let policy_files = files::read_or_fetch_active(&mut admin, &policies).await?;
+    let policies = files::compile(&policy_files)?;
 
-    let actor = resolve_actor(&installation::fetch_identities(&mut admin).await?.0, &principal);
-    let actor = actor
+    let (principals, _) = installation::fetch_identities(&mut admin).await?;
+    let actor = resolve_actor(&principals, &principal)
         .map_err(|error| Failure::other(error.to_string()))?
         .with_groups_at(Timestamp(now_micros()));
 
-    let seen = column_rows(&policies, &actor, &database.into(), &known)?;
+    let seen = column_rows(&policies, &actor, &database.into(), &classifications)?;
     let wanted = |row: &Value| match &column {
         Some(column) => row["column"] == json!(column),
         None => row["holds"] != json!("harmless") || row["sees"] != json!(UNMASKED_LABEL),

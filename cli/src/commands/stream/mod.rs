@@ -118,14 +118,19 @@ async fn stream_statements(
 
     loop {
         let event = |row: &Value| ocsf::event_from_row(|column| row[column].as_str());
-        let events: Vec<_> = cursor.next_rows(&client).await?.iter().map(event).collect();
+        let rows = cursor.next_rows(&client).await?;
+        let events: Vec<_> = rows.iter().map(event).collect();
+
         let mut rest = events.as_slice();
-        while let (some @ [.., last], later) = rest.split_at(next_batch_len(rest)) {
+        loop {
+            let (batch, later) = rest.split_at(next_batch_len(rest));
+            let Some(last) = batch.last() else { break };
             receiver
-                .send(some)
+                .send(batch)
                 .await
                 .map_err(|why| Failure::other(format!("{receiver}: {why}")))?;
-            if !std::mem::replace(&mut has_sent, true) {
+            if !has_sent {
+                has_sent = true;
                 print_note(&format!("{receiver} is accepting events"));
             }
 

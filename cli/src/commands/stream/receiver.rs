@@ -110,17 +110,11 @@ impl SiemReceiver {
         // Each batch gets a new connection, so that an idle one which the receiver closed is no error.
         let http = http.use_preconfigured_tls(tls.clone()).pool_max_idle_per_host(0).build();
 
-        Ok(Self {
-            name: ServerName::try_from(host).map_err(|_| wrong())?,
-            url,
-            tls: Arc::new(tls).into(),
-            http: http.map_err(|error| Failure::other(http_client::describe_error(error)))?,
-            authorization: stream
-                .authorization_file
-                .as_deref()
-                .map(read_auth_header)
-                .transpose()?,
-        })
+        let name = ServerName::try_from(host).map_err(|_| wrong())?;
+        let http = http.map_err(|error| Failure::other(http_client::describe_error(error)))?;
+        let authorization =
+            stream.authorization_file.as_deref().map(read_auth_header).transpose()?;
+        Ok(Self { name, url, tls: Arc::new(tls).into(), http, authorization })
     }
 
     /// Delivers a batch of events. After an error, the batch may or may not have arrived.

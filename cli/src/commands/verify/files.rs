@@ -107,23 +107,20 @@ impl StoredLake {
                 .map_err(to_failure)?;
         let mut report = self.verify_directory(copy.path(), key, tree_sizes)?;
 
-        let (hidden, limit) = match bucket.find_hidden_objects() {
-            Ok(Some(hidden)) => (hidden, None),
-            Ok(None) => (
-                Vec::new(),
-                Some(
-                    "the deletion of the newest objects, because the bucket keeps no versions"
-                        .to_owned(),
-                ),
-            ),
-            Err(error) => (
-                Vec::new(),
-                Some(format!("delete markers, because the versions could not be listed: {error}")),
-            ),
-        };
+        report.findings.extend(unsigned);
 
-        report.findings.extend(unsigned.into_iter().chain(hidden));
-        Ok((report, limit))
+        let not_excluded = match bucket.find_hidden_objects() {
+            Ok(Some(hidden)) => {
+                report.findings.extend(hidden);
+                return Ok((report, None));
+            }
+            Ok(None) => "the deletion of the newest objects, because the bucket keeps no versions"
+                .to_owned(),
+            Err(error) => {
+                format!("delete markers, because the versions could not be listed: {error}")
+            }
+        };
+        Ok((report, Some(not_excluded)))
     }
 }
 

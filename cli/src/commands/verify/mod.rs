@@ -101,7 +101,8 @@ impl VerifiedLake {
 pub(crate) async fn run(settings: &ClientSettings, args: &VerifyArgs) -> Result<CommandOutcome> {
     let mut lake = match &args.dir {
         None => {
-            verify_source(&remote::RemoteLake::connect(settings, &args.lake).await?, args).await?
+            let source = remote::RemoteLake::connect(settings, &args.lake).await?;
+            verify_source(&source, args).await?
         }
         #[cfg(feature = "lake")]
         Some(dir) => verify_source(&files::StoredLake::open(dir, args)?, args).await?,
@@ -115,10 +116,10 @@ pub(crate) async fn run(settings: &ClientSettings, args: &VerifyArgs) -> Result<
 
     let is_intact = lake.findings.is_empty();
     if is_intact {
-        lake.not_excluded
-            .clone()
-            .iter()
-            .for_each(|it| lake.add_line(&format!("not excluded: {it}")));
+        let limits = lake.not_excluded.clone();
+        for limit in &limits {
+            lake.add_line(&format!("not excluded: {limit}"));
+        }
     }
 
     let has_own_key = args.key.is_none() && args.witness_policy.is_none();
@@ -127,22 +128,15 @@ pub(crate) async fn run(settings: &ClientSettings, args: &VerifyArgs) -> Result<
     }
 
     let VerifiedLake { id, sealed, text, findings, not_excluded, mut json, .. } = lake;
-    for (name, value) in [
-        ("intact", json!(is_intact)),
-        ("key_of_the_lake", json!(has_own_key)),
-        ("lake", json!(id)),
-        ("sealed", json!(sealed)),
-        ("findings", json!(findings)),
-        ("not_excluded", json!(not_excluded)),
-    ] {
-        json[name] = value;
-    }
+    json["intact"] = json!(is_intact);
+    json["key_of_the_lake"] = json!(has_own_key);
+    json["lake"] = json!(id);
+    json["sealed"] = json!(sealed);
+    json["findings"] = json!(findings);
+    json["not_excluded"] = json!(not_excluded);
 
-    print_result(
-        settings.format,
-        &format!("{text}the lake is {}", if is_intact { "intact" } else { "NOT intact" }),
-        &json,
-    );
+    let verdict = if is_intact { "intact" } else { "NOT intact" };
+    print_result(settings.format, &format!("{text}the lake is {verdict}"), &json);
     Ok(if is_intact { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
@@ -161,31 +155,38 @@ async fn verify_source(source: &impl LakeSource, args: &VerifyArgs) -> Result<Ve
     };
 
     let mut testimony = None;
-    let is_online = !args.offline
-        && policy.iter().flat_map(|it| it.witnesses()).any(|it| it.submission_url.is_some());
+    let mut is_online = false;
     if let Some(policy) = &policy {
         let origin =
             policy.lake_with_key(key).map_err(|error| Failure::other(error.to_string()))?;
         let testimony = testimony.insert(WitnessTestimony::new(policy, origin));
-        testimony.add_notes(source.latest_notes().await?);
+        let notes = source.latest_notes().await?;
+        testimony.add_notes(notes);
+
+        let has_url = policy.witnesses().iter().any(|witness| witness.submission_url.is_some());
+        is_online = has_url && !args.offline;
         if is_online {
             witnesses::ask_all(policy, testimony, source).await?;
         }
     }
 
-    let sizes = testimony
-        .iter()
-        .flat_map(WitnessTestimony::tree_sizes)
-        .chain(anchors.iter().map(|it| it.records));
-    let mut lake = source.verify(key, sizes.collect()).await?;
-    anchors.iter().for_each(|it| lake.check_anchor(it));
-    testimony.iter().for_each(|it| lake.check_witnesses(it));
+    let witnessed_sizes = testimony.iter().flat_map(WitnessTestimony::tree_sizes);
+    let anchored_sizes = anchors.iter().map(|anchor| anchor.records);
+    let tree_sizes = witnessed_sizes.chain(anchored_sizes).collect();
+    let mut lake = source.verify(key, tree_sizes).await?;
+    for anchor in &anchors {
+        lake.check_anchor(anchor);
+    }
+    if let Some(testimony) = &testimony {
+        lake.check_witnesses(testimony);
+    }
 
-    let limit = match (&policy, anchors.is_empty() && args.checkpoint.is_empty()) {
-        (Some(_), _) => (!is_online).then_some(WITHOUT_ASKING),
-        (None, true) => Some(WITHOUT_WITNESSES),
-        (None, false) => Some(WITH_ANCHOR_ONLY),
-    };
-    lake.not_excluded.extend(limit.map(str::to_owned));
+    if policy.is_none() {
+        let has_anchor = !anchors.is_empty() || !args.checkpoint.is_empty();
+        let limit = if has_anchor { WITH_ANCHOR_ONLY } else { WITHOUT_WITNESSES };
+        lake.not_excluded.push(limit.to_owned());
+    } else if !is_online {
+        lake.not_excluded.push(WITHOUT_ASKING.to_owned());
+    }
     Ok(lake)
 }

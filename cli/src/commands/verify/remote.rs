@@ -70,16 +70,24 @@ impl LakeSource for RemoteLake {
             "lake {lake}: {records} records from {} sources, sealed by checkpoint {checkpoint}",
             sources.len()
         )];
-        lines.extend((removed > 0).then(|| {
-            format!("removed by retention, with a valid proof: the first {removed} records")
-        }));
-        lines.extend(erased.iter().map(|it| format!("erased, by the lake's signed order: {it}")));
-        lines.extend(gaps.iter().map(|it| format!("gap: {it}")));
-        lines.extend((withheld > 0).then(|| format!("verified by hash only, because they have database addresses: {withheld} of the records")));
-        lines.extend(findings.iter().map(|it| format!("TAMPERED: {it}")));
+        if removed > 0 {
+            lines.push(format!(
+                "removed by retention, with a valid proof: the first {removed} records"
+            ));
+        }
+        lines.extend(
+            erased.iter().map(|order| format!("erased, by the lake's signed order: {order}")),
+        );
+        lines.extend(gaps.iter().map(|gap| format!("gap: {gap}")));
+        if withheld > 0 {
+            lines.push(format!(
+                "verified by hash only, because they have database addresses: {withheld} of the records"
+            ));
+        }
+        lines.extend(findings.iter().map(|finding| format!("TAMPERED: {finding}")));
 
         // The lake chose most of this text.
-        let text = lines.iter().map(|it| it.replace(char::is_control, " ") + "\n").collect();
+        let text = lines.iter().map(|line| line.replace(char::is_control, " ") + "\n").collect();
         let json = json!({ "records": records, "withheld": withheld, "sources": sources, "erased": erased, "gaps": gaps });
         Ok(VerifiedLake {
             id: lake,

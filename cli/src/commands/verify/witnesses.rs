@@ -56,28 +56,31 @@ pub(super) async fn ask_all<'p>(
     lake: &impl LakeSource,
 ) -> Result<()> {
     for _ in 0..REQUESTS_MAX {
-        let questions = policy.witnesses().iter().filter_map(|it| {
-            Some((it, it.submission_url.as_deref()?, testimony.next_question(it)?.clone()))
-        });
-        let calls = questions.map(async |(witness, url, note)| {
-            let response = post_text(
-                url,
-                note.submission(note.size, &[]),
-                WitnessReply::TIMEOUT,
-                WitnessReply::BYTES_MAX,
-            )
-            .await
-            .map_err(|error| error.to_string());
-            (witness, note, WitnessReply::from_response(response))
-        });
-        for (witness, note, reply) in futures::future::join_all(calls.collect::<Vec<_>>()).await {
+        let mut calls = Vec::new();
+        for witness in policy.witnesses() {
+            let Some(url) = witness.submission_url.as_deref() else { continue };
+            let Some(note) = testimony.next_question(witness) else { continue };
+            let note = note.clone();
+            calls.push(async move {
+                let request = note.submission(note.size, &[]);
+                let response =
+                    post_text(url, request, WitnessReply::TIMEOUT, WitnessReply::BYTES_MAX).await;
+                let reply =
+                    WitnessReply::from_response(response.map_err(|error| error.to_string()));
+                (witness, note, reply)
+            });
+        }
+
+        let replies = futures::future::join_all(calls).await;
+        for (witness, note, reply) in replies {
             testimony.add_reply(witness, note, reply);
         }
 
         if !testimony.needs_newer_notes() {
             break;
         }
-        testimony.add_notes(lake.latest_notes().await?);
+        let notes = lake.latest_notes().await?;
+        testimony.add_notes(notes);
     }
 
     Ok(())

@@ -161,20 +161,17 @@ impl GreetedEdge {
 
         let payload = request.encode();
         self.plain.write(payload.get(..TLS_REQUEST_BYTES).unwrap_or_default()).await?;
-        let host = split_edge_address(&self.address)?.0;
-        let tls = pg_client::start_tls(
-            self.plain.stream,
-            host,
-            route.settings.ca_path()?,
-            PeerRole::Edge,
-        )
-        .await?;
+        let (host, _) = split_edge_address(&self.address)?;
+        let ca = route.settings.ca_path()?;
+        let tls = pg_client::start_tls(self.plain.stream, host, ca, PeerRole::Edge).await?;
 
         let mut edge = LoginStream { stream: tls, sequence: self.plain.sequence };
         edge.write(&payload).await?;
         let mut answer = edge.read().await?;
         if answer == FULL_AUTHENTICATION {
-            edge.write(&[route.valid_token().await?.as_bytes(), b"\0"].concat()).await?;
+            let token = route.valid_token().await?;
+            let password = [token.as_bytes(), b"\0"].concat();
+            edge.write(&password).await?;
             answer = edge.read().await?;
         }
 
@@ -199,7 +196,8 @@ pub(super) async fn call_edge<T: serde::de::DeserializeOwned>(
         attributes: vec![("program_name".to_owned(), "writ".to_owned())],
         ..LoginRequest::default()
     };
-    let (mut edge, _) = GreetedEdge::connect(&route).await?.0.log_in(&route, request).await?;
+    let (greeted, ..) = GreetedEdge::connect(&route).await?;
+    let (mut edge, _) = greeted.log_in(&route, request).await?;
 
     edge.sequence = 0;
     edge.write(&[&[command::QUERY], call.query().as_bytes()].concat()).await?;
@@ -210,12 +208,15 @@ pub(super) async fn call_edge<T: serde::de::DeserializeOwned>(
         || Failure::other("the edge's answer cannot be read; use the edge's version of writ");
     while reader != ReplyReader::Done {
         let payload = edge.read().await?;
-        match reader.advance(&payload).ok_or_else(unreadable)? {
-            ReplyPart::Row => document.extend(parse_text_row(&payload).ok_or_else(unreadable)?),
+        let part = reader.advance(&payload).ok_or_else(unreadable)?;
+        match part {
+            ReplyPart::Row => {
+                let cells = parse_text_row(&payload).ok_or_else(unreadable)?;
+                document.extend(cells);
+            }
             ReplyPart::Error => {
-                return Err(Failure::other(
-                    ErrorPacket::parse(&payload).ok_or_else(unreadable)?.message,
-                ));
+                let error = ErrorPacket::parse(&payload).ok_or_else(unreadable)?;
+                return Err(Failure::other(error.message));
             }
             _ => {}
         }
@@ -233,8 +234,8 @@ async fn check_local_password(
     password: &str,
 ) -> Result<LoginRequest> {
     client.write(&greeting.encode()).await?;
-    let request = LoginRequest::parse(&client.read().await?);
-    let mut request = request.ok_or_else(|| {
+    let packet = client.read().await?;
+    let mut request = LoginRequest::parse(&packet).ok_or_else(|| {
         Failure::other("the login request is invalid; turn SSL off for this local port")
     })?;
 

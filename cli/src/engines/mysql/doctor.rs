@@ -24,7 +24,9 @@ impl DatabaseChecker for MysqlEngine {
     ) -> Result<()> {
         let v1::Database { name, environment, username, .. } = database;
         let reference = qualified_name(environment, name);
-        if !client::has_edge_port(&mut client::connect(settings).await?, environment, name).await? {
+        let mut admin = client::connect(settings).await?;
+        let has_port = client::has_edge_port(&mut admin, environment, name).await?;
+        if !has_port {
             report.fail(
                 "MySQL ports",
                 format!("no edge has a port for {reference}"),

@@ -110,22 +110,20 @@ async fn run_startup_handshake(
 
     if startup.starts_with(&CANCEL_REQUEST) {
         let mut edge = connect_to_edge(route).await?;
-        return write_message(&mut edge, b"", &startup).await.map(|()| Some(edge));
+        write_message(&mut edge, b"", &startup).await?;
+        return Ok(Some(edge));
     }
 
     if !access.admits(client).await {
-        return write_message(client, b"E", &fatal_error_body("28000", OTHER_USER_MESSAGE))
-            .await
-            .map(|()| None);
+        let error = fatal_error_body("28000", OTHER_USER_MESSAGE);
+        write_message(client, b"E", &error).await?;
+        return Ok(None);
     }
 
     let mut edge = connect_to_edge(route).await?;
-    write_message(
-        &mut edge,
-        b"",
-        &rewrite_startup_packet(&startup, name_without_kind(&route.principal), &route.database)?,
-    )
-    .await?;
+    let user = name_without_kind(&route.principal);
+    let edge_startup = rewrite_startup_packet(&startup, user, &route.database)?;
+    write_message(&mut edge, b"", &edge_startup).await?;
 
     // The edge may negotiate the protocol version, or refuse, before it asks for the password.
     loop {
@@ -145,12 +143,14 @@ async fn run_startup_handshake(
     if tag != b'p' || aws_lc_rs::constant_time::verify_slices_are_equal(&given, &expected).is_err()
     {
         let error = fatal_error_body("28P01", WRONG_PASSWORD_MESSAGE);
-        return write_message(client, b"E", &error).await.map(|()| None);
+        write_message(client, b"E", &error).await?;
+        return Ok(None);
     }
 
     access.was_used.store(true, Ordering::Relaxed);
-    write_message(&mut edge, b"p", &[route.valid_token().await?.as_bytes(), b"\0"].concat())
-        .await?;
+    let token = route.valid_token().await?;
+    let password = [token.as_bytes(), b"\0"].concat();
+    write_message(&mut edge, b"p", &password).await?;
     Ok(Some(edge))
 }
 

@@ -83,11 +83,15 @@ async fn check_login_role_privileges(
     role: &str,
 ) -> Result<()> {
     let quoted = format!("\"{}\"", role.replace('"', "\"\""));
-    for row in pg_client::query_rows(session, ROLE_ATTRIBUTES_QUERY).await? {
-        let attributes =
-            ["SUPERUSER", "CREATEROLE", "REPLICATION", "BYPASSRLS"].into_iter().enumerate();
-        for (index, attribute) in attributes.filter(|(index, _)| row.get(*index) == Some("t")) {
-            let severity = if index == 0 { Severity::Failure } else { Severity::Warning };
+    let attributes = ["SUPERUSER", "CREATEROLE", "REPLICATION", "BYPASSRLS"];
+    let attribute_rows = pg_client::query_rows(session, ROLE_ATTRIBUTES_QUERY).await?;
+    for row in attribute_rows {
+        for (column, attribute) in attributes.into_iter().enumerate() {
+            if row.get(column) != Some("t") {
+                continue;
+            }
+            let severity =
+                if attribute == "SUPERUSER" { Severity::Failure } else { Severity::Warning };
             let fix = format!(
                 "Use a role with only your applications' privileges, or run: ALTER ROLE {quoted} NO{attribute};"
             );
@@ -95,11 +99,9 @@ async fn check_login_role_privileges(
         }
     }
 
-    let tables: Vec<String> = pg_client::query_rows(session, UNREADABLE_TABLES_QUERY)
-        .await?
-        .iter()
-        .filter_map(|row| row.get(0).map(str::to_owned))
-        .collect();
+    let table_rows = pg_client::query_rows(session, UNREADABLE_TABLES_QUERY).await?;
+    let tables: Vec<String> =
+        table_rows.iter().filter_map(|row| row.get(0).map(str::to_owned)).collect();
     if !tables.is_empty() {
         let fix = format!(
             "If people need these tables, grant {quoted} USAGE on the schema and SELECT on them."

@@ -62,22 +62,23 @@ impl MysqlTarget {
         for (name, value) in url.query_pairs() {
             match &*name {
                 "ssl-mode" => {
-                    mode = Some(
-                        TLS_MODES
-                            .iter()
-                            .find(|it| it.0.eq_ignore_ascii_case(&value))
-                            .ok_or_else(|| invalid("has an unknown ssl-mode"))?
-                            .1,
-                    )
+                    let entry =
+                        TLS_MODES.iter().find(|(name, _)| name.eq_ignore_ascii_case(&value));
+                    let (_, tls) = entry.ok_or_else(|| invalid("has an unknown ssl-mode"))?;
+                    mode = *tls;
                 }
                 "ssl-ca" => {
-                    ca = Some(
-                        std::path::absolute(&*value)
-                            .map_err(|error| file_error(Path::new(&*value), error))?,
-                    )
+                    let path = Path::new(&*value);
+                    let absolute =
+                        std::path::absolute(path).map_err(|error| file_error(path, error))?;
+                    ca = Some(absolute);
                 }
                 _ => return Err(invalid(&format!("has the unknown option {name}"))),
             }
+        }
+
+        if mode.is_none() && ca.is_some() {
+            mode = Some(UpstreamTls::VerifyCa);
         }
 
         let decode = |part: &str, what: &str| {
@@ -89,7 +90,7 @@ impl MysqlTarget {
             user: decode(url.username(), "user name")?,
             password: decode(url.password().unwrap_or_default(), "password")?,
             dbname: decode(url.path().trim_start_matches('/'), "database name")?,
-            tls: mode.flatten().or(ca.as_ref().map(|_| UpstreamTls::VerifyCa)),
+            tls: mode,
             ca,
         };
 
@@ -167,22 +168,25 @@ impl DevDatabase for MysqlEngine {
         let target = direct_target(dir, settings)?;
         let tls = match target.tls {
             Some(tls) => tls,
-            None if target.read_greeting().await?.capabilities & capability::SSL != 0 => {
-                UpstreamTls::Require
+            None => {
+                let greeting = target.read_greeting().await?;
+                let offers_tls = greeting.capabilities & capability::SSL != 0;
+                if offers_tls { UpstreamTls::Require } else { UpstreamTls::Disable }
             }
-            None => UpstreamTls::Disable,
         };
 
         let file = dir.join(SECRETS_DIRECTORY).join("mysql.password");
         write_private(&file, &target.password)?;
-        let from = match target.password.is_empty() {
-            true => v1::credential_ref::From::None(true),
-            false => v1::credential_ref::From::File(file.display().to_string()),
+        let from = if target.password.is_empty() {
+            v1::credential_ref::From::None(true)
+        } else {
+            v1::credential_ref::From::File(file.display().to_string())
         };
 
         // Accounts are created only in the private MariaDB.
         let logins = PrivateMariadb { dir, settings }.limited_logins();
-        let [restricted, writer] = logins.map(|it| settings.database_url.is_none().then_some(it));
+        let is_private = settings.database_url.is_none();
+        let [restricted, writer] = if is_private { logins.map(Some) } else { [None, None] };
 
         Ok(v1::Database {
             name: self.entry_name(settings)?,

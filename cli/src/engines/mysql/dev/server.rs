@@ -163,8 +163,8 @@ impl PrivateMariadb<'_> {
         write_private(&script, &format!("{SHOP_SQL}{grant}"))?;
 
         let mut load = mariadb_command("mariadbd", &fresh)?;
-        load.arg("--bootstrap")
-            .stdin(File::open(&script).map_err(|error| file_error(&script, error))?);
+        let input = File::open(&script).map_err(|error| file_error(&script, error))?;
+        load.arg("--bootstrap").stdin(input);
         let _ = std::fs::remove_file(&script);
         run_checked_command(load, "loading the sample shop")?;
 

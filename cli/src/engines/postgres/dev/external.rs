@@ -51,9 +51,14 @@ pub(super) fn parse_external_url(url: &str) -> Result<(PgTarget, Option<v1::Upst
 
     url.set_query(Some("sslmode=disable"));
     let root = root.filter(|root| root != "system" && tls != Some(v1::UpstreamTls::Disable));
-    let ca = root
-        .map(|root| std::path::absolute(&root).map_err(|error| file_error(root.as_ref(), error)));
-    Ok((PgTarget { ca: ca.transpose()?, ..PgTarget::parse(url.as_str())? }, tls))
+    let ca = match root {
+        Some(root) => {
+            Some(std::path::absolute(&root).map_err(|error| file_error(root.as_ref(), error))?)
+        }
+        None => None,
+    };
+    let target = PgTarget::parse(url.as_str())?;
+    Ok((PgTarget { ca, ..target }, tls))
 }
 
 /// Asks the server whether it accepts TLS, as libpq does for `sslmode=prefer`.

@@ -88,14 +88,15 @@ impl DevDatabase for PostgresEngine {
             from: Some(v1::credential_ref::From::File(path.display().to_string())),
         };
         // Roles are created only in the private PostgreSQL.
-        let [restricted, writer] = [RESTRICTED_ROLE, WRITER_ROLE].map(|role| {
-            let credential =
-                Some(in_file(&PrivatePostgres::new(dir, settings).role_password_file(role)));
-            settings
-                .database_url
-                .is_none()
-                .then(|| v1::LimitedLogin { username: role.to_owned(), credential })
-        });
+        let limited_login = |role: &str| {
+            if settings.database_url.is_some() {
+                return None;
+            }
+            let file = PrivatePostgres::new(dir, settings).role_password_file(role);
+            Some(v1::LimitedLogin { username: role.to_owned(), credential: Some(in_file(&file)) })
+        };
+        let restricted = limited_login(RESTRICTED_ROLE);
+        let writer = limited_login(WRITER_ROLE);
 
         Ok(v1::Database {
             name: target.dbname.clone(),

@@ -247,16 +247,13 @@ impl<'a> PrivatePostgres<'a> {
     }
 
     async fn load_sample_data(&self) -> Result<()> {
-        let root = pg_client::connect_without_tls(&self.superuser_target("postgres")?).await?;
-        let count = |query: &'static str| {
-            let root = &root;
-            async move {
-                root.query(query, &[]).await.map(|rows| rows.len()).map_err(|e| sample_db_error(&e))
-            }
-        };
+        let root_target = self.superuser_target("postgres")?;
+        let root = pg_client::connect_without_tls(&root_target).await?;
 
         let password = read_or_create_secret(&self.password_file())?;
-        if count("SELECT 1 FROM pg_roles WHERE rolname = 'shop_app'").await? == 0 {
+        let roles = root.query("SELECT 1 FROM pg_roles WHERE rolname = 'shop_app'", &[]).await;
+        let roles = roles.map_err(|e| sample_db_error(&e))?;
+        if roles.is_empty() {
             let create = format!(
                 "CREATE ROLE {APP_ROLE} LOGIN NOSUPERUSER NOCREATEROLE NOCREATEDB PASSWORD '{password}'; \
                  GRANT pg_monitor, pg_signal_backend TO {APP_ROLE}"
@@ -264,18 +261,22 @@ impl<'a> PrivatePostgres<'a> {
             root.batch_execute(&create).await.map_err(|e| sample_db_error(&e))?;
         }
 
-        if count("SELECT 1 FROM pg_database WHERE datname = 'shop'").await? == 0 {
+        let databases = root.query("SELECT 1 FROM pg_database WHERE datname = 'shop'", &[]).await;
+        let databases = databases.map_err(|e| sample_db_error(&e))?;
+        if databases.is_empty() {
             let create = format!("CREATE DATABASE {SHOP_DATABASE} OWNER {APP_ROLE}");
             root.batch_execute(&create).await.map_err(|e| sample_db_error(&e))?;
-            let shop =
-                pg_client::connect_without_tls(&self.superuser_target(SHOP_DATABASE)?).await?;
-            let own = format!("ALTER SCHEMA public OWNER TO {APP_ROLE}");
-            shop.batch_execute(&own).await.map_err(|e| sample_db_error(&e))?;
+            let shop_target = self.superuser_target(SHOP_DATABASE)?;
+            let shop = pg_client::connect_without_tls(&shop_target).await?;
+            let set_owner = format!("ALTER SCHEMA public OWNER TO {APP_ROLE}");
+            shop.batch_execute(&set_owner).await.map_err(|e| sample_db_error(&e))?;
         }
 
-        let shop = pg_client::connect_without_tls(&self.app_role_target()?).await?;
-        let there = shop.query("SELECT 1 FROM pg_tables WHERE tablename = 'customers'", &[]).await;
-        if there.map_err(|e| sample_db_error(&e))?.is_empty() {
+        let app_target = self.app_role_target()?;
+        let shop = pg_client::connect_without_tls(&app_target).await?;
+        let tables = shop.query("SELECT 1 FROM pg_tables WHERE tablename = 'customers'", &[]).await;
+        let tables = tables.map_err(|e| sample_db_error(&e))?;
+        if tables.is_empty() {
             print_progress("PostgreSQL: loading the sample shop");
             shop.batch_execute(SHOP_SQL).await.map_err(|e| sample_db_error(&e))?;
             shop.batch_execute("ANALYZE").await.map_err(|e| sample_db_error(&e))?;
