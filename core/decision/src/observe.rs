@@ -3,6 +3,7 @@
 //! Access rules, limits and masks still apply. So does any hold or refusal that protects masked data (E3), and
 //! the hold on storing code (E9).
 
+use writ_model::engine::DatabaseEngine;
 use writ_model::{ColumnMasks, Decision, OpaqueReason, StatementFacts, Verdict};
 use writ_policy::session::PolicyContext;
 
@@ -20,8 +21,11 @@ pub const OBSERVED_REFUSAL_RULE: &str = "observe.refusal";
 pub fn user_function_name(reason: &OpaqueReason) -> Option<(&str, &str)> {
     let OpaqueReason::UntrustedFunction(function) = reason else { return None };
     let (schema, name) = function.split_once('.')?;
-    (schema != "pg_catalog" && !name.contains('.') && !function.contains(char::is_whitespace))
-        .then_some((schema, name))
+
+    let is_built_in =
+        DatabaseEngine::ALL.iter().any(|it| it.properties().built_in_schema == schema);
+    let is_plain_name = !name.contains('.') && !function.contains(char::is_whitespace);
+    (is_plain_name && !is_built_in).then_some((schema, name))
 }
 
 /// Returns the decision to enforce.

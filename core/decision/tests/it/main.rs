@@ -1,3 +1,4 @@
-//! Tests of classification overrides.
+//! Tests of classification overrides and observe mode.
 
+mod observe;
 mod override_bindings;
