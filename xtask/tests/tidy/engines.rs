@@ -6,6 +6,8 @@ use crate::{is_code, root, sources};
 
 /// The file that defines `DatabaseEngine`.
 const DEFINITION: &str = "core/model/src/engine.rs";
+/// The SQL that says which engines have a count of their sessions.
+const VERIFIER_SQL: &str = "core/evidence/data/documents/0-results.sql";
 /// The crates of single engines, and the programs that only test Writ.
 const EXEMPT_DIRECTORIES: &[&str] = &[
     "core/mysql/",
@@ -78,4 +80,20 @@ fn a_variant_outside_an_engines_own_code_is_detected() {
         [1, 2].map(|it| format!("{shared}:{it}"))
     );
     assert!(misplaced_variants("edge-proxy/src/engines/mod.rs", text, &variants).is_empty());
+}
+
+/// The compiler checks neither the list of engines nor the SQL of the standalone evidence verifier.
+#[test]
+fn every_engine_is_listed_and_known_to_the_evidence_verifier() {
+    let definition = fs::read_to_string(root().join(DEFINITION)).expect("a source file");
+    let (_, rest) = definition.split_once("pub const ALL").expect("the list of engines");
+    let (list, _) = rest.split_once("];\n").expect("the end of the list");
+    let sql = fs::read_to_string(root().join(VERIFIER_SQL)).expect("an SQL file").to_lowercase();
+
+    let variants = engine_variants();
+    assert!(variants.len() > 1, "control");
+    for variant in variants {
+        assert!(list.contains(&format!("Self::{variant}")), "add {variant} to DatabaseEngine::ALL");
+        assert!(sql.contains(&variant.to_lowercase()), "handle {variant} in {VERIFIER_SQL}");
+    }
 }

@@ -33,9 +33,9 @@ const DIRECTORY_FILES_MAX: usize = 25;
 /// The most methods of one type. A free function counts if the type is its first parameter, and the methods
 /// of a wrapper count for the object that it borrows.
 const METHODS_MAX: usize = 80;
-/// Objects over the limit, with their numbers of methods. Do not add to this list, and do not raise a number.
+/// Objects over the limit, with the numbers of functions that take them in any parameter. Do not add to this list, and do not raise a number.
 const LARGE_TYPES: &[(&str, usize)] =
-    &[("core/postgres: Analyzer", 112), ("edge-proxy/postgres: Session", 100)];
+    &[("core/postgres: Analyzer", 113), ("edge-proxy/postgres: Session", 125)];
 /// Plain data that many free functions take as their input. Only their own methods count. Do not add to this list.
 const PLAIN_INPUTS: &[&str] =
     &["audit-lake/pg-dialect: CallArgs", "cli: ClientSettings", "control-plane/core: ControlState"];
@@ -164,11 +164,35 @@ fn types_have_few_methods() {
     }
 
     counts.retain(|_, count| *count > METHODS_MAX);
+    for (name, count) in &mut counts {
+        let (package, object) = name.split_once(": ").expect("a package and a type");
+        let texts = in_crates().filter(|it| it.0 == package);
+        *count += texts.map(|it| count_later_parameters(it.1, object)).sum::<usize>();
+    }
+
     let known = LARGE_TYPES.iter().map(|(name, count)| (name.to_string(), *count)).collect();
     assert_eq!(
         counts, known,
         "pass functions only the parts that they use; lower the numbers that fell"
     );
+}
+
+/// Counts the function bodies that take a reference to `object` in a parameter other than the first.
+fn count_later_parameters(text: &str, object: &str) -> usize {
+    let takes_object = |signature: &str| {
+        let parameters = signature.split(',').skip(1).filter_map(|it| it.split_once(": &"));
+        let mut types = parameters.map(|it| it.1.trim_start_matches("mut "));
+        types.any(|it| it.split(['<', ')', '\n']).next() == Some(object))
+    };
+
+    let signatures = text.split("fn ").skip(1).filter_map(|rest| rest.split_once('{'));
+    signatures.filter(|it| !it.0.contains(';') && takes_object(it.0)).count()
+}
+
+#[test]
+fn a_large_object_is_counted_in_any_parameter() {
+    let text = "fn a(s: &mut S<G>) {}\nfn b(&self, s: &mut S<G>) {}\nfn c(n: u8, s: &S);\nfn d(n: u8, s: &Sb) {}";
+    assert_eq!(count_later_parameters(text, "S"), 1);
 }
 
 /// Returns each struct whose only field is a mutable reference, and the type that it refers to.
