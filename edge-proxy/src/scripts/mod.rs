@@ -13,7 +13,6 @@ use tokio_util::sync::CancellationToken;
 use writ_audit::{RecordedDelegation, SessionProfile};
 use writ_enforcement::script::ScriptPlan;
 use writ_enforcement::{ApprovalPurpose, ApprovalSubmission, RequestContent};
-use writ_model::sqlstate::SqlState;
 use writ_model::approval::GrantBinding;
 use writ_model::approval::script::{SCRIPT_APPLICATION_NAME, Script};
 use writ_model::sqlstate::SqlState;

@@ -256,7 +256,7 @@ fn become_read_only_after_a_minute(edge: &Edge) {
             name: shop().environment,
             staleness_max: DurationMs(60_000),
             when_stale: StaleConfigAction::ReadOnly,
-            protected: Some(true),
+            protected: true,
             console: Default::default(),
             logins: Default::default(),
         });
