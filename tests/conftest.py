@@ -4,6 +4,7 @@ import contextlib
 import os
 import random
 import shutil
+import signal
 import threading
 
 import pytest
@@ -31,6 +32,10 @@ def pytest_addoption(parser):
 
 
 def pytest_configure(config):
+    # A background job inherits an ignored SIGINT, and would pass that on to the clients that tests interrupt.
+    if threading.current_thread() is threading.main_thread():
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+
     config.stash[INSTANCES] = []
 
 
