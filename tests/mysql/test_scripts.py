@@ -172,6 +172,16 @@ def test_a_script_cannot_store_masks_through_its_own_rename_or_view(dev, shop):
     assert run_script(dev, control)["status"] == "succeeded"
 
 
+def test_a_script_cannot_store_masks_through_a_variable(dev, shop):
+    table = shop.create_table(1, ", copy varchar(40)")
+    assign = "SET @kept = (SELECT {} FROM customers WHERE id = 1)" if shop.is_mysql else "SELECT set_config('my.kept', {}::text, true) FROM customers WHERE id = 1"
+    store = f"UPDATE {table} SET copy = " + ("@kept" if shop.is_mysql else "current_setting('my.kept')")
+    assert "masked for you" in refused(shop, assign.format("ssn"), store)
+
+    assert run_script(dev, approved(shop, assign.format("id"), store, f"DELETE FROM {table} WHERE id = 2", "UPDATE products SET stock = stock"))["status"] == "succeeded"
+    assert shop.count(table, "copy = '1'") == 1, "control"
+
+
 @postgresql_only
 def test_only_a_plain_begin_and_commit_around_a_script_are_accepted(dev, shop):
     table = shop.create_table(3)

@@ -25,7 +25,7 @@ const PLAIN_BEGIN: [&str; 4] = ["BEGIN", "BEGIN TRANSACTION", "BEGIN WORK", "STA
 
 /// The reason for which a script cannot store what it reads from masked columns. It follows the statement's name.
 pub(crate) const STORES_MASKS_PROBLEM: &str =
-    "reads columns that are masked for you, and would change data based on the masked values";
+    "reads columns that are masked for you, and could store the masks or change data based on them";
 /// The hint that goes with [`STORES_MASKS_PROBLEM`].
 pub(crate) const STORES_MASKS_HINT: &str =
     "run it with `writ migrate`, whose sessions see the real values";
@@ -331,14 +331,15 @@ fn find_obstacle<D: EngineDecision>(
     }
 }
 
-/// Returns false for a view, which stores no data, and for ALTER, which works on the real values.
+/// Returns true if the values that a statement reads can reach a table, directly or through a variable that a later
+/// statement uses. Returns false for a view, which stores no data, and for ALTER, which works on the real values.
 pub(crate) fn stores_what_it_reads(facts: &StatementFacts) -> bool {
     use StatementKind as K;
-    let only_alters = facts.kinds.iter().all(|it| matches!(it, K::Alter | K::AlterNew));
-    let writes = !facts.writes.is_empty() && !only_alters;
+    let is_modifying = facts.kinds.iter().any(|kind| kind.is_modifying());
+    let only_alters = facts.kinds.iter().all(|kind| matches!(kind, K::Alter | K::AlterNew));
+    let writes_rows = is_modifying && !only_alters && !facts.writes.is_empty();
 
-    facts.kinds.iter().any(|it| it.is_modifying())
-        && (writes || facts.rows.retention != ValueRetention::No)
+    writes_rows || facts.rows.retention != ValueRetention::No
 }
 
 fn distinct_columns<D: EngineDecision>(decisions: &[&D]) -> Vec<TouchedColumn> {
