@@ -48,11 +48,13 @@ pub enum DirectoryKind {
 }
 
 impl DirectoryKind {
-    fn state_paths(self) -> &'static [&'static str] {
-        match self {
+    /// Returns true if this program has used the directory at `path`.
+    fn has_state_in(self, path: &Path) -> bool {
+        let state_paths = match self {
             Self::Server => SERVER_STATE_PATHS,
             Self::Dev => &["dev.toml"],
-        }
+        };
+        state_paths.iter().any(|name| holds_data(&path.join(name)))
     }
 
     /// Returns the instructions for replacing a directory that a development build wrote.
@@ -74,12 +76,16 @@ impl DirectoryKind {
 ///
 /// # Errors
 ///
-/// Fails if a development build or a newer version wrote the directory, or if its format file is
-/// damaged or unreadable.
+/// Fails if a development build or a newer version wrote the directory, if its format file is
+/// damaged or unreadable, or if `writ dev` would take over a server's directory.
 pub fn check_format(path: &Path, kind: DirectoryKind) -> Result<(), NodeError> {
+    if kind == DirectoryKind::Dev && DirectoryKind::Server.has_state_in(path) {
+        return Err(NodeError::ServerDirectory(path.to_owned()));
+    }
+
     // Look for state first. A process that starts at the same time writes the format file before its
     // state, so the opposite order could miss the file and then find the state.
-    let has_state = kind.state_paths().iter().any(|name| holds_data(&path.join(name)));
+    let has_state = kind.has_state_in(path);
 
     match read_format(path)? {
         Some(FORMAT_VERSION) => Ok(()),
@@ -265,6 +271,11 @@ mod tests {
         let dev = directory_with(&["dev.toml"]);
         let error = ensure_format(dev.path(), DirectoryKind::Dev).expect_err("refused");
         assert!(error.to_string().contains("--data-dir"), "{error}");
+
+        let server = directory_with(&["identity.pb"]);
+        let error = ensure_format(server.path(), DirectoryKind::Dev).expect_err("refused");
+        assert!(matches!(error, NodeError::ServerDirectory(_)), "{error}");
+        assert!(!server.path().join(FORMAT_FILE).exists());
     }
 
     #[test]

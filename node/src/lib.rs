@@ -113,6 +113,11 @@ pub enum NodeError {
         /// The instructions for replacing it.
         advice: String,
     },
+    /// `writ dev` was given the data directory of a single server.
+    #[error(
+        "{0} is the data directory of a Writ server, so `writ dev` cannot use it. Nothing was changed. Choose another directory with --data-dir"
+    )]
+    ServerDirectory(PathBuf),
     /// The data directory has a higher format than this version supports.
     #[error(
         "a newer version of Writ wrote the data directory {path} in format {found}, and this version reads only format {supported}. Nothing was changed. Run the newer version, or use another data directory",
