@@ -164,20 +164,29 @@ pub(crate) async fn run_script(
     Ok(redirect_to_run(&user.console, &run, &form.part))
 }
 
-/// Renders the button with which a requester starts an approved script.
-pub(super) fn render_script_button(user: &SignedInUser, approval: &v1::Approval) -> Markup {
-    let is_own_script = approval
-        .request
-        .iter()
-        .any(|it| it.script().is_some() && it.principal == user.principal.id);
+/// Renders the ways in which a requester can start an approved script. The button needs the query page.
+pub(super) async fn render_script_start(user: &SignedInUser, approval: &v1::Approval) -> Markup {
+    let Some(request) = &approval.request else { return html! {} };
+    let is_own_script = request.script().is_some() && request.principal == user.principal.id;
+    if !is_own_script || approval.status() != v1::ApprovalStatus::Granted {
+        return html! {};
+    }
+
+    let databases = queryable_databases(user).await.unwrap_or_default();
+    let has_query_page = databases.iter().any(|(database, _)| {
+        database.environment == request.environment && database.name == request.database
+    });
     html! {
-        @if is_own_script && approval.status() == v1::ApprovalStatus::Granted {
+        @if has_query_page {
             form method="post" action={ "/approvals/" (approval.id) "/run" } {
                 (user.csrf_field())
                 input type="hidden" name="nonce" value=(user.console.random_secret());
                 button.primary { "Run the script" }
             }
-            p.hint { "Or in a terminal: " code { "writ approvals run " (approval.id) } }
+        }
+        p.hint {
+            @if has_query_page { "Or in a terminal: " } @else { "Start it in a terminal: " }
+            code { "writ approvals run " (approval.id) }
         }
     }
 }

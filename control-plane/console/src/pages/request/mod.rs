@@ -155,6 +155,7 @@ async fn render_page(
     };
     let is_recent = user.now() - outcome::decided_at(&approval) < OUTCOME_POLL_WINDOW;
     let users = impact::render_recent_table_users(user, &approval).await;
+    let script_start = crate::pages::query::render_script_start(user, &approval).await;
     let is_deployment_active = match &run {
         Some(run) => run.ended_at.is_none_or(|at| user.now() - at.0 < 2 * time::MINUTE),
         None => false,
@@ -174,7 +175,7 @@ async fn render_page(
             }
             (live_region("request-head", &html! {
                 (render_head(&approval, user.now()))
-                @if !can_vote { (outcome::render_outcome(user, &approval, own_runs)) }
+                @if !can_vote { (outcome::render_outcome(user, &approval, own_runs, &script_start)) }
             }))
             @if request.has_statement() { (sql_block(&request.statement_text)) }
             @if let Some(script) = request.script() { p.hint { "Writ runs this script itself: " (script.describe()) "." } }

@@ -139,7 +139,7 @@ fn script_status_summary(
         (None, ApprovalStatus::Pending) if is_own => (
             Tone::Warning,
             "Waiting for approval.",
-            "Once it is approved, you can start the script here.",
+            "Once it is approved, you can start the script.",
         ),
         (None, _) => return None,
     })
@@ -169,6 +169,7 @@ pub(super) fn render_outcome(
     user: &SignedInUser,
     approval: &v1::Approval,
     runs: Option<PageResult<Vec<LakeRow>>>,
+    script_start: &Markup,
 ) -> Markup {
     let (tone, title, detail) = status_summary(user, approval);
     let script_outcome = approval.script_outcome();
@@ -191,7 +192,7 @@ pub(super) fn render_outcome(
                 Some(Err(_)) => p { "Its result is unknown, because the lake is not available." },
                 None => p { "Looking up its result…" },
             }
-            (crate::pages::query::render_script_button(user, approval))
+            (script_start)
             @if approval.sessions_executed > 1 && approval.script_run().is_none() { p { (pluralize(approval.sessions_executed.into(), "session")) " used this approval." } }
             @if let Some(label) = end_action_label(user, approval) {
                 form method="post" action={ "/approvals/" (approval.id) "/end" } { (user.csrf_field()) button.small { (label) } }
