@@ -48,7 +48,7 @@ impl fmt::Display for Audience {
     }
 }
 
-/// The error for a text that names no audience.
+/// The error for an unknown audience.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid audience `{0}`; use control-plane, edge/ENVIRONMENT or lake")]
 pub struct InvalidAudience(String);

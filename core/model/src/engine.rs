@@ -32,6 +32,14 @@ pub struct EngineProperties {
     pub identifier_quote: &'static str,
     /// The schema that statement facts give to its built-in functions.
     pub built_in_schema: &'static str,
+    /// The built-in functions that are not trusted, but only signal the server and return no data.
+    pub signaling_functions: &'static [&'static str],
+    /// The schemas and names of the system tables whose rows hold values that the server sampled from other tables.
+    pub sample_tables: &'static [(&'static str, &'static str)],
+    /// Returns true if a column of another system table holds such values. Takes the schema, the table and the column.
+    pub is_sample_column: fn(&str, &str, &str) -> bool,
+    /// The application names of its dump tools.
+    pub dump_tools: &'static [&'static str],
     /// True if its clients use the edge's main port, which `WRIT_EDGE` names. Otherwise, an operator must add a port.
     pub uses_main_port: bool,
     /// True if a database can have several hosts, of which the edge chooses a primary or a standby.
@@ -59,6 +67,10 @@ const POSTGRESQL: EngineProperties = EngineProperties {
     default_port: 5432,
     identifier_quote: "\"",
     built_in_schema: "pg_catalog",
+    signaling_functions: &["pg_cancel_backend", "pg_terminate_backend", "pg_reload_conf"],
+    sample_tables: &[],
+    is_sample_column: is_postgresql_sample_column,
+    dump_tools: &["pg_dump", "pg_dumpall"],
     uses_main_port: true,
     has_replicas: true,
     has_pooling: true,
@@ -70,6 +82,25 @@ const POSTGRESQL: EngineProperties = EngineProperties {
     has_session_census: true,
 };
 
+/// Returns true for the planner's statistics, and for the SQL of other sessions, which can contain literals.
+fn is_postgresql_sample_column(schema: &str, table: &str, column: &str) -> bool {
+    const STATISTICS_PREFIXES: [&str; 7] = [
+        "stavalues",
+        "stxdmcv",
+        "stxdexpr",
+        "most_common_vals",
+        "most_common_elems",
+        "histogram_bounds",
+        "range_bounds_histogram",
+    ];
+    if schema != "pg_catalog" {
+        return false;
+    }
+
+    let is_statistic = STATISTICS_PREFIXES.iter().any(|prefix| column.starts_with(prefix));
+    is_statistic || (table == "pg_stat_activity" && column == "query")
+}
+
 const MYSQL: EngineProperties = EngineProperties {
     name: "mysql",
     label: "MySQL",
@@ -77,6 +108,10 @@ const MYSQL: EngineProperties = EngineProperties {
     default_port: 3306,
     identifier_quote: "`",
     built_in_schema: MYSQL_BUILT_IN_SCHEMA,
+    signaling_functions: &[],
+    sample_tables: &[("information_schema", "column_statistics"), ("mysql", "column_stats")],
+    is_sample_column: |_, _, _| false,
+    dump_tools: &["mysqldump", "mariadb-dump"],
     uses_main_port: false,
     has_replicas: false,
     has_pooling: false,
@@ -102,6 +137,11 @@ impl DatabaseEngine {
             Self::Postgresql => &POSTGRESQL,
             Self::Mysql => &MYSQL,
         }
+    }
+
+    /// Returns the properties of every engine.
+    pub fn all_properties() -> impl Iterator<Item = &'static EngineProperties> {
+        Self::ALL.into_iter().map(Self::properties)
     }
 
     /// Returns the name in commands, files and policies.
@@ -131,7 +171,7 @@ impl DatabaseEngine {
     }
 }
 
-/// The error for a text that is not the name of an engine.
+/// The error for an unknown engine name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unknown engine `{0}`; use {names}", names = engine_names())]
 pub struct UnknownEngine(String);

@@ -54,7 +54,7 @@ impl fmt::Display for RoleRule {
     }
 }
 
-/// The error for a text that is not a role rule.
+/// The error for an invalid role rule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` {problem}; write user:NAME=ROLE, group:NAME=ROLE or *=ROLE")]
 pub struct RoleRuleError {

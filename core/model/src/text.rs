@@ -50,7 +50,7 @@ pub fn display_identifier(name: &str) -> String {
     if is_plain { name } else { format!("\"{escaped}\"") }
 }
 
-/// The error for a text that is not one of a setting's values.
+/// The error for an unknown value of a setting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not one of {choices}")]
 pub struct UnknownChoice {

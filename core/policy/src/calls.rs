@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 
 use cedar_policy::EntityUid;
+use writ_model::config::DatabaseEngine;
 use writ_model::{OpaqueReason, PrincipalId, StatementFacts};
 
 use crate::decide::{DecisionBuilder, record_matched_rules};
@@ -16,11 +17,16 @@ use crate::explain::{
 };
 
 /// Returns the functions to authorize. If `all` is true, harmless functions are included.
-pub(crate) fn functions_to_authorize(facts: &StatementFacts, all: bool) -> Vec<CalledFunction> {
+pub(crate) fn functions_to_authorize(
+    facts: &StatementFacts,
+    engine: DatabaseEngine,
+    all: bool,
+) -> Vec<CalledFunction> {
     let mut found: Vec<CalledFunction> =
-        facts.opaque.iter().filter_map(untrusted_function).collect();
+        facts.opaque.iter().filter_map(|reason| untrusted_function(reason, engine)).collect();
     if all {
-        let harmless = facts.functions.iter().filter_map(|name| parse_function_name(name, true));
+        let harmless =
+            facts.functions.iter().filter_map(|name| parse_function_name(name, engine, true));
         for function in harmless {
             if !found.iter().any(|f| f.schema == function.schema && f.name == function.name) {
                 found.push(function);
@@ -31,21 +37,25 @@ pub(crate) fn functions_to_authorize(facts: &StatementFacts, all: bool) -> Vec<C
 }
 
 /// Returns the function that makes a statement opaque, if its name is unambiguous.
-fn untrusted_function(reason: &OpaqueReason) -> Option<CalledFunction> {
+fn untrusted_function(reason: &OpaqueReason, engine: DatabaseEngine) -> Option<CalledFunction> {
     match reason {
-        OpaqueReason::UntrustedFunction(name) => parse_function_name(name, false),
+        OpaqueReason::UntrustedFunction(name) => parse_function_name(name, engine, false),
         _ => None,
     }
 }
 
 /// Parses `schema.name`, or the bare name of a built-in function. Returns `None` if `text` is
 /// ambiguous or is not a function name.
-fn parse_function_name(text: &str, trusted: bool) -> Option<CalledFunction> {
+fn parse_function_name(
+    text: &str,
+    engine: DatabaseEngine,
+    trusted: bool,
+) -> Option<CalledFunction> {
     if text.contains(char::is_whitespace) {
         return None;
     }
     let (schema, name) = match text.split('.').collect::<Vec<_>>().as_slice() {
-        [name] => ("pg_catalog", *name),
+        [name] => (engine.properties().built_in_schema, *name),
         [schema, name] => (*schema, *name),
         _ => return None,
     };
@@ -61,11 +71,13 @@ pub(crate) fn authorize_calls<'f>(
     facts: &'f StatementFacts,
     tally: &mut DecisionBuilder,
 ) -> Result<Cow<'f, StatementFacts>, PolicyDenial> {
+    let engine = s.database.engine;
     let mut open = Cow::Borrowed(facts);
-    for function in functions_to_authorize(facts, asker.policies.forbids_calls) {
+    for function in functions_to_authorize(facts, engine, asker.policies.forbids_calls) {
         if is_call_permitted(asker, principals, s, &function, tally)? {
-            let opened =
-                |reason: &OpaqueReason| untrusted_function(reason).as_ref() == Some(&function);
+            let opened = |reason: &OpaqueReason| {
+                untrusted_function(reason, engine).as_ref() == Some(&function)
+            };
             if open.opaque.iter().any(opened) {
                 open.to_mut().opaque.retain(|reason| !opened(reason));
             }

@@ -212,7 +212,7 @@ impl Policies {
         let tables = relations.map(|table| (table.schema.as_str(), table.name.as_str())).collect();
 
         let schemas: Vec<&str> = facts.ddl.schemas.iter().filter_map(Option::as_deref).collect();
-        let functions = calls::functions_to_authorize(facts, self.forbids_calls);
+        let functions = calls::functions_to_authorize(facts, s.database.engine, self.forbids_calls);
         let view_reads = facts.reads.iter().filter(|read| read.through_view);
         let through_views: Vec<_> =
             view_reads.map(|read| (read.schema.as_str(), read.name.as_str())).collect();

@@ -4,30 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use writ_audit::disclosure::{DigestKey, DisclosureSource, EncodedSource, PossibleDisclosure};
-use writ_model::config::EdgeConfig;
+use writ_model::config::{DatabaseEngine, EdgeConfig};
 use writ_model::disclosure::DisclosureSettings;
 use writ_model::{
     Actor, Catalog, Column, ColumnMasks, ColumnRef, OpaqueReason, Relation, RelationUse,
     StatementFacts, Tag,
 };
 use writ_policy::ColumnSensitivity;
-
-/// The columns of PostgreSQL's catalogs that hold sampled values.
-const SAMPLE_COLUMN_PREFIXES: [&str; 7] = [
-    "stavalues",
-    "stxdmcv",
-    "stxdexpr",
-    "most_common_vals",
-    "most_common_elems",
-    "histogram_bounds",
-    "range_bounds_histogram",
-];
-/// The schemas and tables in which MySQL and MariaDB keep sampled values.
-const SAMPLE_TABLES: [(&str, &str); 2] =
-    [("information_schema", "column_statistics"), ("mysql", "column_stats")];
-/// The untrusted functions that return no data.
-const SIGNALING_FUNCTIONS: [&str; 3] =
-    ["pg_cancel_backend", "pg_terminate_backend", "pg_reload_conf"];
 
 /// The ways in which a statement uses the values of one column. The default is that they at most filter or order rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -302,22 +285,31 @@ fn is_masked(masks: &ColumnMasks, schema: &str, relation: &str, column: &str) ->
     masks.masks_of_relation(schema, relation).is_some_and(|it| it.contains_key(column))
 }
 
+/// Returns true if `read` includes unmasked values that the server has sampled from other tables.
 fn reads_samples(read: &RelationUse, masks: &ColumnMasks) -> bool {
-    let is_sample = |column: &String| {
-        (SAMPLE_COLUMN_PREFIXES.iter().any(|it| column.starts_with(it))
-            || (read.name == "pg_stat_activity" && column == "query"))
-            && !is_masked(masks, &read.schema, &read.name, column)
-    };
-    SAMPLE_TABLES.contains(&(read.schema.as_str(), read.name.as_str()))
-        || (read.schema == "pg_catalog" && read.columns.iter().any(is_sample))
+    let RelationUse { schema, name, columns, .. } = read;
+
+    DatabaseEngine::all_properties().any(|engine| {
+        let is_readable_sample = |column: &String| {
+            (engine.is_sample_column)(schema, name, column)
+                && !is_masked(masks, schema, name, column)
+        };
+        engine.sample_tables.contains(&(schema, name)) || columns.iter().any(is_readable_sample)
+    })
+}
+
+/// Returns true if the qualified `name` is a built-in function that returns no data.
+fn is_signaling_function(name: &str) -> bool {
+    let Some((schema, function)) = name.split_once('.') else { return false };
+    DatabaseEngine::all_properties().any(|engine| {
+        engine.built_in_schema == schema && engine.signaling_functions.contains(&function)
+    })
 }
 
 fn may_read_unlisted_columns(reason: &OpaqueReason) -> bool {
     use OpaqueReason as R;
     match reason {
-        R::UntrustedFunction(name) | R::UnverifiedCall(name) => {
-            !SIGNALING_FUNCTIONS.contains(&name.strip_prefix("pg_catalog.").unwrap_or_default())
-        }
+        R::UntrustedFunction(name) | R::UnverifiedCall(name) => !is_signaling_function(name),
         R::Syntax(_)
         | R::Limit(_)
         | R::UnknownNode(_)

@@ -8,6 +8,8 @@ use crate::{is_code, root, sources};
 const DEFINITION: &str = "core/model/src/engine.rs";
 /// The SQL that says which engines have a count of their sessions.
 const VERIFIER_SQL: &str = "core/evidence/data/documents/0-results.sql";
+/// The engines on which the tests of row limits, budgets and approvals run.
+const SHARED_TESTS: &str = "tests/mysql/engines.py";
 /// The crates of single engines, and the programs that only test Writ.
 const EXEMPT_DIRECTORIES: &[&str] = &[
     "core/mysql/",
@@ -95,5 +97,17 @@ fn every_engine_is_listed_and_known_to_the_evidence_verifier() {
     for variant in variants {
         assert!(list.contains(&format!("Self::{variant}")), "add {variant} to DatabaseEngine::ALL");
         assert!(sql.contains(&variant.to_lowercase()), "handle {variant} in {VERIFIER_SQL}");
+    }
+}
+
+/// Only an engine can find the rows in its protocol, so the compiler cannot make it report them to the meter.
+#[test]
+fn the_shared_tests_run_on_every_engine() {
+    let module = fs::read_to_string(root().join(SHARED_TESTS)).expect("a Python file");
+    let list = module.lines().find(|line| line.starts_with("ENGINES = ")).expect("the list");
+
+    for variant in engine_variants() {
+        let name = format!("\"{}\"", variant.to_lowercase());
+        assert!(list.contains(&name), "add {name} to ENGINES in {SHARED_TESTS}");
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use writ_audit::SessionProfile;
+use writ_model::config::DatabaseEngine;
 use writ_model::facts::SessionEffect;
 use writ_model::{Delegation, PrincipalKind, StatementKind, Timestamp, Verdict};
 use writ_policy::session::BUDGET_EXHAUSTED_RULE;
@@ -15,9 +16,6 @@ use crate::metering::session_usage::SessionUsage;
 use crate::recording::{Journal, OutcomeParts, RunningStatement, StatementRecorder};
 use crate::throttle::StatementThrottle;
 use crate::usage::Budgets;
-
-/// The application names of the tools that write dumps.
-const DUMP_TOOLS: [&str; 4] = ["pg_dump", "pg_dumpall", "mysqldump", "mariadb-dump"];
 
 /// Owns a session's admissions, records, meters and rate limit. `D` is [`crate::Engine::Decision`], and `S` is
 /// [`crate::Engine::MeterState`].
@@ -41,9 +39,11 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
     pub fn new(profile: SessionProfile, deployment: Option<&Delegation>) -> Self {
         let deployment = deployment.and_then(|it| it.id.as_str().parse().ok()).map(Box::new);
 
+        let application = profile.application_name.as_str();
+        let is_dump_tool =
+            DatabaseEngine::all_properties().any(|engine| engine.dump_tools.contains(&application));
         let mut usage = SessionUsage::default();
-        usage.is_dump = profile.principal.kind() == PrincipalKind::User
-            && DUMP_TOOLS.contains(&profile.application_name.as_str());
+        usage.is_dump = is_dump_tool && profile.principal.kind() == PrincipalKind::User;
 
         Self {
             admission: Admission {
