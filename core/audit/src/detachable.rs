@@ -79,16 +79,19 @@ pub(crate) fn encode(record: &Record, content: &DetachableContent, salt: Salt, o
     out.extend_from_slice(&section);
 }
 
-/// Decodes a record that was written with a detachable section.
+/// Decodes a record that was written with a detachable section, which holds its SQL and values.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
-    let end = hashed_part_end(bytes).ok_or(DecodeError::Truncated("record"))?;
-    let fields = bytes.get(DETACHABLE_HEADER_BYTES..end - DIGEST_BYTES).unwrap_or_default();
-    let section = bytes.get(end..).unwrap_or_default();
+    // The layout is: header, fields, digest of the section, section.
+    let section_start = hashed_part_end(bytes).ok_or(DecodeError::Truncated("record"))?;
+    let digest_start = section_start - DIGEST_BYTES;
+    let fields = bytes.get(DETACHABLE_HEADER_BYTES..digest_start).unwrap_or_default();
+    let section = bytes.get(section_start..).unwrap_or_default();
 
     let mut record = Record::from_hashed_fields(fields)?;
     let placeholders = DetachableContent::from_record(&record)
         .ok_or(DecodeError::Detachable("is of a kind that cannot have a detachable section"))?;
 
+    // If the section was erased or left out of an export, the record keeps its placeholders.
     if section.is_empty() {
         return Ok(record);
     }
@@ -101,11 +104,14 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
     let content = placeholders.decode_same_kind(&mut reader)?;
     reader.expect_end_of_input()?;
 
-    // Each value has exactly one encoding.
-    if content.is_empty() || !content.restore_into(&mut record) {
-        return Err(DecodeError::Detachable("has the SQL and values of another record"));
+    // Each record has exactly one encoding. The section must therefore have content, and that
+    // content must match the record's placeholders.
+    let mismatch = DecodeError::Detachable("has the SQL and values of another record");
+    if content.is_empty() {
+        return Err(mismatch);
     }
-    Ok(record)
+    let is_restored = content.restore_into(&mut record);
+    if is_restored { Ok(record) } else { Err(mismatch) }
 }
 
 /// The content of the detachable section.

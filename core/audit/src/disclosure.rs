@@ -213,23 +213,29 @@ pub fn encode_disclosure(
 ) {
     let DisclosureRef { statement, session, source, digests, possible } = *disclosure;
 
-    let begun = detachable::begin_detachable_record(out);
+    // The hashed part has the number of disclosed values, and only a placeholder for the values.
+    let record_start = detachable::begin_detachable_record(out);
     put_header(tag::DISCLOSURE, header.source, header.seq, header.at, out);
     put_blob(statement.as_bytes(), out);
     out.extend_from_slice(session.profile_bytes());
     out.extend_from_slice(&source.0);
     put_varint(digests.len() as u64, out);
     DisclosedValues::default().put(out);
-    detachable::patch_hashed_length(begun, out);
+    detachable::patch_hashed_length(record_start, out);
 
-    let digest_at = out.len();
+    // The digest of the detachable section precedes that section, so reserve its space.
+    let digest_start = out.len();
     out.extend_from_slice(&[0; DIGEST_BYTES]);
+
+    // Write the detachable section.
     out.extend_from_slice(&salt);
     put_list(digests, out);
     possible.put(out);
 
-    let tail = out.get_mut(digest_at..).and_then(<[u8]>::split_first_chunk_mut::<DIGEST_BYTES>);
-    if let Some((digest, section)) = tail {
+    // Fill in the reserved digest.
+    if let Some(tail) = out.get_mut(digest_start..)
+        && let Some((digest, section)) = tail.split_first_chunk_mut::<DIGEST_BYTES>()
+    {
         *digest = sha256(&[section]);
     }
 }

@@ -146,7 +146,7 @@ impl RecordedFacts {
     /// of a column.
     #[must_use]
     pub fn new(
-        found: &StatementFacts,
+        facts: &StatementFacts,
         tags_of: impl Fn(&RelationUse, &String) -> Vec<Tag>,
     ) -> Self {
         // Destructure every field, so that a new one breaks the build here.
@@ -162,17 +162,8 @@ impl RecordedFacts {
             opaque,
             session,
             uncounted_changes,
-            rows:
-                RowsUse {
-                    is_unmeasurable,
-                    probes_index_order,
-                    upserts: _,
-                    sets_isolation: _,
-                    has_returning: _,
-                    retention: _,
-                },
-            ddl:
-                DdlFacts { schemas, kinds: defined_kinds, replaces: _, code: _, moves: _, creates: _ },
+            rows,
+            ddl,
             // No rule sees these. Their effects appear in `opaque` or are counted elsewhere.
             parameters: _,
             executes: _,
@@ -181,23 +172,33 @@ impl RecordedFacts {
             settings: _,
             cursors: _,
             compares: _,
-        } = found;
+        } = facts;
+        let RowsUse {
+            is_unmeasurable,
+            probes_index_order,
+            upserts: _,
+            sets_isolation: _,
+            has_returning: _,
+            retention: _,
+        } = rows;
+        let DdlFacts { schemas, kinds: defined_kinds, replaces: _, code: _, moves: _, creates: _ } =
+            ddl;
 
-        let uses = |relations: &BTreeSet<RelationUse>| {
+        let with_tags = |relations: &BTreeSet<RelationUse>| {
             relations.iter().map(|relation| RelationFacts::new(relation, &tags_of)).collect()
         };
-        let opaque = opaque.iter().map(|why| OpaquePart {
-            reason: why.as_str().to_owned(),
-            detail: why.detail().to_owned(),
+        let opaque_parts = opaque.iter().map(|reason| OpaquePart {
+            reason: reason.as_str().to_owned(),
+            detail: reason.detail().to_owned(),
         });
 
         Self {
             kinds: kinds.iter().copied().collect(),
             statements: *statements,
-            reads: uses(reads),
-            writes: uses(writes),
+            reads: with_tags(reads),
+            writes: with_tags(writes),
             functions: functions.iter().cloned().collect(),
-            opaque: opaque.collect(),
+            opaque: opaque_parts.collect(),
             extent: *extent,
             cascade_rows: *cascade_rows,
             uncounted_changes: *uncounted_changes,
@@ -214,19 +215,20 @@ impl RecordedFacts {
     /// opaque reason that this version does not know.
     #[must_use]
     pub fn to_statement_facts(&self) -> Option<StatementFacts> {
-        let uses = |relations: &[RelationFacts]| {
-            relations.iter().map(RelationFacts::to_relation_use).collect()
-        };
-        let opaque =
-            self.opaque.iter().map(|part| OpaqueReason::from_name(&part.reason, &part.detail));
+        let opaque_reasons = self
+            .opaque
+            .iter()
+            .map(|part| OpaqueReason::from_name(&part.reason, &part.detail))
+            .collect::<Option<_>>()?;
 
+        // The fields that no rule sees were not recorded, so they take their default values.
         Some(StatementFacts {
             kinds: self.kinds.iter().copied().collect(),
             statements: self.statements,
-            reads: uses(&self.reads),
-            writes: uses(&self.writes),
+            reads: self.reads.iter().map(RelationFacts::to_relation_use).collect(),
+            writes: self.writes.iter().map(RelationFacts::to_relation_use).collect(),
             functions: self.functions.iter().cloned().collect(),
-            opaque: opaque.collect::<Option<_>>()?,
+            opaque: opaque_reasons,
             extent: self.extent,
             cascade_rows: self.cascade_rows,
             uncounted_changes: self.uncounted_changes,

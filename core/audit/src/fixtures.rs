@@ -23,6 +23,7 @@ pub(crate) fn session_profile() -> SessionProfile {
     }
 }
 
+/// Returns the profile of a `SELECT` with this text that reads one masked column.
 pub(crate) fn statement_profile(text: TextValue) -> StatementProfile {
     StatementProfile {
         text,
@@ -64,6 +65,7 @@ pub(crate) fn intent(text: TextValue, binds: BindValues) -> Intent {
     }
 }
 
+/// Returns the facts of a filtered `DELETE`, with the given names of defined objects.
 pub(crate) fn facts(defines: Vec<String>) -> RecordedFacts {
     RecordedFacts {
         kinds: vec![StatementKind::Delete],
@@ -209,65 +211,99 @@ pub(crate) fn arb_disclosure() -> impl Strategy<Value = Disclosure> {
     )
 }
 
+/// Generates record bodies of every kind, for property tests.
 fn arb_body() -> impl Strategy<Value = RecordBody> {
     prop_oneof![
-        (arb_text_value(), arb_bind_values())
-            .prop_map(|(text, binds)| RecordBody::Intent(intent(text, binds))),
-        (any::<Option<([u8; 32], Option<u64>)>>(), arb_session()).prop_map(|(given, session)| {
-            let inputs = given.map(|(facts, expected)| inputs(FactsDigest(facts), expected));
-            RecordBody::Intent(Intent {
-                inputs,
-                session,
-                ..intent(TextValue::Redacted, BindValues::None)
-            })
-        }),
-        (proptest::collection::vec(".*", 0..3), any::<[bool; 2]>()).prop_map(
-            |(defines, [unmeasurable, probes_index_order])| {
-                RecordBody::Facts(RecordedFacts {
-                    unmeasurable,
-                    probes_index_order,
-                    ..facts(defines)
-                })
-            }
-        ),
-        (any::<Option<u64>>(), any::<bool>()).prop_map(|(counted, is_last)| {
-            RecordBody::ServerSessions(server_sessions(counted, is_last))
-        }),
-        (proptest::collection::vec(".*", 0..3), proptest::collection::vec(".*", 0..3)).prop_map(
-            |(names, limited_roles)| RecordBody::ServerRoles(ServerRoles {
-                limited_roles,
-                ..server_roles(names)
-            })
-        ),
+        arb_intent_with_text(),
+        arb_intent_with_inputs(),
+        arb_facts(),
+        arb_server_sessions(),
+        arb_server_roles(),
         arb_outcome().prop_map(RecordBody::Outcome),
         arb_disclosure().prop_map(RecordBody::Disclosure),
-        (".*", any::<bool>()).prop_map(|(version, was_clean_shutdown)| RecordBody::SourceStarted(
-            SourceStarted { version, environment: "prod".into(), was_clean_shutdown }
-        )),
-        (any::<[u64; 2]>(), ".*").prop_map(|([first, last], reason)| RecordBody::Gap(RecordGap {
-            first,
-            last,
-            reason
-        })),
+        arb_source_started(),
+        arb_gap(),
         arb_session_opened(),
-        (any::<[u64; 2]>(), ".*").prop_map(|([statements, duration_us], reason)| {
-            let session = "s-1".parse().expect("id");
-            RecordBody::SessionClosed(SessionClosed { session, reason, statements, duration_us })
-        }),
-        any::<[String; 5]>().prop_map(|[client_address, user, database, sqlstate, reason]| {
-            let refused = ConnectionRefused { client_address, user, database, sqlstate, reason };
-            RecordBody::ConnectionRefused(refused)
-        }),
-        (any::<u64>(), any::<[String; 3]>(), any::<[u8; 32]>()).prop_map(
-            |(event_seq, [kind, actor, payload], hash)| {
-                RecordBody::ControlEvent(ControlEvent { event_seq, kind, actor, payload, hash })
-            }
-        ),
-        (any::<Option<u32>>(), any::<Option<String>>()).prop_map(|(days, legal_hold)| {
-            RecordBody::Retention(RetentionRule { days, legal_hold })
-        }),
+        arb_session_closed(),
+        arb_connection_refused(),
+        arb_control_event(),
+        arb_retention(),
         arb_lake_query(),
     ]
+}
+
+fn arb_intent_with_text() -> impl Strategy<Value = RecordBody> {
+    (arb_text_value(), arb_bind_values())
+        .prop_map(|(text, binds)| RecordBody::Intent(intent(text, binds)))
+}
+
+fn arb_intent_with_inputs() -> impl Strategy<Value = RecordBody> {
+    (any::<Option<([u8; 32], Option<u64>)>>(), arb_session()).prop_map(|(given, session)| {
+        let inputs = given.map(|(facts, expected)| inputs(FactsDigest(facts), expected));
+        let redacted = intent(TextValue::Redacted, BindValues::None);
+        RecordBody::Intent(Intent { inputs, session, ..redacted })
+    })
+}
+
+fn arb_facts() -> impl Strategy<Value = RecordBody> {
+    (proptest::collection::vec(".*", 0..3), any::<[bool; 2]>()).prop_map(
+        |(defines, [unmeasurable, probes_index_order])| {
+            RecordBody::Facts(RecordedFacts { unmeasurable, probes_index_order, ..facts(defines) })
+        },
+    )
+}
+
+fn arb_server_sessions() -> impl Strategy<Value = RecordBody> {
+    (any::<Option<u64>>(), any::<bool>()).prop_map(|(counted, is_last)| {
+        RecordBody::ServerSessions(server_sessions(counted, is_last))
+    })
+}
+
+fn arb_server_roles() -> impl Strategy<Value = RecordBody> {
+    (proptest::collection::vec(".*", 0..3), proptest::collection::vec(".*", 0..3)).prop_map(
+        |(names, limited_roles)| {
+            RecordBody::ServerRoles(ServerRoles { limited_roles, ..server_roles(names) })
+        },
+    )
+}
+
+fn arb_source_started() -> impl Strategy<Value = RecordBody> {
+    (".*", any::<bool>()).prop_map(|(version, was_clean_shutdown)| {
+        let started = SourceStarted { version, environment: "prod".into(), was_clean_shutdown };
+        RecordBody::SourceStarted(started)
+    })
+}
+
+fn arb_gap() -> impl Strategy<Value = RecordBody> {
+    (any::<[u64; 2]>(), ".*")
+        .prop_map(|([first, last], reason)| RecordBody::Gap(RecordGap { first, last, reason }))
+}
+
+fn arb_session_closed() -> impl Strategy<Value = RecordBody> {
+    (any::<[u64; 2]>(), ".*").prop_map(|([statements, duration_us], reason)| {
+        let session = "s-1".parse().expect("id");
+        RecordBody::SessionClosed(SessionClosed { session, reason, statements, duration_us })
+    })
+}
+
+fn arb_connection_refused() -> impl Strategy<Value = RecordBody> {
+    any::<[String; 5]>().prop_map(|[client_address, user, database, sqlstate, reason]| {
+        let refused = ConnectionRefused { client_address, user, database, sqlstate, reason };
+        RecordBody::ConnectionRefused(refused)
+    })
+}
+
+fn arb_control_event() -> impl Strategy<Value = RecordBody> {
+    (any::<u64>(), any::<[String; 3]>(), any::<[u8; 32]>()).prop_map(
+        |(event_seq, [kind, actor, payload], hash)| {
+            RecordBody::ControlEvent(ControlEvent { event_seq, kind, actor, payload, hash })
+        },
+    )
+}
+
+fn arb_retention() -> impl Strategy<Value = RecordBody> {
+    (any::<Option<u32>>(), any::<Option<String>>())
+        .prop_map(|(days, legal_hold)| RecordBody::Retention(RetentionRule { days, legal_hold }))
 }
 
 fn arb_lake_query() -> impl Strategy<Value = RecordBody> {

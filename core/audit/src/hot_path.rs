@@ -317,26 +317,30 @@ pub fn encode_intent(
     seal: Option<&SaltedDigest>,
     out: &mut Vec<u8>,
 ) {
+    // An intent without SQL or values has no seal, and needs no detachable section.
     let Some(SaltedDigest { digest_and_salt }) = seal else {
         out.push(RECORD_VERSION);
-        return put_intent_fields(header, intent, intent.binds, out);
+        put_intent_fields(header, intent, intent.binds, out);
+        return;
     };
 
-    let binds = match intent.binds {
+    // The hashed part has only a placeholder for the bind values.
+    let redacted_binds = match intent.binds {
         BindValuesRef::Clear(count, _) => BindValuesRef::Redacted(count),
         BindValuesRef::Sealed(_) => BindValuesRef::Redacted(0),
-        left => left,
+        BindValuesRef::None | BindValuesRef::Redacted(_) => intent.binds,
     };
+    let record_start = detachable::begin_detachable_record(out);
+    put_intent_fields(header, intent, redacted_binds, out);
+    detachable::patch_hashed_length(record_start, out);
 
-    let begun = detachable::begin_detachable_record(out);
-    put_intent_fields(header, intent, binds, out);
-    detachable::patch_hashed_length(begun, out);
-
+    // The SQL and the values follow in a section that can be erased without changing any hash.
     out.extend_from_slice(digest_and_salt);
     out.extend_from_slice(&intent.profile.detachable);
     put_binds(intent.binds, out);
 }
 
+/// Appends the header and the hashed fields of an intent, with `binds` in place of its own values.
 fn put_intent_fields(
     header: RecordHeader<'_>,
     intent: &IntentRef<'_>,
@@ -345,21 +349,24 @@ fn put_intent_fields(
 ) {
     put_header(tag::INTENT, header.source, header.seq, header.at, out);
 
+    // The profiles of the session and of the statement are already encoded.
     put_blob(intent.statement.as_bytes(), out);
     out.extend_from_slice(intent.session.profile_bytes());
     out.extend_from_slice(&intent.profile.stripped);
     intent.protocol.put(out);
     intent.effect.put(out);
 
+    // An optional field is encoded as a presence flag, followed by its value if there is one.
     intent.approval.is_some().put(out);
     if let Some(approval) = intent.approval {
         put_blob(approval.as_str().as_bytes(), out);
     }
 
     put_binds(binds, out);
+
     intent.inputs.is_some().put(out);
-    if let Some(inputs) = intent.inputs {
-        out.extend_from_slice(&inputs.inputs);
+    if let Some(encoded) = intent.inputs {
+        out.extend_from_slice(&encoded.inputs);
     }
 }
 

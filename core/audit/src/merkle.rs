@@ -95,22 +95,24 @@ pub fn inclusion_proof(leaves: &[MerkleHash], index: u64) -> Result<Vec<MerkleHa
         return Err(MerkleError::OutOfRange { size, requested: index });
     }
 
-    let mut leaves = leaves;
-    let mut index = index;
+    // Descend from the root to the leaf. At each level, record the half that lacks the leaf.
+    let mut subtree = leaves;
+    let mut index_in_subtree = index;
     let mut proof = Vec::new();
-    while leaves.len() > 1 {
-        let (left, right) = split_leaves(leaves);
-        let middle = left.len() as u64;
-        if index < middle {
+    while subtree.len() > 1 {
+        let (left, right) = split_leaves(subtree);
+        let left_size = left.len() as u64;
+        if index_in_subtree < left_size {
             proof.push(root(right));
-            leaves = left;
+            subtree = left;
         } else {
             proof.push(root(left));
-            leaves = right;
-            index -= middle;
+            subtree = right;
+            index_in_subtree -= left_size;
         }
     }
 
+    // A proof lists its hashes from the leaf upward.
     proof.reverse();
     Ok(proof)
 }
@@ -127,58 +129,72 @@ pub fn verify_inclusion(
         return Err(MerkleError::OutOfRange { size, requested: index });
     }
 
-    let mut at = index;
-    let mut last = size - 1;
+    // Climb from the leaf to the root. `node` and `last_node` are positions in the current level.
+    let mut node = index;
+    let mut last_node = size - 1;
     let mut hash = leaf;
-    let mut proof = proof.iter();
-    while last > 0 {
-        // A right child, or the last node of a level with a sibling to its left, joins from the right.
-        if at & 1 == 1 || at < last {
-            let sibling = *proof.next().ok_or(MerkleError::Length)?;
-            hash = if at & 1 == 1 { node_hash(sibling, hash) } else { node_hash(hash, sibling) };
+    let mut siblings = proof.iter().copied();
+    while last_node > 0 {
+        // A left child at the end of its level has no sibling, and moves up unchanged.
+        let is_right_child = node & 1 == 1;
+        if is_right_child {
+            let left_sibling = siblings.next().ok_or(MerkleError::Length)?;
+            hash = node_hash(left_sibling, hash);
+        } else if node < last_node {
+            let right_sibling = siblings.next().ok_or(MerkleError::Length)?;
+            hash = node_hash(hash, right_sibling);
         }
-        at >>= 1;
-        last >>= 1;
+        node /= 2;
+        last_node /= 2;
     }
 
-    if proof.next().is_some() {
+    // The proof must have no unused hashes.
+    if siblings.next().is_some() {
         return Err(MerkleError::Length);
     }
     if hash == root { Ok(()) } else { Err(MerkleError::Root) }
 }
 
-/// Returns the consistency proof that the tree over `leaves` extends the tree over its first `old`
-/// leaves.
-pub fn consistency_proof(leaves: &[MerkleHash], old: u64) -> Result<Vec<MerkleHash>, MerkleError> {
+/// Returns the consistency proof that the tree over `leaves` extends the tree over its first
+/// `old_size` leaves.
+pub fn consistency_proof(
+    leaves: &[MerkleHash],
+    old_size: u64,
+) -> Result<Vec<MerkleHash>, MerkleError> {
     let size = leaves.len() as u64;
-    if old > size {
-        return Err(MerkleError::OutOfRange { size, requested: old });
+    if old_size > size {
+        return Err(MerkleError::OutOfRange { size, requested: old_size });
     }
-    if old == 0 || old == size {
+    // Every tree extends the empty tree and itself.
+    if old_size == 0 || old_size == size {
         return Ok(Vec::new());
     }
 
-    let mut leaves = leaves;
-    let mut old = old;
+    // Descend toward the last old leaf until the subtree has only old leaves. At each level,
+    // record the half that is not entered.
+    let mut subtree = leaves;
+    let mut old_leaves_in_subtree = old_size;
     let mut proof = Vec::new();
-    let mut whole = true;
-    while old < leaves.len() as u64 {
-        let (left, right) = split_leaves(leaves);
-        let middle = left.len() as u64;
-        if old <= middle {
+    while old_leaves_in_subtree < subtree.len() as u64 {
+        let (left, right) = split_leaves(subtree);
+        let left_size = left.len() as u64;
+        if old_leaves_in_subtree <= left_size {
             proof.push(root(right));
-            leaves = left;
+            subtree = left;
         } else {
             proof.push(root(left));
-            leaves = right;
-            old -= middle;
-            whole = false;
+            subtree = right;
+            old_leaves_in_subtree -= left_size;
         }
     }
 
-    if !whole {
-        proof.push(root(leaves));
+    // The verifier already has the root of this subtree only if it is the whole old tree.
+    let is_whole_old_tree = old_leaves_in_subtree == old_size;
+    if !is_whole_old_tree {
+        proof.push(root(subtree));
     }
+
+    // A proof lists its hashes from the bottom upward.
     proof.reverse();
     Ok(proof)
 }
@@ -195,6 +211,8 @@ pub fn verify_consistency(
     if old_size > new_size {
         return Err(MerkleError::OutOfRange { size: new_size, requested: old_size });
     }
+
+    // Every tree extends the empty tree and itself, so these two cases have an empty proof.
     if old_size == 0 || old_size == new_size {
         if !proof.is_empty() {
             return Err(MerkleError::Length);
@@ -203,34 +221,44 @@ pub fn verify_consistency(
         return if old_root == expected { Ok(()) } else { Err(MerkleError::Root) };
     }
 
+    // Climb from the last old leaf to the largest complete subtree that ends with it. `node` and
+    // `last_node` are positions in the current level of the new tree.
+    let is_right_child = |position: u64| position & 1 == 1;
+    let mut node = old_size - 1;
+    let mut last_node = new_size - 1;
+    while is_right_child(node) {
+        node /= 2;
+        last_node /= 2;
+    }
+
+    // The proof starts with the root of that subtree, unless the subtree is the whole old tree.
     let mut hashes = proof.iter().copied();
-    let mut at = old_size - 1;
-    let mut last = new_size - 1;
-    while at & 1 == 1 {
-        at >>= 1;
-        last >>= 1;
-    }
+    let subtree_root = match node {
+        0 => old_root,
+        _ => hashes.next().ok_or(MerkleError::Length)?,
+    };
 
-    // Where the old tree is one whole subtree of the new one, its root is where the proof starts.
-    let start = if at == 0 { old_root } else { hashes.next().ok_or(MerkleError::Length)? };
-    let mut old = start;
-    let mut new = start;
-    while last > 0 {
-        if at & 1 == 1 {
-            let sibling = hashes.next().ok_or(MerkleError::Length)?;
-            old = node_hash(sibling, old);
-            new = node_hash(sibling, new);
-        } else if at < last {
-            new = node_hash(new, hashes.next().ok_or(MerkleError::Length)?);
+    // Recompute both roots. A left sibling is in both trees, and a right one only in the new tree.
+    let mut old_hash = subtree_root;
+    let mut new_hash = subtree_root;
+    while last_node > 0 {
+        if is_right_child(node) {
+            let left_sibling = hashes.next().ok_or(MerkleError::Length)?;
+            old_hash = node_hash(left_sibling, old_hash);
+            new_hash = node_hash(left_sibling, new_hash);
+        } else if node < last_node {
+            let right_sibling = hashes.next().ok_or(MerkleError::Length)?;
+            new_hash = node_hash(new_hash, right_sibling);
         }
-        at >>= 1;
-        last >>= 1;
+        node /= 2;
+        last_node /= 2;
     }
 
+    // The proof must have no unused hashes.
     if hashes.next().is_some() {
         return Err(MerkleError::Length);
     }
-    if old == old_root && new == new_root { Ok(()) } else { Err(MerkleError::Root) }
+    if old_hash == old_root && new_hash == new_root { Ok(()) } else { Err(MerkleError::Root) }
 }
 
 /// An append-only Merkle tree, stored as the roots of its perfect subtrees, largest first.

@@ -78,23 +78,32 @@ fn set_json_path(event: &mut Value, path: &str, value: impl Into<Value>) {
     *path.split('.').fold(event, |at, name| &mut at[name]) = value.into();
 }
 
-/// Builds the event for a row. `row` returns each column as a string, already truncated.
+/// Builds the OCSF event for a row. `row` returns each column as a string, already truncated.
 /// `metadata.uid` is the same each time that the event is built.
 pub fn event_from_row<'a>(row: impl Fn(&str) -> Option<&'a str>) -> Value {
     let text = |column: &str| row(column).filter(|text| !text.is_empty());
     let number = |column: &str| text(column)?.parse::<i64>().ok();
 
+    // Every event has these fields.
     let mut event = json!({
         "time": number(TIME_COLUMN),
         "metadata": {
             "version": "1.3.0",
             "profiles": ["security_control"],
-            "product": { "name": "Writ", "vendor_name": "Writ", "version": env!("CARGO_PKG_VERSION") },
+            "product": {
+                "name": "Writ",
+                "vendor_name": "Writ",
+                "version": env!("CARGO_PKG_VERSION"),
+            },
             "uid": text("query_info_uid"),
         },
-        "query_info": { "query_string": "", "bytes": number(SQL_LENGTH_COLUMN).unwrap_or_default() },
+        "query_info": {
+            "query_string": "",
+            "bytes": number(SQL_LENGTH_COLUMN).unwrap_or_default(),
+        },
     });
 
+    // The other fields are set only if their column has a value.
     for (column, path) in NUMERIC_COLUMNS {
         if let Some(value) = number(column) {
             set_json_path(&mut event, path, value);
@@ -106,10 +115,11 @@ pub fn event_from_row<'a>(row: impl Fn(&str) -> Option<&'a str>) -> Value {
         }
     }
 
-    let address = text(CLIENT_ADDRESS_COLUMN).unwrap_or("unknown");
-    event["src_endpoint"] = match address.parse::<SocketAddr>() {
-        Ok(address) => json!({ "ip": address.ip(), "port": address.port() }),
-        Err(_) => json!({ "name": address }),
+    // A client without an IP address and port is identified by name.
+    let client_address = text(CLIENT_ADDRESS_COLUMN).unwrap_or("unknown");
+    event["src_endpoint"] = match client_address.parse::<SocketAddr>() {
+        Ok(socket) => json!({ "ip": socket.ip(), "port": socket.port() }),
+        Err(_) => json!({ "name": client_address }),
     };
 
     event

@@ -73,6 +73,7 @@ pub(crate) fn find_other_tags(sample: &ColumnSample, tag: &Tag) -> BTreeSet<Tag>
         return BTreeSet::new();
     }
 
+    // Some formats, such as that of an e-mail address, are distinctive in any column.
     let values = non_empty_values(sample);
     let mut categories: BTreeSet<_> =
         values.iter().filter_map(|value| distinctive_category(value)).collect();
@@ -80,23 +81,29 @@ pub(crate) fn find_other_tags(sample: &ColumnSample, tag: &Tag) -> BTreeSet<Tag>
         categories.insert(DataCategory::Card);
     }
 
-    // In a column of codes or addresses, the scanner would mistake parts of values for other data.
+    // Search inside prose and documents only. In a column of codes or addresses, the scanner would
+    // mistake parts of values for other data.
     let is_free_text = tag.as_str() == DataCategory::FreeText.as_str()
         || tag.as_str() == DataCategory::Key.as_str();
     let is_document = matches!(classify_column_type(sample), TypeClass::Document);
-    for value in values.into_iter().filter(|value| may_embed_values(value)) {
-        if is_free_text
+    for value in values {
+        if !may_embed_values(value) {
+            continue;
+        }
+        let is_prose_or_document = is_free_text
             || is_document
             || has_several_words(value)
-            || documents::is_structured_document(value)
-        {
+            || documents::is_structured_document(value);
+        if is_prose_or_document {
             categories.extend(embedded::categories_in(value));
             categories.extend(documents::categories_of_keys(value));
         }
     }
 
-    let tags = categories.into_iter().filter_map(|category| category.as_str().parse::<Tag>().ok());
-    tags.filter(|other| other != tag).collect()
+    let mut other_tags: BTreeSet<Tag> =
+        categories.into_iter().filter_map(|category| category.as_str().parse().ok()).collect();
+    other_tags.remove(tag);
+    other_tags
 }
 
 /// Returns the category of a whole value whose format no other data has.
@@ -188,17 +195,21 @@ fn category_hint_from_name(sample: &ColumnSample) -> Option<DataCategory> {
     name_hints::suggested_category(&sample.column.column).or_else(|| of_type().flatten())
 }
 
+/// Returns the kind of data that the column's type can hold. An array counts as its element type.
 fn classify_column_type(sample: &ColumnSample) -> TypeClass {
-    let name = sample.type_name.trim_start_matches('_').trim_end_matches("[]").to_lowercase();
-    // The name of a user-defined type is not reliable. Extension types are recognized in any
-    // schema.
-    let name = match base_type_name(sample) {
-        own if EXTENSION_TYPES.contains(&own.as_str()) => own,
-        _ if name.contains('.') => String::new(),
-        _ => name,
+    let full_name = sample.type_name.trim_start_matches('_').trim_end_matches("[]").to_lowercase();
+    let base_name = base_type_name(sample);
+    let name = if EXTENSION_TYPES.contains(&base_name.as_str()) {
+        // Extension types are recognized in any schema.
+        base_name.as_str()
+    } else if full_name.contains('.') {
+        // The name of a user-defined type is not reliable, so it is ignored.
+        ""
+    } else {
+        full_name.as_str()
     };
 
-    match name.as_str() {
+    match name {
         "uuid" | "oid" | "money" | "interval" | "bit" | "varbit" => TypeClass::Nothing,
         "json" | "jsonb" | "xml" | "hstore" => TypeClass::Document,
         "bytea" | "tsvector" => TypeClass::Blob,
@@ -206,17 +217,18 @@ fn classify_column_type(sample: &ColumnSample) -> TypeClass {
         "macaddr" | "macaddr8" => TypeClass::Hardware,
         "point" | "geometry" | "geography" => TypeClass::Geometry,
         "citext" => TypeClass::Text,
+        "bigint" => TypeClass::Number,
         _ if name.starts_with("time") || name.starts_with("date") => TypeClass::Date,
-        _ if name.starts_with("int") || name.starts_with("numeric") || name == "bigint" => {
-            TypeClass::Number
-        }
+        _ if name.starts_with("int") || name.starts_with("numeric") => TypeClass::Number,
         _ if name.starts_with("text") || name.contains("char") => TypeClass::Text,
+
+        // Any other type is classified by its `pg_type.typcategory`.
         _ => match sample.type_category {
-            'S' | 'A' => TypeClass::Text,
+            'S' | 'A' => TypeClass::Text, // string or array
             'N' => TypeClass::Number,
             'D' => TypeClass::Date,
             'I' => TypeClass::Network,
-            'U' | 'C' | 'X' => TypeClass::Blob,
+            'U' | 'C' | 'X' => TypeClass::Blob, // user-defined, composite or unknown
             _ => TypeClass::Nothing,
         },
     }
@@ -234,46 +246,62 @@ pub(crate) fn person_name_or_id_hint(sample: &ColumnSample) -> Option<DataCatego
         .filter(|kind| matches!(kind, DataCategory::Name | DataCategory::NationalId))
 }
 
+/// Assesses a column by its type, name and values, without considering the rest of its table. The
+/// number in each assessment is its confidence, in percent.
 pub(crate) fn assess_column(sample: &ColumnSample) -> ColumnAssessment {
     let values = non_empty_values(sample);
     let name = sample.column.column.as_str();
     let hint = category_hint_from_name(sample);
+
     match classify_column_type(sample) {
         TypeClass::Text => assess_text(name, hint, &values),
         TypeClass::Number => assess_numeric(hint, &values),
-        TypeClass::Date => match hint {
-            Some(DataCategory::BirthDate) => {
-                assessment_from_column_name(DataCategory::BirthDate, 95)
-            }
-            _ => ColumnAssessment::Harmless(80, "dates and times"),
-        },
-        TypeClass::Network
-            if percent_matching(&values, formats::is_network_range) >= MATCH_PERCENT_MIN =>
-        {
-            ColumnAssessment::Harmless(80, "network ranges, not host addresses")
-        }
-        TypeClass::Network => assessed_as(DataCategory::Ip, 90, "the type holds IP addresses"),
-        TypeClass::Hardware => assessed_as(DataCategory::Mac, 90, "the type holds MAC addresses"),
         TypeClass::Geometry => assess_geometry(hint, &sample.type_name, &values),
         TypeClass::Document => assess_document(hint, &values),
-        TypeClass::Blob => match hint {
-            Some(kind) => assessment_from_column_name(kind, 70),
-            // Results of these types cannot be screened either.
-            None if matches!(base_type_name(sample).as_str(), "bytea" | "tsvector")
-                || values.iter().any(|value| encoded::has_bytea_or_tsvector_text(value)) =>
-            {
-                assessed_as(DataCategory::Unclassified, 70, "values of this type cannot be decoded")
-            }
-            None => detect_embedded_sensitive_data(&values)
-                .or_else(|| encoded::assess_encoded_parts(&values))
-                .unwrap_or(ColumnAssessment::Unsure("the values cannot be decoded")),
-        },
-        // Tokens are often UUIDs, and nothing about them shows it.
+        TypeClass::Blob => assess_blob(sample, hint, &values),
+        TypeClass::Network => assess_network(&values),
+        TypeClass::Hardware => assessed_as(DataCategory::Mac, 90, "the type holds MAC addresses"),
+        TypeClass::Date if hint == Some(DataCategory::BirthDate) => {
+            assessment_from_column_name(DataCategory::BirthDate, 95)
+        }
+        TypeClass::Date => ColumnAssessment::Harmless(80, "dates and times"),
+        // Tokens are often UUIDs, and only the column name can tell them from other UUIDs.
         TypeClass::Nothing if hint == Some(DataCategory::Key) && sample.type_name == "uuid" => {
             assessment_from_column_name(DataCategory::Key, 75)
         }
         TypeClass::Nothing => ColumnAssessment::Harmless(95, "the type cannot hold personal data"),
     }
+}
+
+/// Assesses a column of a network type, such as `inet`.
+fn assess_network(values: &[&str]) -> ColumnAssessment {
+    if percent_matching(values, formats::is_network_range) >= MATCH_PERCENT_MIN {
+        return ColumnAssessment::Harmless(80, "network ranges, not host addresses");
+    }
+    assessed_as(DataCategory::Ip, 90, "the type holds IP addresses")
+}
+
+/// Assesses a column whose values cannot be decoded.
+fn assess_blob(
+    sample: &ColumnSample,
+    hint: Option<DataCategory>,
+    values: &[&str],
+) -> ColumnAssessment {
+    if let Some(kind) = hint {
+        return assessment_from_column_name(kind, 70);
+    }
+
+    // Results of these types cannot be screened either.
+    let is_opaque = matches!(base_type_name(sample).as_str(), "bytea" | "tsvector")
+        || values.iter().any(|value| encoded::has_bytea_or_tsvector_text(value));
+    if is_opaque {
+        let reason = "values of this type cannot be decoded";
+        return assessed_as(DataCategory::Unclassified, 70, reason);
+    }
+
+    detect_embedded_sensitive_data(values)
+        .or_else(|| encoded::assess_encoded_parts(values))
+        .unwrap_or(ColumnAssessment::Unsure("the values cannot be decoded"))
 }
 
 fn assessed_as(kind: DataCategory, confidence: u8, reason: &str) -> ColumnAssessment {
@@ -322,43 +350,57 @@ fn assess_text(name: &str, hint: Option<DataCategory>, values: &[&str]) -> Colum
 /// Detects the category that the column name suggests, unless the values contradict it.
 fn detect_by_column_name(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
     let kind = hint?;
-    let fits: fn(&str) -> bool = match kind {
-        DataCategory::Email => |v| v.contains('@'),
-        DataCategory::Phone => formats::is_plausible_phone,
-        DataCategory::NationalId => formats::is_plausible_national_id,
-        DataCategory::Card => |v| {
-            checksums::has_card_format(v)
-                || (matches!(v.len(), 3 | 4) && formats::is_code_with_digit(v))
-        },
-        DataCategory::Iban => |v| v.len() >= 15 && formats::is_code_with_digit(v),
-        DataCategory::BankAccount => |v| v.chars().filter(char::is_ascii_digit).count() >= 5,
-        DataCategory::BirthDate => dates::is_date,
-        DataCategory::Ip => |v| formats::largest_ip_octet(v).is_some(),
-        DataCategory::Mac => formats::is_mac_address,
-        DataCategory::Location => |v| formats::is_lat_long(v) || formats::is_decimal_degrees(v),
-        // In scripts without spaces, a number among letters is taken to be a house number.
-        DataCategory::Address => |v| {
-            let native = |v: &str| v.chars().any(|c| c.is_alphabetic() && !c.is_ascii());
-            let house = |v: &str| native(v) && v.chars().any(char::is_numeric);
-            formats::is_street_address(v) || formats::is_post_code(v) || v.contains(' ') || house(v)
-        },
-        // The German `Kennzeichen` means both a license plate and a flag.
-        DataCategory::Vehicle => {
-            |v| (4..=24).contains(&v.chars().count()) && v.chars().any(char::is_numeric)
-        }
-        DataCategory::Salary => |v| v.chars().any(char::is_numeric),
-        DataCategory::Name => |v| !formats::is_url(v) && v.chars().any(char::is_alphabetic),
-        DataCategory::Key => |v| v.chars().count() >= 8 && !v.contains(' '),
-        _ => |v| !v.is_empty(),
-    };
+    let percent = percent_matching(values, |value| is_plausible_value(kind, value));
+    if percent < HINTED_MATCH_PERCENT_MIN {
+        return None;
+    }
 
-    let found = percent_matching(values, fits);
-    (found >= HINTED_MATCH_PERCENT_MIN).then(|| {
-        let confidence = u8::try_from(60 + found / 3).unwrap_or(93);
-        let reason =
-            format!("suggested by the column name, and {found} % of the sampled values match");
-        ColumnAssessment::Is(kind, confidence, reason)
-    })
+    let confidence = u8::try_from(60 + percent / 3).unwrap_or(93);
+    let reason =
+        format!("suggested by the column name, and {percent} % of the sampled values match");
+    Some(ColumnAssessment::Is(kind, confidence, reason))
+}
+
+/// Returns true if `value` could belong to the category `kind`. The tests are loose, because they
+/// only confirm what the column name suggests.
+fn is_plausible_value(kind: DataCategory, value: &str) -> bool {
+    let has_number = || value.chars().any(char::is_numeric);
+
+    match kind {
+        DataCategory::Email => value.contains('@'),
+        DataCategory::Phone => formats::is_plausible_phone(value),
+        DataCategory::NationalId => formats::is_plausible_national_id(value),
+        DataCategory::Card => {
+            let is_security_code =
+                matches!(value.len(), 3 | 4) && formats::is_code_with_digit(value);
+            is_security_code || checksums::has_card_format(value)
+        }
+        // The shortest IBAN has 15 characters.
+        DataCategory::Iban => value.len() >= 15 && formats::is_code_with_digit(value),
+        DataCategory::BankAccount => value.chars().filter(char::is_ascii_digit).count() >= 5,
+        DataCategory::BirthDate => dates::is_date(value),
+        DataCategory::Ip => formats::largest_ip_octet(value).is_some(),
+        DataCategory::Mac => formats::is_mac_address(value),
+        DataCategory::Location => formats::is_lat_long(value) || formats::is_decimal_degrees(value),
+        DataCategory::Address => is_plausible_address(value),
+        // The German `Kennzeichen` means both a license plate and a flag.
+        DataCategory::Vehicle => (4..=24).contains(&value.chars().count()) && has_number(),
+        DataCategory::Salary => has_number(),
+        DataCategory::Name => !formats::is_url(value) && value.chars().any(char::is_alphabetic),
+        DataCategory::Key => value.chars().count() >= 8 && !value.contains(' '),
+        _ => !value.is_empty(),
+    }
+}
+
+/// Returns true if `value` could be a postal address or a part of one.
+fn is_plausible_address(value: &str) -> bool {
+    if formats::is_street_address(value) || formats::is_post_code(value) || value.contains(' ') {
+        return true;
+    }
+
+    // In scripts without spaces, a number among letters is taken to be a house number.
+    let has_non_ascii_letter = value.chars().any(|c| c.is_alphabetic() && !c.is_ascii());
+    has_non_ascii_letter && value.chars().any(char::is_numeric)
 }
 
 /// Detects sensitive data embedded in text. A single match is enough.
@@ -385,23 +427,27 @@ fn detect_embedded_sensitive_data(values: &[&str]) -> Option<ColumnAssessment> {
     None
 }
 
+/// Detects a column of personal names by its values. `hint` is the category that the column name
+/// suggests, and only affects the confidence.
 fn detect_person_names(
-    name: &str,
+    column_name: &str,
     hint: Option<DataCategory>,
     values: &[&str],
 ) -> Option<ColumnAssessment> {
-    if name_hints::suggests_non_person(name) {
-        return None; // cities, firms and streets are named after people
+    // Cities, firms and streets are often named after people.
+    if name_hints::suggests_non_person(column_name) {
+        return None;
     }
 
     let assess_as_names =
         |percent, reason| assessment_from_match_rate(DataCategory::Name, percent, reason, hint);
-    let distinct: BTreeSet<&str> = values.iter().copied().collect();
-    let distinct: Vec<&str> = distinct.into_iter().collect();
+    let value_set: BTreeSet<&str> = values.iter().copied().collect();
+    let distinct: Vec<&str> = value_set.into_iter().collect();
     let known_percent = percent_matching(&distinct, person_names::is_known_full_name);
 
+    // A column may repeat a few names, as when a few people answer many tickets. So few values
+    // count only if all of them look like full names, and most are known names.
     if distinct.len() < WORD_HEURISTIC_VALUES_MIN {
-        // A few people answer many tickets.
         let are_all_full_names = distinct.len() > 1
             && distinct.iter().all(|value| person_names::has_full_name_format(value));
         if are_all_full_names && known_percent >= 60 {
@@ -410,6 +456,8 @@ fn detect_person_names(
         return None;
     }
 
+    // The more values have the form of a full name, the fewer need to be known names. The lower
+    // threshold does not apply to a small set of repeated values.
     let format_percent = percent_matching(&distinct, person_names::has_full_name_format);
     let is_repetitive = distinct.len() * 4 < values.len() && distinct.len() < 20;
     let has_many_known_names = format_percent >= MATCH_PERCENT_MIN && known_percent >= 40;
@@ -423,6 +471,7 @@ fn detect_person_names(
         return Some(assess_as_names(east_asian_percent, "have the form of a person's name"));
     }
 
+    // The column may hold only given names, or only family names.
     let single_name_percent = percent_matching(&distinct, person_names::is_known_name);
     if single_name_percent >= 50 {
         return Some(assess_as_names(single_name_percent, "are common personal names"));
@@ -437,44 +486,47 @@ pub(crate) fn has_low_cardinality(values: &[&str]) -> bool {
     values.len() >= 8 && distinct <= 12 && distinct * 2 <= values.len()
 }
 
-fn assess_unmatched_text(name: &str, values: &[&str]) -> ColumnAssessment {
-    let machine = |v: &str| {
-        formats::is_code_with_digit(v)
-            || formats::is_url(v)
-            || formats::is_technical_identifier(v)
-            || dates::is_date(v)
+/// Looks for evidence that a text column in which no detector found anything is harmless. The
+/// number in each assessment is its confidence, in percent.
+fn assess_unmatched_text(column_name: &str, values: &[&str]) -> ColumnAssessment {
+    let is_machine_generated = |value: &str| {
+        formats::is_code_with_digit(value)
+            || formats::is_url(value)
+            || formats::is_technical_identifier(value)
+            || dates::is_date(value)
     };
-    if percent_matching(values, machine) >= MATCH_PERCENT_MIN {
+    if percent_matching(values, is_machine_generated) >= MATCH_PERCENT_MIN {
         return ColumnAssessment::Harmless(70, "codes, ids, dates or links");
     }
 
-    // User names can also contain one separator, so some values must be clearly machine-generated.
-    if percent_matching(values, formats::is_slug) >= MATCH_PERCENT_MIN
-        && percent_matching(values, formats::is_technical_identifier) >= 20
-    {
+    // User names can also look like slugs, so some values must be clearly machine-generated.
+    let are_slugs = percent_matching(values, formats::is_slug) >= MATCH_PERCENT_MIN;
+    if are_slugs && percent_matching(values, formats::is_technical_identifier) >= 20 {
         return ColumnAssessment::Harmless(60, "machine-readable identifiers");
     }
 
     if has_low_cardinality(values) {
         return ColumnAssessment::Harmless(75, "a small set of repeated values");
     }
-    if name_hints::suggests_harmless(name) {
-        return ColumnAssessment::Harmless(
-            60,
-            "neither the column name nor the values suggest anything sensitive",
-        );
+    if name_hints::suggests_harmless(column_name) {
+        let reason = "neither the column name nor the values suggest anything sensitive";
+        return ColumnAssessment::Harmless(60, reason);
     }
 
-    let prose = name_hints::suggests_free_text(name)
-        || percent_matching(values, |v| v.split_whitespace().count() >= 4) >= 50;
-    if prose && values.len() >= FREE_TEXT_SAMPLES_MIN {
+    // Prose can contain anything, so it counts as harmless only if the sample is large enough.
+    let is_sentence = |value: &str| value.split_whitespace().count() >= 4;
+    let is_prose =
+        name_hints::suggests_free_text(column_name) || percent_matching(values, is_sentence) >= 50;
+    if is_prose && values.len() >= FREE_TEXT_SAMPLES_MIN {
         return ColumnAssessment::Harmless(55, "text with no personal data in the sampled values");
     }
 
     ColumnAssessment::Unsure("unrecognized text")
 }
 
+/// Assesses a numeric column. `hint` is the category that the column name suggests.
 fn assess_numeric(hint: Option<DataCategory>, values: &[&str]) -> ColumnAssessment {
+    // Card numbers and identity numbers can be recognized by their values.
     if let Some(assessment) = detect_payment_cards(hint, values) {
         return assessment;
     }
@@ -482,36 +534,38 @@ fn assess_numeric(hint: Option<DataCategory>, values: &[&str]) -> ColumnAssessme
         return assessment;
     }
 
+    // Any other category needs a hint that the values do not contradict.
+    let harmless = ColumnAssessment::Harmless(85, "numbers with no sign of personal data");
+    let Some(kind) = hint else { return harmless };
+
     let values_fit = |test: fn(&str) -> bool| {
         values.is_empty() || percent_matching(values, test) >= HINTED_MATCH_PERCENT_MIN
     };
-    let are_long_numbers =
-        values_fit(|value| value.len() >= 6 && value.bytes().all(|b| b.is_ascii_digit()));
+    let confidence_percent = match kind {
+        DataCategory::Card if values_fit(checksums::has_card_format) => 75,
+        DataCategory::Card if values_fit(has_security_code_length) => 70,
+        DataCategory::NationalId | DataCategory::Phone | DataCategory::BankAccount
+            if values_fit(is_long_number) =>
+        {
+            85
+        }
+        DataCategory::Salary | DataCategory::Vehicle => 80,
+        DataCategory::Password | DataCategory::Special | DataCategory::HealthRecord => 70,
+        DataCategory::Location if values_fit(formats::is_decimal_degrees) => 85,
+        DataCategory::Address if values_fit(formats::is_post_code) => 70,
+        _ => return harmless,
+    };
+    assessment_from_column_name(kind, confidence_percent)
+}
 
-    match hint {
-        Some(DataCategory::Card) if values_fit(checksums::has_card_format) => {
-            assessment_from_column_name(DataCategory::Card, 75)
-        }
-        Some(DataCategory::Card) if values_fit(|value| matches!(value.len(), 3 | 4)) => {
-            assessment_from_column_name(DataCategory::Card, 70)
-        }
-        Some(
-            kind @ (DataCategory::NationalId | DataCategory::Phone | DataCategory::BankAccount),
-        ) if are_long_numbers => assessment_from_column_name(kind, 85),
-        Some(kind @ (DataCategory::Salary | DataCategory::Vehicle)) => {
-            assessment_from_column_name(kind, 80)
-        }
-        Some(
-            kind @ (DataCategory::Password | DataCategory::Special | DataCategory::HealthRecord),
-        ) => assessment_from_column_name(kind, 70),
-        Some(DataCategory::Location) if values_fit(formats::is_decimal_degrees) => {
-            assessment_from_column_name(DataCategory::Location, 85)
-        }
-        Some(DataCategory::Address) if values_fit(formats::is_post_code) => {
-            assessment_from_column_name(DataCategory::Address, 70)
-        }
-        _ => ColumnAssessment::Harmless(85, "numbers with no sign of personal data"),
-    }
+/// Returns true if `value` is as long as the security code of a payment card.
+fn has_security_code_length(value: &str) -> bool {
+    matches!(value.len(), 3 | 4)
+}
+
+/// Returns true if `value` consists of at least six digits.
+fn is_long_number(value: &str) -> bool {
+    value.len() >= 6 && value.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 fn assess_geometry(

@@ -62,11 +62,14 @@ pub(crate) fn assess_documents(documents: &[&str]) -> Option<ColumnAssessment> {
     Some(ColumnAssessment::Is(DataCategory::FreeText, 70, reason.to_owned()))
 }
 
+/// Returns the keys and values in a YAML, XML or JSON-like document, without fully parsing it.
 fn split_keys_and_values(document: &str) -> Vec<DocumentPart<'_>> {
-    if document.starts_with("---") {
+    let is_yaml = document.starts_with("---");
+    if is_yaml {
         return document.lines().skip(1).flat_map(parse_yaml_line).collect();
     }
 
+    // In XML, the name of each tag is a key, and the text after the tag is a value.
     let mut parts = Vec::new();
     if document.starts_with('<') {
         for element in document.split('<') {
@@ -78,15 +81,18 @@ fn split_keys_and_values(document: &str) -> Vec<DocumentPart<'_>> {
         }
     }
 
-    // A document can be inside a string of another, so the text between any two quotes may be a string.
+    // A document can be inside a string of another, so the text between any two quotes may be a
+    // string. It is a key if `:` or `=` follows it.
     for quote in ['"', '\''] {
-        let mut pieces =
-            document.split(quote).skip(1).map(|piece| piece.trim_end_matches('\\')).peekable();
-        while let Some(string) = pieces.next() {
-            let is_key =
-                pieces.peek().is_some_and(|next| next.trim_start().starts_with([':', '=']));
-            let part = if is_key { DocumentPart::Key(string) } else { DocumentPart::Value(string) };
-            parts.push(part);
+        let mut pieces = document.split(quote).skip(1).peekable();
+        while let Some(piece) = pieces.next() {
+            let string = piece.trim_end_matches('\\');
+            let next_piece = pieces.peek().copied().unwrap_or_default();
+            if next_piece.trim_start().starts_with([':', '=']) {
+                parts.push(DocumentPart::Key(string));
+            } else {
+                parts.push(DocumentPart::Value(string));
+            }
         }
     }
 

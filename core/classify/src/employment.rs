@@ -37,41 +37,61 @@ pub(crate) enum EmployeeLink {
     ForeignKey,
 }
 
-/// Returns the category and reason of a column. `type_category` is that of `pg_type`.
+/// Returns the category and the reason if a column holds the pay or an assessment of employees.
+/// `type_category` is that of `pg_type`.
 pub(crate) fn employment_category(
     column: &ColumnRef,
     type_category: char,
     link: EmployeeLink,
 ) -> Option<(DataCategory, &'static str)> {
-    let name = split_words(&column.column);
-    let table = split_words(&column.relation);
-    let is_named = has_listed_word(&table, PERSONNEL_WORDS)
+    let column_words = split_words(&column.column);
+    let table_words = split_words(&column.relation);
+
+    let is_about_employees = link != EmployeeLink::None
+        || has_listed_word(&table_words, PERSONNEL_WORDS)
         || has_listed_word(&split_words(&column.schema), PERSONNEL_WORDS);
-    if !is_named && link == EmployeeLink::None
-        || is_last_word_listed(&name, "id year count at on by")
-    {
+    if !is_about_employees {
         return None;
     }
 
-    let has_pay = match link {
-        EmployeeLink::ForeignKey => !has_listed_word(&table, BUSINESS_TABLES),
-        EmployeeLink::None | EmployeeLink::Salary => has_listed_word(&table, PAY_TABLES),
-    };
-    let is_pay = has_listed_word(&name, COMPENSATION_WORDS)
-        || has_pay && has_listed_word(&name, AMOUNT_WORDS)
-        || has_listed_word(&table, PAY_TABLES) && has_listed_word(&name, PAY_CHANGE_WORDS);
-
-    let is_assessment = has_listed_word(&name, APPRAISAL_WORDS)
-        || has_listed_word(&name, TERMINATION_WORDS)
-            && has_listed_word(&name, "reason cause notes")
-        || has_listed_word(&table, APPRAISAL_TABLES)
-            && has_listed_word(&name, APPRAISAL_RESULT_WORDS);
-
-    if type_category == 'N' && is_pay {
-        Some((DataCategory::Salary, "compensation in a table about employees"))
-    } else if matches!(type_category, 'N' | 'S' | 'E' | 'B') && is_assessment {
-        Some((DataCategory::Employment, "an assessment in a table about employees"))
-    } else {
-        None
+    // A column such as `bonus_year` only describes the pay or the assessment.
+    if is_last_word_listed(&column_words, "id year count at on by") {
+        return None;
     }
+
+    let is_number = type_category == 'N';
+    if is_number && is_pay_column(&column_words, &table_words, link) {
+        return Some((DataCategory::Salary, "compensation in a table about employees"));
+    }
+
+    // An assessment can be a number, a string, an enum or a Boolean.
+    let can_hold_assessment = matches!(type_category, 'N' | 'S' | 'E' | 'B');
+    if can_hold_assessment && is_assessment_column(&column_words, &table_words) {
+        return Some((DataCategory::Employment, "an assessment in a table about employees"));
+    }
+
+    None
+}
+
+/// Returns true if the words in the names of a column and its table suggest an employee's pay.
+fn is_pay_column(column: &[String], table: &[String], link: EmployeeLink) -> bool {
+    let is_pay_table = has_listed_word(table, PAY_TABLES);
+    let are_amounts_pay = match link {
+        EmployeeLink::ForeignKey => !has_listed_word(table, BUSINESS_TABLES),
+        EmployeeLink::None | EmployeeLink::Salary => is_pay_table,
+    };
+
+    has_listed_word(column, COMPENSATION_WORDS)
+        || (are_amounts_pay && has_listed_word(column, AMOUNT_WORDS))
+        || (is_pay_table && has_listed_word(column, PAY_CHANGE_WORDS))
+}
+
+/// Returns true if the words in the names of a column and its table suggest an assessment.
+fn is_assessment_column(column: &[String], table: &[String]) -> bool {
+    let is_termination_reason =
+        has_listed_word(column, TERMINATION_WORDS) && has_listed_word(column, "reason cause notes");
+    let is_appraisal_result =
+        has_listed_word(table, APPRAISAL_TABLES) && has_listed_word(column, APPRAISAL_RESULT_WORDS);
+
+    has_listed_word(column, APPRAISAL_WORDS) || is_termination_reason || is_appraisal_result
 }

@@ -20,51 +20,42 @@ const CONCLUSIVE_PERCENT_MIN: u8 = 70;
 /// Uncertain columns are unchanged: `unclassified` columns stay masked, and low-confidence columns
 /// stay screened. Creating a foreign key must not remove either protection.
 pub fn propagate_tags(findings: &mut [ColumnClassification], catalog: &Catalog) {
-    let pairs: Vec<(ColumnRef, ColumnRef)> = catalog
-        .implicit_code()
-        .keys
-        .iter()
-        .flat_map(|key| key_column_pairs(key, catalog))
-        .collect();
-    let places: HashMap<ColumnRef, usize> =
-        findings.iter().enumerate().map(|(at, finding)| (finding.column.clone(), at)).collect();
+    let mut column_pairs = Vec::new();
+    for key in catalog.implicit_code().keys.iter() {
+        column_pairs.extend(key_column_pairs(key, catalog));
+    }
 
-    tag_pay_and_appraisal_columns(findings, &places, catalog);
-    // Each round settles at least one column, and none twice.
-    loop {
-        let mut settled = false;
-        for (here, there) in &pairs {
-            let (Some(&here), Some(&there)) = (places.get(here), places.get(there)) else {
-                continue;
-            };
-            settled |= copy_tag_to_harmless_column(findings, here, there, "it is referenced by");
-            settled |= copy_tag_to_harmless_column(findings, there, here, "it references");
-        }
-        if !settled {
-            return;
+    let mut finding_indexes = HashMap::new();
+    for (index, finding) in findings.iter().enumerate() {
+        finding_indexes.insert(finding.column.clone(), index);
+    }
+
+    tag_pay_and_appraisal_columns(findings, &finding_indexes, catalog);
+
+    // Repeat until nothing changes, so that tags follow chains of foreign keys. The loop ends,
+    // because no column is tagged twice.
+    let mut has_changed = true;
+    while has_changed {
+        has_changed = false;
+        for (referencing, referenced) in &column_pairs {
+            let Some(&child) = finding_indexes.get(referencing) else { continue };
+            let Some(&parent) = finding_indexes.get(referenced) else { continue };
+            has_changed |=
+                copy_tag_to_harmless_column(findings, child, parent, "it is referenced by");
+            has_changed |= copy_tag_to_harmless_column(findings, parent, child, "it references");
         }
     }
 }
 
 /// Tags pay and assessments in the tables that reference only tables of people with a salary.
+/// `finding_indexes` has the position of each column in `findings`.
 fn tag_pay_and_appraisal_columns(
     findings: &mut [ColumnClassification],
-    places: &HashMap<ColumnRef, usize>,
+    finding_indexes: &HashMap<ColumnRef, usize>,
     catalog: &Catalog,
 ) {
-    let mut employee_tables: HashSet<u32> = HashSet::new();
-    for finding in findings.iter() {
-        let column = &finding.column;
-        let is_salary =
-            finding.tag.as_ref().is_some_and(|tag| tag.as_str() == DataCategory::Salary.as_str());
-        if is_salary
-            && name_hints::suggests_people_table(&column.relation)
-            && let Some(table) = catalog.relation(&column.schema, &column.relation)
-        {
-            employee_tables.insert(table.oid);
-        }
-    }
-
+    // Find out, for each table with foreign keys, whether all of them reference employees.
+    let employee_tables = find_employee_tables(findings, catalog);
     let mut references_only_employees = BTreeMap::new();
     for key in catalog.implicit_code().keys.iter() {
         if key.kind == RelationConstraintKind::Foreign {
@@ -85,7 +76,8 @@ fn tag_pay_and_appraisal_columns(
             let category = employment::employment_category(&name, column.type_category, link);
             let Some((kind, reason)) = category else { continue };
 
-            if let Some(&index) = places.get(&name)
+            // A column that already has a tag keeps it.
+            if let Some(&index) = finding_indexes.get(&name)
                 && let Some(finding) = findings.get_mut(index)
                 && finding.tag.is_none()
             {
@@ -95,6 +87,22 @@ fn tag_pay_and_appraisal_columns(
             }
         }
     }
+}
+
+/// Returns the OIDs of the tables of people that have a salary column.
+fn find_employee_tables(findings: &[ColumnClassification], catalog: &Catalog) -> HashSet<u32> {
+    let mut employee_tables = HashSet::new();
+    for finding in findings {
+        let column = &finding.column;
+        if let Some(tag) = &finding.tag
+            && tag.as_str() == DataCategory::Salary.as_str()
+            && name_hints::suggests_people_table(&column.relation)
+            && let Some(table) = catalog.relation(&column.schema, &column.relation)
+        {
+            employee_tables.insert(table.oid);
+        }
+    }
+    employee_tables
 }
 
 fn column_ref(relation: &Relation, column: &str) -> ColumnRef {

@@ -82,36 +82,40 @@ fn any_first_values_match(values: &[&str], fits: impl Fn(&str) -> bool) -> bool 
     values.iter().take(FIRST).any(|v| fits(v))
 }
 
-/// Detects categories that have a distinctive format.
+/// Detects categories that have a distinctive format. `hint` is the category that the column name
+/// suggests.
 pub(crate) fn detect_by_format(
     hint: Option<DataCategory>,
     values: &[&str],
 ) -> Option<ColumnAssessment> {
+    let assess_as = |kind, percent, reason| assessment_from_match_rate(kind, percent, reason, hint);
+
+    let mac_percent = percent_matching(values, formats::is_mac_address);
+    if mac_percent >= FORMAT_PERCENT_MIN {
+        return Some(assess_as(DataCategory::Mac, mac_percent, "are MAC addresses"));
+    }
+
+    // A few values can have the remaining formats by chance. Those formats therefore count only if
+    // the column name agrees, or if there are many distinct values.
     let has_many_values = distinct_count(values) >= WEAK_CHECK_VALUES_MIN;
     let has_evidence_for = |kind| hint == Some(kind) || has_many_values;
 
-    let percent = percent_matching(values, formats::is_mac_address);
-    if percent >= FORMAT_PERCENT_MIN {
-        let reason = "are MAC addresses";
-        return Some(assessment_from_match_rate(DataCategory::Mac, percent, reason, hint));
-    }
-
-    let percent = percent_matching(values, formats::is_lat_long);
-    if percent >= FORMAT_PERCENT_MIN && has_evidence_for(DataCategory::Location) {
+    let position_percent = percent_matching(values, formats::is_lat_long);
+    if position_percent >= FORMAT_PERCENT_MIN && has_evidence_for(DataCategory::Location) {
         let reason = "are geographic positions";
-        return Some(assessment_from_match_rate(DataCategory::Location, percent, reason, hint));
+        return Some(assess_as(DataCategory::Location, position_percent, reason));
     }
 
-    let percent = percent_matching(values, checksums::is_nhs_number);
-    if percent >= NHS_CHECKSUM_PERCENT_MIN && has_evidence_for(DataCategory::HealthRecord) {
+    let nhs_percent = percent_matching(values, checksums::is_nhs_number);
+    if nhs_percent >= NHS_CHECKSUM_PERCENT_MIN && has_evidence_for(DataCategory::HealthRecord) {
         let reason = "pass the check of NHS numbers";
-        return Some(assessment_from_match_rate(DataCategory::HealthRecord, percent, reason, hint));
+        return Some(assess_as(DataCategory::HealthRecord, nhs_percent, reason));
     }
 
-    let percent = percent_matching(values, formats::is_bic);
-    if percent >= CHECKSUM_PERCENT_MIN && has_evidence_for(DataCategory::BankAccount) {
+    let bic_percent = percent_matching(values, formats::is_bic);
+    if bic_percent >= CHECKSUM_PERCENT_MIN && has_evidence_for(DataCategory::BankAccount) {
         let reason = "are bank identifier codes";
-        return Some(assessment_from_match_rate(DataCategory::BankAccount, percent, reason, hint));
+        return Some(assess_as(DataCategory::BankAccount, bic_percent, reason));
     }
 
     None

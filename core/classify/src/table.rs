@@ -22,34 +22,30 @@ const SMALL_SAMPLE_CONFIDENCE_MAX: u8 = 60;
 /// personal data, and harmless otherwise.
 #[must_use]
 pub fn classify_table(samples: &[ColumnSample]) -> Vec<ColumnFinding> {
+    // Assess each column on its own. Together, the assessments show what the table is about.
     let assessments: Vec<ColumnAssessment> = samples.iter().map(assess_column).collect();
-    let categories = assessments.iter().filter_map(|assessment| match assessment {
-        ColumnAssessment::Is(kind, ..) => Some(*kind),
-        _ => None,
-    });
-    let is_personal = categories.clone().any(|kind| kind.marks_table_as_personal())
-        || samples.iter().any(is_person_name_column);
-    let table = TableContext {
-        is_personal,
-        has_personal_keys: samples.iter().any(table_context::has_personal_field_name_values),
-        kinds: categories.collect(),
-    };
+    let table = summarize_table(samples, &assessments);
 
+    // A column that has no category of its own may get one from the rest of the table.
     let mut findings = Vec::new();
     for (sample, assessment) in samples.iter().zip(assessments) {
-        let mut finding = assessment_to_finding(sample, assessment, is_personal);
-        let tag = finding.tag.as_ref();
-        let is_undecided =
-            tag.is_none_or(|tag| tag.as_str() == DataCategory::Unclassified.as_str());
+        let mut finding = assessment_to_finding(sample, assessment, table.is_personal);
+        let is_undecided = match &finding.tag {
+            Some(tag) => tag.as_str() == DataCategory::Unclassified.as_str(),
+            None => true,
+        };
         if is_undecided
             && let Some((kind, reason)) = table_context::category_from_context(sample, &table)
         {
-            finding = build_finding(&sample.column, Some(kind), 70, reason.to_owned());
+            let confidence_percent = 70;
+            finding =
+                build_finding(&sample.column, Some(kind), confidence_percent, reason.to_owned());
         }
         findings.push(finding);
     }
     search_vectors::untag_harmless_tsvectors(samples, &mut findings);
 
+    // A tagged column of text or documents may also contain data of other categories.
     for (finding, sample) in findings.iter_mut().zip(samples) {
         if let Some(tag) = &finding.tag {
             finding.other_tags = find_other_tags(sample, tag);
@@ -58,76 +54,127 @@ pub fn classify_table(samples: &[ColumnSample]) -> Vec<ColumnFinding> {
     findings
 }
 
+/// Summarizes the kinds of data in a table, given the assessment of each of its columns.
+fn summarize_table(samples: &[ColumnSample], assessments: &[ColumnAssessment]) -> TableContext {
+    let categories = assessments.iter().filter_map(|assessment| match assessment {
+        ColumnAssessment::Is(kind, ..) => Some(*kind),
+        _ => None,
+    });
+    let is_personal = categories.clone().any(|kind| kind.marks_table_as_personal())
+        || samples.iter().any(is_person_name_column);
+
+    TableContext {
+        is_personal,
+        has_personal_keys: samples.iter().any(table_context::has_personal_field_name_values),
+        kinds: categories.collect(),
+    }
+}
+
+/// Converts the assessment of one column to its finding, taking its table into account.
 fn assessment_to_finding(
     sample: &ColumnSample,
-    judged: ColumnAssessment,
-    personal: bool,
+    assessment: ColumnAssessment,
+    is_personal_table: bool,
 ) -> ColumnFinding {
-    let column = &sample.column;
-    let few =
-        is_text_or_document(sample) && non_empty_values(sample).len() < REPRESENTATIVE_VALUES_MIN;
-    let name_says = if few { person_name_or_id_hint(sample) } else { None };
-
-    match judged {
+    match assessment {
+        // A few locations that many rows share are more likely warehouses than homes.
         ColumnAssessment::Is(DataCategory::Location, ..)
-            if !personal && has_few_distinct_locations(sample) =>
+            if !is_personal_table && has_few_distinct_locations(sample) =>
         {
-            let reason =
-                "locations shared by many rows, in a table without personal data".to_owned();
-            build_finding(column, None, 70, reason)
+            let reason = "locations shared by many rows, in a table without personal data";
+            build_finding(&sample.column, None, 70, reason.to_owned())
         }
         ColumnAssessment::Is(kind, confidence, reason) => {
-            build_finding(column, Some(kind), confidence, reason)
+            build_finding(&sample.column, Some(kind), confidence, reason)
         }
-        ColumnAssessment::Harmless(..) | ColumnAssessment::Unsure(_)
-            if is_person_name_column(sample) =>
-        {
-            let reason = "a name in a table of people".to_owned();
-            build_finding(column, Some(DataCategory::Name), 75, reason)
-        }
-        ColumnAssessment::Harmless(..) | ColumnAssessment::Unsure(_) if name_says.is_some() => {
-            let reason =
-                "suggested by the column name, with too few values to rule it out".to_owned();
-            build_finding(column, name_says, SMALL_SAMPLE_CONFIDENCE_MAX, reason)
-        }
-        ColumnAssessment::Harmless(..) if is_payroll_amount(sample) => {
-            let reason = "an amount in a payroll table".to_owned();
-            build_finding(column, Some(DataCategory::Salary), 70, reason)
-        }
-        ColumnAssessment::Harmless(..) if personal && has_likely_birth_dates(sample) => {
-            let reason =
-                "dates distributed like birth dates, and the table has personal data".to_owned();
-            build_finding(column, Some(DataCategory::BirthDate), 65, reason)
-        }
-        ColumnAssessment::Harmless(confidence, reason) if few => {
-            let confidence = confidence.min(SMALL_SAMPLE_CONFIDENCE_MAX);
-            build_finding(column, None, confidence, format!("{reason} (small sample)"))
-        }
-        ColumnAssessment::Harmless(confidence, reason) => {
-            build_finding(column, None, confidence, reason.to_owned())
-        }
-        ColumnAssessment::Unsure(_)
-            if personal && name_hints::split_words(&column.column).iter().any(|w| w == "city") =>
-        {
-            let reason = "a city, and the table has personal data".to_owned();
-            build_finding(column, Some(DataCategory::Address), 60, reason)
-        }
-        ColumnAssessment::Unsure(_) if is_migration_metadata(sample) => {
-            let reason = "metadata of a migration tool".to_owned();
-            build_finding(column, None, SMALL_SAMPLE_CONFIDENCE_MAX, reason)
-        }
-        ColumnAssessment::Unsure(_) if is_job_title_or_company_column(column) => build_finding(
-            column,
-            None,
-            SMALL_SAMPLE_CONFIDENCE_MAX,
-            "a job title or a company's name".to_owned(),
-        ),
-        ColumnAssessment::Unsure(reason) if personal => {
-            let reason = format!("{reason}, and the table has personal data");
-            build_finding(column, Some(DataCategory::Unclassified), 50, reason)
-        }
-        ColumnAssessment::Unsure(reason) => build_finding(column, None, 30, reason.to_owned()),
+
+        // The values revealed nothing, but the names of the column and its table still can.
+        ColumnAssessment::Harmless(confidence, reason) => finding_from_names(sample)
+            .unwrap_or_else(|| finding_for_harmless(sample, confidence, reason, is_personal_table)),
+        ColumnAssessment::Unsure(reason) => finding_from_names(sample)
+            .unwrap_or_else(|| finding_for_unsure(sample, reason, is_personal_table)),
     }
+}
+
+/// Returns true if a column of text or documents has too few values to be representative.
+fn is_small_sample(sample: &ColumnSample) -> bool {
+    is_text_or_document(sample) && non_empty_values(sample).len() < REPRESENTATIVE_VALUES_MIN
+}
+
+/// Returns a finding if the names of a column and its table suggest a person's name or national ID.
+fn finding_from_names(sample: &ColumnSample) -> Option<ColumnFinding> {
+    if is_person_name_column(sample) {
+        let reason = "a name in a table of people".to_owned();
+        return Some(build_finding(&sample.column, Some(DataCategory::Name), 75, reason));
+    }
+
+    if !is_small_sample(sample) {
+        return None;
+    }
+    let kind = person_name_or_id_hint(sample)?;
+    let reason = "suggested by the column name, with too few values to rule it out".to_owned();
+    Some(build_finding(&sample.column, Some(kind), SMALL_SAMPLE_CONFIDENCE_MAX, reason))
+}
+
+/// Returns the finding for a column that was assessed as harmless with `confidence` percent.
+fn finding_for_harmless(
+    sample: &ColumnSample,
+    confidence: u8,
+    reason: &str,
+    is_personal_table: bool,
+) -> ColumnFinding {
+    let column = &sample.column;
+
+    // Ordinary numbers and dates can be sensitive because of the table that they are in.
+    if is_payroll_amount(sample) {
+        let reason = "an amount in a payroll table".to_owned();
+        return build_finding(column, Some(DataCategory::Salary), 70, reason);
+    }
+    if is_personal_table && has_likely_birth_dates(sample) {
+        let reason = "dates distributed like birth dates, and the table has personal data";
+        return build_finding(column, Some(DataCategory::BirthDate), 65, reason.to_owned());
+    }
+
+    // The lower confidence keeps the column's values screened.
+    if is_small_sample(sample) {
+        let confidence = confidence.min(SMALL_SAMPLE_CONFIDENCE_MAX);
+        return build_finding(column, None, confidence, format!("{reason} (small sample)"));
+    }
+
+    build_finding(column, None, confidence, reason.to_owned())
+}
+
+/// Returns the finding for a column that is neither known to be sensitive nor known to be harmless.
+fn finding_for_unsure(
+    sample: &ColumnSample,
+    reason: &str,
+    is_personal_table: bool,
+) -> ColumnFinding {
+    let column = &sample.column;
+
+    let is_city = name_hints::split_words(&column.column).iter().any(|word| word == "city");
+    if is_personal_table && is_city {
+        let reason = "a city, and the table has personal data".to_owned();
+        return build_finding(column, Some(DataCategory::Address), 60, reason);
+    }
+
+    // These columns get no tag, even in a table with personal data.
+    if is_migration_metadata(sample) {
+        let reason = "metadata of a migration tool".to_owned();
+        return build_finding(column, None, SMALL_SAMPLE_CONFIDENCE_MAX, reason);
+    }
+    if is_job_title_or_company_column(column) {
+        let reason = "a job title or a company's name".to_owned();
+        return build_finding(column, None, SMALL_SAMPLE_CONFIDENCE_MAX, reason);
+    }
+
+    // Next to personal data, any other uncertain column fails closed.
+    if is_personal_table {
+        let reason = format!("{reason}, and the table has personal data");
+        return build_finding(column, Some(DataCategory::Unclassified), 50, reason);
+    }
+
+    build_finding(column, None, 30, reason.to_owned())
 }
 
 fn is_job_title_or_company_column(column: &ColumnRef) -> bool {

@@ -53,7 +53,7 @@ pub(crate) struct TableContext {
 }
 
 /// Returns the category and reason for a column in which nothing was detected without the table's
-/// context.
+/// context. The first rule that applies wins.
 pub(crate) fn category_from_context(
     sample: &ColumnSample,
     table: &TableContext,
@@ -61,53 +61,73 @@ pub(crate) fn category_from_context(
     let name = name_hints::split_words(&sample.column.column);
     let relation = name_hints::split_words(&sample.column.relation);
     let values = non_empty_values(sample);
+    let is_named_for_people = name_hints::suggests_people_table(&sample.column.relation);
+    let is_about_people = table.is_personal || is_named_for_people;
 
-    let of_people = table.is_personal || name_hints::suggests_people_table(&sample.column.relation);
-    let is_word = |v: &str| has_listed_word(&[v.to_lowercase()], GENDER_VALUES);
+    // A column such as `nationality_id` counts only in a table about people.
+    let is_id = is_last_word_listed(&name, "id");
+    if has_listed_word(&name, NATIONALITY_WORDS) && (is_about_people || !is_id) {
+        return Some((DataCategory::Nationality, "suggested by the column name"));
+    }
+    if is_about_people && is_gender_column(&name, &values) {
+        return Some((DataCategory::Gender, "a gender in a table of people"));
+    }
+
+    // A salary column shows that the table is about employees.
     let has_salary = table.kinds.contains(&DataCategory::Salary);
     let link = if has_salary { EmployeeLink::Salary } else { EmployeeLink::None };
-    let of_cards =
-        table.kinds.contains(&DataCategory::Card) || has_listed_word(&relation, CARD_WORDS);
-
-    if has_listed_word(&name, NATIONALITY_WORDS) && (of_people || !is_last_word_listed(&name, "id"))
-    {
-        Some((DataCategory::Nationality, "suggested by the column name"))
-    } else if of_people
-        && (has_listed_word(&name, GENDER_COLUMNS) || percent_matching(&values, is_word) >= 80)
-    {
-        Some((DataCategory::Gender, "a gender in a table of people"))
-    } else if let Some(found) =
-        employment::employment_category(&sample.column, sample.type_category, link)
-    {
-        Some(found)
-    } else if name_hints::suggests_people_table(&sample.column.relation)
-        && is_nickname_column(sample, &name)
-    {
-        Some((DataCategory::Name, "a user name in a table of people"))
-    } else if table.has_personal_keys
-        && sample.type_category == 'S'
-        && is_last_word_listed(&name, "value")
-    {
-        Some((DataCategory::FreeText, "values under keys that suggest personal data"))
-    } else if has_listed_word(&name, EXPIRY_WORDS)
-        && (has_listed_word(&name, CARD_WORDS) || of_cards)
-        && !is_non_payment_card_column(sample)
-    {
-        Some((DataCategory::CardExpiry, "the expiry date of a payment card"))
-    } else if is_auth_token_column(sample, &relation, &name, &values) {
-        Some((DataCategory::Key, "a token in a table of sessions or tokens"))
-    } else if is_one_time_code(&relation, &name, &values) {
-        Some((DataCategory::Password, "a one-time code in a table about logins"))
-    } else if is_health_condition(sample, &name, &values) {
-        Some((DataCategory::Diagnosis, "the name or the values are health conditions"))
-    } else if table.is_personal && could_be_national_id(sample, &name, &values) {
-        Some((
-            DataCategory::Unclassified,
-            "unrecognized fixed-length codes, and the table has personal data",
-        ))
-    } else {
-        None
+    let employment = employment::employment_category(&sample.column, sample.type_category, link);
+    if employment.is_some() {
+        return employment;
     }
+
+    if is_named_for_people && is_nickname_column(sample, &name) {
+        return Some((DataCategory::Name, "a user name in a table of people"));
+    }
+
+    // In a table of keys and values, the keys show what the values are.
+    let is_string = sample.type_category == 'S';
+    if table.has_personal_keys && is_string && is_last_word_listed(&name, "value") {
+        return Some((DataCategory::FreeText, "values under keys that suggest personal data"));
+    }
+
+    if is_card_expiry_column(sample, table, &relation, &name) {
+        return Some((DataCategory::CardExpiry, "the expiry date of a payment card"));
+    }
+    if is_auth_token_column(sample, &relation, &name, &values) {
+        return Some((DataCategory::Key, "a token in a table of sessions or tokens"));
+    }
+    if is_one_time_code(&relation, &name, &values) {
+        return Some((DataCategory::Password, "a one-time code in a table about logins"));
+    }
+    if is_health_condition(sample, &name, &values) {
+        return Some((DataCategory::Diagnosis, "the name or the values are health conditions"));
+    }
+    if table.is_personal && could_be_national_id(sample, &name, &values) {
+        let reason = "unrecognized fixed-length codes, and the table has personal data";
+        return Some((DataCategory::Unclassified, reason));
+    }
+
+    None
+}
+
+/// Returns true if the words of a column's name, or most of its values, suggest a gender.
+fn is_gender_column(name: &[String], values: &[&str]) -> bool {
+    let is_gender = |value: &str| has_listed_word(&[value.to_lowercase()], GENDER_VALUES);
+    has_listed_word(name, GENDER_COLUMNS) || percent_matching(values, is_gender) >= 80
+}
+
+/// Returns true if the column holds the expiry dates of payment cards.
+fn is_card_expiry_column(
+    sample: &ColumnSample,
+    table: &TableContext,
+    relation: &[String],
+    name: &[String],
+) -> bool {
+    let is_about_cards = table.kinds.contains(&DataCategory::Card)
+        || has_listed_word(relation, CARD_WORDS)
+        || has_listed_word(name, CARD_WORDS);
+    has_listed_word(name, EXPIRY_WORDS) && is_about_cards && !is_non_payment_card_column(sample)
 }
 
 fn is_non_payment_card_column(sample: &ColumnSample) -> bool {
@@ -131,41 +151,49 @@ pub(crate) fn has_personal_field_name_values(sample: &ColumnSample) -> bool {
     ) && non_empty_values(sample).iter().filter(|key| !key.contains(' ')).any(is_personal)
 }
 
+/// Returns true if the column holds the tokens in a table of sessions, tokens or API keys.
+/// `relation` and `name` are the words in the names of the table and of the column.
 fn is_auth_token_column(
     sample: &ColumnSample,
     relation: &[String],
     name: &[String],
     values: &[&str],
 ) -> bool {
-    let of_api_keys =
+    let is_api_key_table =
         is_last_word_listed(relation, "key keys") && has_listed_word(relation, "api access");
-    if !of_api_keys && !is_last_word_listed(relation, TOKEN_TABLES) {
+    if !is_api_key_table && !is_last_word_listed(relation, TOKEN_TABLES) {
         return false;
     }
 
-    let is_long = |v: &str| v.len() >= TOKEN_BYTES_MIN && !v.contains(' ');
-    // `user_id` refers to something else, and a UUID named `id` is usually just a key.
-    let is_own = name.len() == 1 || has_listed_word(name, "session refresh access");
-    let is_text =
-        sample.type_category == 'S' || (base_type_name(sample) == "uuid" && name != ["id"]);
-
     // A rotated token keeps its predecessor under any name, such as `parent`.
-    let is_random = |v: &str| {
-        v.len() >= RANDOM_TOKEN_BYTES_MIN
-            && v.bytes().all(|b| b.is_ascii_alphanumeric())
-            && !v.bytes().all(|b| b.is_ascii_digit())
-    };
-    let is_unnamed_token = sample.type_category == 'S'
-        && !is_last_word_listed(name, "id name")
-        && values.len() >= SAME_LENGTH_VALUES_MIN
-        && values.iter().collect::<BTreeSet<_>>().len() == values.len()
-        && percent_matching(values, is_random) >= 90;
+    let is_string = sample.type_category == 'S';
+    if is_string && !is_last_word_listed(name, "id name") && are_random_tokens(values) {
+        return true;
+    }
 
-    is_unnamed_token
-        || is_own
-            && is_text
-            && is_last_word_listed(name, TOKEN_COLUMNS)
-            && percent_matching(values, is_long) >= 80
+    // Otherwise the name must denote this row's token. `user_id` refers to something else.
+    let is_about_this_row = name.len() == 1 || has_listed_word(name, "session refresh access");
+    if !is_about_this_row || !is_last_word_listed(name, TOKEN_COLUMNS) {
+        return false;
+    }
+
+    // A UUID can be a token too, but one that is named `id` is usually just a primary key.
+    let has_token_type = is_string || (base_type_name(sample) == "uuid" && name != ["id"]);
+    let is_long_word = |value: &str| value.len() >= TOKEN_BYTES_MIN && !value.contains(' ');
+    has_token_type && percent_matching(values, is_long_word) >= 80
+}
+
+/// Returns true if all of `values` differ, and nearly all are long strings of letters and digits.
+fn are_random_tokens(values: &[&str]) -> bool {
+    let is_random = |value: &str| {
+        value.len() >= RANDOM_TOKEN_BYTES_MIN
+            && value.bytes().all(|byte| byte.is_ascii_alphanumeric())
+            && !value.bytes().all(|byte| byte.is_ascii_digit())
+    };
+
+    values.len() >= SAME_LENGTH_VALUES_MIN
+        && values.iter().collect::<BTreeSet<_>>().len() == values.len()
+        && percent_matching(values, is_random) >= 90
 }
 
 fn is_one_time_code(relation: &[String], name: &[String], values: &[&str]) -> bool {
@@ -202,35 +230,42 @@ fn is_health_condition(sample: &ColumnSample, name: &[String], values: &[&str]) 
         }
 }
 
-/// Returns whether the values could be identity numbers of a country that no detector knows.
+/// Returns whether the values could be identity numbers of a country that no detector knows. `name`
+/// has the words of the column's name.
 fn could_be_national_id(sample: &ColumnSample, name: &[String], values: &[&str]) -> bool {
     if values.len() < SAME_LENGTH_VALUES_MIN {
         return false;
     }
-    let Some(first) = values.first() else { return false };
+    let Some(first_value) = values.first() else { return false };
 
-    let is_code = |v: &str| {
-        let digits = v.bytes().filter(u8::is_ascii_digit).count();
-        let letters = v.bytes().filter(u8::is_ascii_alphabetic).count();
-        v.len() == first.len()
-            && (NATIONAL_ID_DIGITS_MIN..=20).contains(&digits)
-            && letters <= 4
-            && !dates::is_date(v)
-    };
-
-    // A prefix such as `ORD-` marks a business's own numbers.
-    let prefix = first.get(..2).filter(|prefix| prefix.bytes().all(|b| b.is_ascii_alphabetic()));
-    let has_prefix = prefix.is_some_and(|prefix| values.iter().all(|v| v.starts_with(prefix)));
-
-    let can_hold_one = match sample.type_category {
+    // The column must hold strings (`S`) or integers (`N`), and must not be named like a key.
+    let can_hold_id = match sample.type_category {
         'S' => name != ["id"],
         'N' => base_type_name(sample).contains("int") && !is_last_word_listed(name, "id"),
         _ => false,
     };
+    if !can_hold_id || has_listed_word(name, BUSINESS_ID_WORDS) {
+        return false;
+    }
 
-    can_hold_one
-        && !has_prefix
-        && !has_listed_word(name, BUSINESS_ID_WORDS)
-        && percent_matching(values, is_code) >= 90
-        && 2 * values.iter().collect::<BTreeSet<_>>().len() > values.len()
+    // A common prefix of letters, as in `ORD-`, marks a business's own numbers.
+    if let Some(prefix) = first_value.get(..2)
+        && prefix.bytes().all(|byte| byte.is_ascii_alphabetic())
+        && values.iter().all(|value| value.starts_with(prefix))
+    {
+        return false;
+    }
+
+    // Identity numbers have one length, consist mostly of digits, and seldom repeat.
+    let has_id_format = |value: &str| {
+        let digits = value.bytes().filter(u8::is_ascii_digit).count();
+        let letters = value.bytes().filter(u8::is_ascii_alphabetic).count();
+        value.len() == first_value.len()
+            && (NATIONAL_ID_DIGITS_MIN..=20).contains(&digits)
+            && letters <= 4
+            && !dates::is_date(value)
+    };
+    let distinct_count = values.iter().collect::<BTreeSet<_>>().len();
+    let are_mostly_distinct = 2 * distinct_count > values.len();
+    are_mostly_distinct && percent_matching(values, has_id_format) >= 90
 }

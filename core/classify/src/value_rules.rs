@@ -98,18 +98,25 @@ const VALUE_RULES: [ValueRule; 12] = [
     },
 ];
 
-/// Detects categories that can be recognized from the values alone.
+/// Detects categories that can be recognized from the values alone. `hint` is the category that the
+/// column name suggests.
 pub(crate) fn detect_by_value(
     hint: Option<DataCategory>,
     values: &[&str],
 ) -> Option<ColumnAssessment> {
-    let by_checksum_or_format = detect_payment_cards(hint, values)
+    // The first detector that matches wins.
+    detect_payment_cards(hint, values)
         .or_else(|| numbers::detect_by_format(hint, values))
-        .or_else(|| numbers::detect_national_ids_in_text(hint, values));
-    if by_checksum_or_format.is_some() {
-        return by_checksum_or_format;
-    }
+        .or_else(|| numbers::detect_national_ids_in_text(hint, values))
+        .or_else(|| detect_by_value_rules(hint, values))
+        .or_else(|| detect_mixed_format_phones(hint, values))
+        .or_else(|| detect_national_phones(hint, values))
+        .or_else(|| detect_postal_addresses(hint, values))
+        .or_else(|| detect_ip_addresses(hint, values))
+}
 
+/// Applies the first of [`VALUE_RULES`] that enough values pass.
+fn detect_by_value_rules(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
     let distinct_count = values.iter().collect::<BTreeSet<_>>().len();
     for ValueRule { category, test, percent_min, reason } in VALUE_RULES {
         let percent = percent_matching(values, test);
@@ -117,29 +124,23 @@ pub(crate) fn detect_by_value(
             continue;
         }
 
-        // The dashes of a social security number are distinctive. The other formats need enough
-        // distinct values.
-        let is_weak_format = reason != SSN_REASON
-            && matches!(
-                category,
-                DataCategory::Diagnosis
-                    | DataCategory::HealthRecord
-                    | DataCategory::BankAccount
-                    | DataCategory::NationalId
-            );
-        let has_enough_values = match category {
+        // A few values can have some formats by chance. Such a format needs either enough distinct
+        // values or a column name that agrees.
+        let is_conclusive = match category {
+            // The dashes of a social security number are distinctive.
+            _ if reason == SSN_REASON => true,
+            // There are only a few blood groups.
             DataCategory::HealthRecord => distinct_count > 2 && values.len() >= CHECKSUM_VALUES_MIN,
-            _ => distinct_count >= WEAK_CHECK_VALUES_MIN,
+            DataCategory::Diagnosis | DataCategory::BankAccount | DataCategory::NationalId => {
+                distinct_count >= WEAK_CHECK_VALUES_MIN
+            }
+            _ => true,
         };
-        if !is_weak_format || hint == Some(category) || has_enough_values {
+        if is_conclusive || hint == Some(category) {
             return Some(assessment_from_match_rate(category, percent, reason, hint));
         }
     }
-
-    detect_mixed_format_phones(hint, values)
-        .or_else(|| detect_national_phones(hint, values))
-        .or_else(|| detect_postal_addresses(hint, values))
-        .or_else(|| detect_ip_addresses(hint, values))
+    None
 }
 
 /// Detects phone numbers in mixed formats: some values are unambiguous, and nearly all are

@@ -20,46 +20,27 @@ pub struct UnapprovedEffects {
     pub is_unbounded: bool,
 }
 
-/// Returns a hold if there are such effects, or if they are unknown for the given reason.
+/// Holds a deployment's statement if it has effects that were not approved, or if its effects are
+/// unknown. Otherwise returns the decision `allowed` unchanged.
 #[must_use]
 pub fn hold_unapproved_effects(
     terms: &DeploymentTerms,
     effects: Result<UnapprovedEffects, OpaqueReason>,
     allowed: Decision,
 ) -> Decision {
-    let mut holds = Vec::new();
-    match effects {
+    let holds = match effects {
+        Ok(effects) => holds_for_effects(&effects),
         Err(why) => {
             let reason =
                 format!("the deployment's guard cannot read the statement: {}", why.detail());
-            holds.push((UNBOUNDED_RULE, reason));
+            vec![(UNBOUNDED_RULE, reason)]
         }
-        Ok(effects) => {
-            let names: Vec<&str> =
-                effects.destroyed.iter().take(NAMES_SHOWN_MAX).map(String::as_str).collect();
-            if !names.is_empty() {
-                let more = if effects.destroyed.len() > NAMES_SHOWN_MAX { " and more" } else { "" };
-                let reason = format!(
-                    "the deployment destroys data that its request did not name with --may-drop: {}{more}",
-                    names.join(", ")
-                );
-                holds.push((DROP_RULE, reason));
-            }
-            if effects.changes_privileges {
-                let reason = "the deployment changes roles or grants, and was not requested with --may-grant";
-                holds.push((GRANT_RULE, reason.to_owned()));
-            }
-            if effects.is_unbounded {
-                let reason =
-                    "the deployment changes the server, or drops objects that Writ cannot list";
-                holds.push((UNBOUNDED_RULE, reason.to_owned()));
-            }
-        }
-    }
+    };
     if holds.is_empty() {
         return allowed;
     }
 
+    // One hold lists all the reasons. It needs the same approvers as the deployment.
     let (rule_names, reasons): (Vec<&str>, Vec<String>) = holds.into_iter().unzip();
     let rules = rule_names.into_iter().filter_map(|name| name.parse().ok()).collect();
     let hold_terms = HoldTerms {
@@ -70,4 +51,33 @@ pub fn hold_unapproved_effects(
         ..HoldTerms::default()
     };
     Decision { verdict: Verdict::Hold(hold_terms), rules, strict: true, ..allowed }
+}
+
+/// Returns the rule and the reason for a hold on each of `effects`.
+fn holds_for_effects(effects: &UnapprovedEffects) -> Vec<(&'static str, String)> {
+    let mut holds = Vec::new();
+
+    if !effects.destroyed.is_empty() {
+        let names: Vec<&str> =
+            effects.destroyed.iter().take(NAMES_SHOWN_MAX).map(String::as_str).collect();
+        let more = if effects.destroyed.len() > NAMES_SHOWN_MAX { " and more" } else { "" };
+        let reason = format!(
+            "the deployment destroys data that its request did not name with --may-drop: {}{more}",
+            names.join(", ")
+        );
+        holds.push((DROP_RULE, reason));
+    }
+
+    if effects.changes_privileges {
+        let reason =
+            "the deployment changes roles or grants, and was not requested with --may-grant";
+        holds.push((GRANT_RULE, reason.to_owned()));
+    }
+
+    if effects.is_unbounded {
+        let reason = "the deployment changes the server, or drops objects that Writ cannot list";
+        holds.push((UNBOUNDED_RULE, reason.to_owned()));
+    }
+
+    holds
 }

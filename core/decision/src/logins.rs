@@ -9,43 +9,50 @@ use writ_model::{StatementFacts, StatementKind};
 /// The most schemas in which policy is asked about DDL. Any error is on the side of the writer role.
 const SCHEMAS_MAX: usize = 32;
 
-/// Returns the facts of creating, altering and dropping a table in each schema that policy could treat differently. A
-/// principal who may do any of this without an approval needs the main login.
+/// Returns the facts of creating, altering and dropping a table in each schema that policy could
+/// treat differently. A principal who may do any of this without an approval needs the main login.
 pub fn ddl_probes<'s>(
     policies: &[PolicyFile],
     schemas: impl Iterator<Item = &'s str>,
     default_schema: &'s str,
 ) -> Vec<StatementFacts> {
-    // Policy treats all schemas alike that no rule names.
+    // Policy treats all schemas alike that no rule names, so `any_schema` stands for all of those.
     let is_named = |schema: &&str| policies.iter().any(|file| file.text.contains(schema));
-    let schemas: BTreeSet<&str> =
-        schemas.filter(is_named).take(SCHEMAS_MAX).chain([default_schema, "any_schema"]).collect();
+    let mut probed_schemas: BTreeSet<&str> = schemas.filter(is_named).take(SCHEMAS_MAX).collect();
+    probed_schemas.extend([default_schema, "any_schema"]);
 
-    let probe = |schema: &str, kind| StatementFacts {
-        kinds: [kind].into(),
-        statements: 1,
-        defines: [format!("{schema}.any_table")].into(),
-        extent: WriteExtent::Bounded,
-        ddl: DdlFacts {
-            schemas: [Some(schema.to_owned())].into(),
-            kinds: ["table".to_owned()].into(),
-            ..DdlFacts::default()
-        },
-        ..StatementFacts::default()
-    };
-
-    let kinds = [StatementKind::Create, StatementKind::Alter, StatementKind::Drop];
-    schemas.into_iter().flat_map(|schema| kinds.map(|kind| probe(schema, kind))).collect()
+    let mut probes = Vec::new();
+    for schema in probed_schemas {
+        for kind in [StatementKind::Create, StatementKind::Alter, StatementKind::Drop] {
+            probes.push(StatementFacts {
+                kinds: [kind].into(),
+                statements: 1,
+                defines: [format!("{schema}.any_table")].into(),
+                extent: WriteExtent::Bounded,
+                ddl: DdlFacts {
+                    schemas: [Some(schema.to_owned())].into(),
+                    kinds: ["table".to_owned()].into(),
+                    ..DdlFacts::default()
+                },
+                ..StatementFacts::default()
+            });
+        }
+    }
+    probes
 }
 
 /// Returns true if a statement is of a kind that the writer role may not run on any engine.
 #[must_use]
 pub fn has_owner_only_kind(facts: &StatementFacts) -> bool {
     use StatementKind as K;
-    let by_kind = |kind: &K| match kind {
-        // Temporary tables are not listed among the writes.
+
+    facts.kinds.iter().any(|kind| match kind {
+        // The writer role may run these only on temporary objects. Temporary tables are not listed
+        // among the writes.
         K::Truncate => !facts.writes.is_empty(),
         K::Create | K::Alter | K::AlterNew | K::Drop => facts.has_permanent_ddl(),
+
+        // These administer the server or run code.
         K::Grant
         | K::Role
         | K::Server
@@ -54,6 +61,7 @@ pub fn has_owner_only_kind(facts: &StatementFacts) -> bool {
         | K::Call
         | K::CopyServerFile
         | K::CopyProgram => true,
+
         K::Select
         | K::Insert
         | K::Update
@@ -72,7 +80,5 @@ pub fn has_owner_only_kind(facts: &StatementFacts) -> bool {
         | K::Discard
         | K::Empty
         | K::Unknown => false,
-    };
-
-    facts.kinds.iter().any(by_kind)
+    })
 }

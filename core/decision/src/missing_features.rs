@@ -33,7 +33,8 @@ pub fn missing_feature_refusal(
     Some(refusal)
 }
 
-/// Returns the rules that would be skipped for lack of a feature, and that feature.
+/// Returns the rules that would be skipped because Writ lacks a feature for `engine`, and a phrase
+/// for that feature. `used` lists the sensitive columns that the statement uses.
 fn find_missing_feature(
     engine: &EngineProperties,
     policy: &PolicyContext<'_>,
@@ -41,41 +42,29 @@ fn find_missing_feature(
     used: &[ColumnSensitivity],
     decision: &Decision,
 ) -> Option<(Vec<writ_model::RuleId>, &'static str)> {
-    use StatementKind as K;
     let PolicyContext { policies, context, .. } = *policy;
-    match &decision.verdict {
-        Verdict::Deny(_) => return None,
-        Verdict::Hold(terms)
-            if terms.dry_run
-                && !engine.has_dry_runs
-                && policies.demands_dry_run(&decision.rules) =>
-        {
-            return Some((decision.rules.clone(), "a dry run"));
-        }
-        Verdict::Hold(_) | Verdict::Allow => {}
-    }
-    if engine.has_policy_row_estimates {
+
+    // A statement that is refused anyway needs no feature.
+    if matches!(decision.verdict, Verdict::Deny(_)) {
         return None;
     }
 
-    let has_plan = facts
-        .kinds
-        .iter()
-        .any(|kind| matches!(kind, K::Select | K::Insert | K::Update | K::Delete))
-        && !facts.kinds.contains(&K::Explain);
-    let uses_relations = !facts.reads.is_empty() || !facts.writes.is_empty();
-    if !has_plan || !policies.needs_row_estimates() || !uses_relations {
-        return None;
+    // A missing dry run matters only if a rule explicitly asks for one.
+    let wants_dry_run = matches!(&decision.verdict, Verdict::Hold(terms) if terms.dry_run);
+    if wants_dry_run && !engine.has_dry_runs && policies.demands_dry_run(&decision.rules) {
+        return Some((decision.rules.clone(), "a dry run"));
     }
 
-    // The estimate matters if a value near one of the rules' numbers, or some order of magnitude, gives another decision.
-    let neighbors = |number: u64| [number.saturating_sub(1), number, number.saturating_add(1)];
-    let near_thresholds = policies.row_estimate_thresholds().flat_map(neighbors);
-    let magnitudes = (0..10).map(|exponent| 5 * 10_u64.pow(exponent));
-    let estimates = [u64::MAX, 0].into_iter().chain(near_thresholds).chain(magnitudes);
-    for rows in estimates {
-        let context = RequestContext { rows_expected: Some(rows), ..context.clone() };
-        let alternative = PolicyContext { context: &context, ..*policy }.evaluate(facts, used);
+    // A missing row estimate matters only if some estimate would lead to another decision.
+    if engine.has_policy_row_estimates
+        || !can_be_estimated(facts)
+        || !policies.needs_row_estimates()
+    {
+        return None;
+    }
+    for rows in estimates_to_try(policies.row_estimate_thresholds()) {
+        let estimated = RequestContext { rows_expected: Some(rows), ..context.clone() };
+        let alternative = PolicyContext { context: &estimated, ..*policy }.evaluate(facts, used);
         if alternative.verdict != decision.verdict || alternative.limits != decision.limits {
             let skipped_rules =
                 alternative.rules.into_iter().filter(|rule| !decision.rules.contains(rule));
@@ -83,4 +72,23 @@ fn find_missing_feature(
         }
     }
     None
+}
+
+/// Returns true if a statement runs a plan over relations, so that a planner can estimate its rows.
+fn can_be_estimated(facts: &StatementFacts) -> bool {
+    use StatementKind as K;
+    let has_plan = facts
+        .kinds
+        .iter()
+        .any(|kind| matches!(kind, K::Select | K::Insert | K::Update | K::Delete));
+    let uses_relations = !facts.reads.is_empty() || !facts.writes.is_empty();
+    has_plan && uses_relations && !facts.kinds.contains(&K::Explain)
+}
+
+/// Returns the row estimates that could change a decision: the extremes, the values around each of
+/// the `thresholds` in the rules, and one value for each order of magnitude.
+fn estimates_to_try(thresholds: impl Iterator<Item = u64>) -> impl Iterator<Item = u64> {
+    let neighbors = |number: u64| [number.saturating_sub(1), number, number.saturating_add(1)];
+    let magnitudes = (0..10).map(|exponent| 5 * 10_u64.pow(exponent));
+    [u64::MAX, 0].into_iter().chain(thresholds.flat_map(neighbors)).chain(magnitudes)
 }

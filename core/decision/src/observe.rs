@@ -28,7 +28,8 @@ pub fn user_function_name(reason: &OpaqueReason) -> Option<(&str, &str)> {
     (is_plain_name && !is_built_in).then_some((schema, name))
 }
 
-/// Returns the decision to enforce.
+/// Returns the decision to enforce. For a service in observe mode, a statement that `decision`
+/// holds is allowed instead, and is marked with a rule that says so.
 #[must_use]
 pub fn apply_observe_mode(
     policy: &PolicyContext<'_>,
@@ -37,11 +38,16 @@ pub fn apply_observe_mode(
     facts: &StatementFacts,
     decision: Decision,
 ) -> Decision {
-    if !policy.subject.actor.principal.is_in_observe_mode()
-        || (!facts.opaque.is_empty() && masks.masks_non_system_column())
-        || !facts.ddl.code.is_empty()
-        || facts.rows.probes_index_order
-    {
+    if !policy.subject.actor.principal.is_in_observe_mode() {
+        return decision;
+    }
+
+    // Observe mode never relaxes a decision that protects masked data or guards stored code.
+    let is_opaque = !facts.opaque.is_empty();
+    let may_reveal_masked_data =
+        (is_opaque && masks.masks_non_system_column()) || facts.rows.probes_index_order;
+    let stores_code = !facts.ddl.code.is_empty();
+    if may_reveal_masked_data || stores_code {
         return decision;
     }
 
@@ -51,16 +57,16 @@ pub fn apply_observe_mode(
         Verdict::Deny(_) => {}
     }
 
-    // No mask applies inside a function, not even one on a system catalog.
-    let is_denied_only_for_calls = masks.is_empty()
-        && !facts.opaque.is_empty()
+    // A refusal is lifted only if calls of user-defined functions are its sole cause. Masks do not
+    // apply inside a function, so the session must have none, not even on a system catalog.
+    let is_denied_only_for_calls = is_opaque
         && facts.opaque.iter().all(|reason| user_function_name(reason).is_some())
         && decision.rules.iter().all(|rule| rule.as_str() == OPAQUE_DENIAL_RULE);
-    if !is_denied_only_for_calls {
+    if !is_denied_only_for_calls || !masks.is_empty() {
         return decision;
     }
 
-    // Evaluation stopped at the function, before any rule about the statement's tables.
+    // Evaluation stopped at the function, so the rules about the statement's tables must still run.
     let facts_without_calls = StatementFacts { opaque: [].into(), ..facts.clone() };
     let table_decision = policy.evaluate(&facts_without_calls, &sensitive.used_by_statement(facts));
     if matches!(table_decision.verdict, Verdict::Deny(_)) {

@@ -28,55 +28,58 @@ impl OverrideBindings {
         self.0.iter()
     }
 
-    /// Returns `known` with each override moved to the name that its column has in `now`.
+    /// Returns `entries` with each override moved to the name that its column has in `catalog`.
     ///
     /// A recreated table counts as the same table. A column that was dropped and added again counts
     /// as a new column. A "harmless" override does not apply to it until an override has first
     /// given it a tag.
     pub fn follow_renames(
         &mut self,
-        known: &[ColumnClassification],
-        now: &Catalog,
+        entries: &[ColumnClassification],
+        catalog: &Catalog,
     ) -> Vec<ColumnClassification> {
         let mut bindings = BTreeMap::new();
-        let mut classifications = Vec::with_capacity(known.len());
-        for entry in known {
+        let mut classifications = Vec::with_capacity(entries.len());
+        for entry in entries {
             if entry.source != ClassificationSource::Override {
                 classifications.push(entry.clone());
                 continue;
             }
 
-            let name_holder = resolve_source_column(now, &entry.column);
+            // The override is bound to the column for which it was made. Another column may have
+            // taken over the name since then.
             let bound_column = self.0.get(&entry.column).copied();
+            let name_holder = resolve_source_column(catalog, &entry.column);
             let is_harmless = entry.tag.is_none();
 
-            let mut new_name = None;
             if let Some(bound) = bound_column
                 && let Some(holder) = name_holder
                 && holder != bound
             {
-                new_name = resolve_column_name(now, bound);
-                let was_added_again = new_name.is_none() && holder.relation == bound.relation;
+                // If the bound column was renamed, the override follows it. A tag also stays on
+                // the old name, whose new holder may have the same data.
+                if let Some(column) = resolve_column_name(catalog, bound) {
+                    bindings.insert(entry.column.clone(), bound);
+                    if !is_harmless {
+                        classifications.push(entry.clone());
+                    }
+                    classifications.push(ColumnClassification { column, ..entry.clone() });
+                    continue;
+                }
+
+                // The bound column was dropped. A new one in the same table is not harmless.
+                let was_added_again = holder.relation == bound.relation;
                 if was_added_again && is_harmless {
                     bindings.insert(entry.column.clone(), bound);
                     continue;
                 }
             }
 
-            let is_renamed = new_name.is_some();
-            let binding = if is_renamed { bound_column } else { name_holder.or(bound_column) };
-            if let Some(binding) = binding {
+            // Otherwise the override belongs to the column that has the name, if there is one.
+            if let Some(binding) = name_holder.or(bound_column) {
                 bindings.insert(entry.column.clone(), binding);
             }
-
-            // The column that now has the name may hold the same data. At worst it is masked
-            // needlessly.
-            if !is_renamed || !is_harmless {
-                classifications.push(entry.clone());
-            }
-            if let Some(column) = new_name {
-                classifications.push(ColumnClassification { column, ..entry.clone() });
-            }
+            classifications.push(entry.clone());
         }
 
         self.0 = bindings;

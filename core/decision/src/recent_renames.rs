@@ -77,6 +77,8 @@ fn sensitive_columns_in(
 impl ClassifiedCatalog<'_> {
     /// Returns true if a session could still read `column` without the mask for `tag`. That happens
     /// if its name refers, or recently referred, to another relation or column.
+    ///
+    /// `column` has the column's name and number, and `oid` identifies its relation.
     #[must_use]
     pub fn is_exposed_by_name_reuse(
         &self,
@@ -86,19 +88,22 @@ impl ClassifiedCatalog<'_> {
         now: Timestamp,
     ) -> bool {
         let (name, number) = column;
+
+        // A session that resolves the name to `holder` applies the masks of that relation.
         let exposes_column = |holder: &Relation, sensitive: &[ColumnSensitivity]| {
-            let namesake = holder.column(&name.column);
-            let is_same_column =
-                holder.oid == oid && namesake.is_none_or(|namesake| namesake.number == number);
-            let is_hidden = match namesake {
-                Some(_) => sensitive.iter().any(|entry| entry.column == *name && entry.tag == *tag),
+            let is_same_relation = holder.oid == oid;
+            let Some(namesake) = holder.column(&name.column) else {
                 // A relation with masked columns is read through an explicit column list, which
                 // omits this column.
-                None => !sensitive.is_empty(),
+                return !is_same_relation && sensitive.is_empty();
             };
-            !is_same_column && !is_hidden
+
+            let is_same_column = is_same_relation && namesake.number == number;
+            let has_tag = sensitive.iter().any(|entry| entry.column == *name && entry.tag == *tag);
+            !is_same_column && !has_tag
         };
 
+        // Check the relation that has the name now.
         if let Some(holder) = self.catalog.relation(&name.schema, &name.relation) {
             let sensitive = sensitive_columns_in(self.sensitive.list(), holder);
             if exposes_column(holder, &sensitive) {
@@ -106,12 +111,15 @@ impl ClassifiedCatalog<'_> {
             }
         }
 
-        let recently_had_name = |former: &&FormerRelation| {
-            former.relation.schema == name.schema
-                && former.relation.name == name.relation
-                && now.since(former.detected_at) <= OLD_NAME_RETENTION
-        };
-        let mut former_holders = self.renames.0.iter().filter(recently_had_name);
-        former_holders.any(|former| exposes_column(&former.relation, &former.sensitive))
+        // An edge with an older catalog may still resolve the name to a relation that had it.
+        for former in &self.renames.0 {
+            let had_name =
+                former.relation.schema == name.schema && former.relation.name == name.relation;
+            let is_recent = now.since(former.detected_at) <= OLD_NAME_RETENTION;
+            if had_name && is_recent && exposes_column(&former.relation, &former.sensitive) {
+                return true;
+            }
+        }
+        false
     }
 }

@@ -56,48 +56,53 @@ pub struct KnownColumns {
 }
 
 impl KnownColumns {
-    /// Merges classifications. Overrides take precedence over this edge's findings, which take
+    /// Merges classifications. Overrides take precedence over this edge's `findings`, which take
     /// precedence over findings reported earlier.
     #[must_use]
-    pub fn new(configured: &[ColumnClassification], found: &[ColumnClassification]) -> Self {
-        let detected = configured.iter().filter(|c| c.source == ClassificationSource::Detected);
-        let overrides = configured.iter().filter(|c| c.source == ClassificationSource::Override);
+    pub fn new(configured: &[ColumnClassification], findings: &[ColumnClassification]) -> Self {
+        let reported =
+            configured.iter().filter(|entry| entry.source == ClassificationSource::Detected);
+        let overrides =
+            configured.iter().filter(|entry| entry.source == ClassificationSource::Override);
 
-        let mut known = Self::default();
-        for entry in detected.chain(found).chain(overrides) {
-            let ColumnRef { schema, relation, column } = &entry.column;
-            // A marker says nothing about sensitivity, so detection still applies to its column.
-            if let Some(marker) = entry.tag.clone().filter(untrusted_text::is_text_trust_tag) {
-                known.trust_markers.insert(entry.column.clone(), marker);
-                continue;
-            }
+        // A later entry for a column replaces an earlier one.
+        let mut merged = Self::default();
+        for entry in reported.chain(findings).chain(overrides) {
+            merged.add_classification(entry);
+        }
+        merged
+    }
 
-            if entry.source == ClassificationSource::Override && entry.tag.is_none() {
-                known.harmless.insert(entry.column.clone());
-            }
-            if entry.source == ClassificationSource::Override && entry.tag.is_some() {
-                known.tagged_by_override.insert(entry.column.clone());
-            }
-
-            if is_conclusive(entry) {
-                known.low_confidence.remove(&entry.column);
-            } else {
-                known.low_confidence.insert(entry.column.clone());
-            }
-
-            known
-                .tags
-                .entry(schema.clone())
-                .or_default()
-                .entry(relation.clone())
-                .or_default()
-                .insert(
-                    column.clone(),
-                    entry.other_tags.iter().chain(&entry.tag).cloned().collect(),
-                );
+    /// Records the classification of one column, replacing the tags that it had.
+    fn add_classification(&mut self, entry: &ColumnClassification) {
+        // A trust marker says nothing about sensitivity, so detection still applies to its column.
+        if let Some(tag) = &entry.tag
+            && untrusted_text::is_text_trust_tag(tag)
+        {
+            self.trust_markers.insert(entry.column.clone(), tag.clone());
+            return;
         }
 
-        known
+        if entry.source == ClassificationSource::Override {
+            if entry.tag.is_some() {
+                self.tagged_by_override.insert(entry.column.clone());
+            } else {
+                self.harmless.insert(entry.column.clone());
+            }
+        }
+
+        if is_conclusive(entry) {
+            self.low_confidence.remove(&entry.column);
+        } else {
+            self.low_confidence.insert(entry.column.clone());
+        }
+
+        // The column's main tag goes last.
+        let tags = entry.other_tags.iter().chain(&entry.tag).cloned().collect();
+        let ColumnRef { schema, relation, column } = &entry.column;
+        let relations = self.tags.entry(schema.clone()).or_default();
+        let columns = relations.entry(relation.clone()).or_default();
+        columns.insert(column.clone(), tags);
     }
 
     /// Returns true if an override gives this column name a tag.
@@ -117,29 +122,39 @@ impl KnownColumns {
     /// reads the rows and policy decides on that read.
     #[must_use]
     pub fn extend_overrides_to_partitions(mut self, catalog: &Catalog) -> Self {
-        for cleared in self.harmless.clone() {
-            let table = catalog.relation(&cleared.schema, &cleared.relation);
-            let Some(table) = table.filter(|t| t.kind == RelationKind::PartitionedTable) else {
+        for harmless in self.harmless.clone() {
+            let Some(table) = catalog.relation(&harmless.schema, &harmless.relation) else {
                 continue;
             };
+            if table.kind != RelationKind::PartitionedTable {
+                continue;
+            }
 
-            let mut parts = catalog.child_relation_oids(table.oid).to_vec();
-            while let Some(oid) = parts.pop() {
-                parts.extend(catalog.child_relation_oids(oid));
-                let Some(part) = catalog.relation_by_oid(oid) else { continue };
-                let here = column_ref(part, &cleared.column);
-                let columns = self.tags.get_mut(&part.schema).and_then(|of| of.get_mut(&part.name));
-                if let Some(columns) = columns
-                    && !self.tagged_by_override.contains(&here)
-                {
-                    columns.insert(cleared.column.clone(), Vec::new());
-                    self.low_confidence.remove(&here);
-                    self.harmless.insert(here);
+            // A partition can have partitions of its own.
+            let mut pending_oids = catalog.child_relation_oids(table.oid).to_vec();
+            while let Some(oid) = pending_oids.pop() {
+                pending_oids.extend(catalog.child_relation_oids(oid));
+                if let Some(partition) = catalog.relation_by_oid(oid) {
+                    self.inherit_harmless_override(column_ref(partition, &harmless.column));
                 }
             }
         }
 
         self
+    }
+
+    /// Marks a partition's column as harmless, unless an override tags that column or the partition
+    /// has not been classified.
+    fn inherit_harmless_override(&mut self, name: ColumnRef) {
+        if self.tagged_by_override.contains(&name) {
+            return;
+        }
+        let Some(relations) = self.tags.get_mut(&name.schema) else { return };
+        let Some(columns) = relations.get_mut(&name.relation) else { return };
+
+        columns.insert(name.column.clone(), Vec::new());
+        self.low_confidence.remove(&name);
+        self.harmless.insert(name);
     }
 
     /// Returns the classifications under the names in `now`, or `None` if no name has changed since
@@ -165,22 +180,18 @@ impl KnownColumns {
         carried
     }
 
-    /// Copies the classifications of `old` in `known` to the names of `relation`.
-    fn copy_classifications(&mut self, known: &Self, old: Option<&Relation>, relation: &Relation) {
-        let old_tags = old.and_then(|old| known.column_tags_of_relation(&old.schema, &old.name));
-        let tags_by_new_name = known.column_tags_of_relation(&relation.schema, &relation.name);
-
+    /// Replaces the classifications under the names of `relation` with those that `previous` has
+    /// for `old`. `old` is the same relation before a change of names, or `None` if it is new.
+    fn copy_classifications(
+        &mut self,
+        previous: &Self,
+        old: Option<&Relation>,
+        relation: &Relation,
+    ) {
         let mut columns = BTreeMap::new();
         for column in &relation.columns {
             let new_name = column_ref(relation, &column.name);
-            let mut inherited = None;
-            if let Some(old) = old
-                && let Some(old_column) =
-                    old.columns.iter().find(|other| other.number == column.number)
-                && let Some(tags) = old_tags.and_then(|old_tags| old_tags.get(&old_column.name))
-            {
-                inherited = Some((column_ref(old, &old_column.name), tags.clone()));
-            }
+            let inherited = old.and_then(|old| previous.name_and_tags(old, column));
 
             // A "harmless" override applies only to the column that had the name.
             let keeps_name = inherited.as_ref().is_some_and(|(old_name, _)| *old_name == new_name);
@@ -189,61 +200,77 @@ impl KnownColumns {
             }
             self.low_confidence.remove(&new_name);
 
-            let mut override_tags = Vec::new();
-            if known.tagged_by_override.contains(&new_name)
-                && let Some(tags) = tags_by_new_name.and_then(|by_name| by_name.get(&column.name))
-            {
-                override_tags.clone_from(tags);
-            }
-
-            if let Some((old_name, tags)) = inherited {
-                if known.low_confidence.contains(&old_name) {
+            // An override that tags the new name applies unless the column inherits other tags.
+            let override_tags = previous.override_tags(&new_name);
+            if let Some((old_name, old_tags)) = inherited {
+                if previous.low_confidence.contains(&old_name) {
                     self.low_confidence.insert(new_name);
                 }
-                let tags = if tags.is_empty() { override_tags } else { tags };
+                let tags = if old_tags.is_empty() { override_tags } else { old_tags };
                 columns.insert(column.name.clone(), tags);
             } else if !override_tags.is_empty() {
                 columns.insert(column.name.clone(), override_tags);
             }
         }
 
+        // A relation that was never classified must have no entry, so that it stays unclassified.
+        let was_classified = old
+            .is_some_and(|old| previous.column_tags_of_relation(&old.schema, &old.name).is_some());
         let schema_tags = self.tags.entry(relation.schema.clone()).or_default();
-        if old_tags.is_none() && columns.is_empty() {
-            schema_tags.remove(&relation.name);
-        } else {
+        if was_classified || !columns.is_empty() {
             schema_tags.insert(relation.name.clone(), columns);
+        } else {
+            schema_tags.remove(&relation.name);
         }
+    }
+
+    /// Returns the name and the tags that `column` had in `old`, or `None` if it did not exist or
+    /// was not classified. A column keeps its number when it is renamed.
+    fn name_and_tags(&self, old: &Relation, column: &Column) -> Option<(ColumnRef, Vec<Tag>)> {
+        let old_column = old.columns.iter().find(|other| other.number == column.number)?;
+        let tags = self.column_tags_of_relation(&old.schema, &old.name)?.get(&old_column.name)?;
+        Some((column_ref(old, &old_column.name), tags.clone()))
+    }
+
+    /// Returns the tags of a column name that an override tags, and no tags for any other name.
+    fn override_tags(&self, name: &ColumnRef) -> Vec<Tag> {
+        if !self.tagged_by_override.contains(name) {
+            return Vec::new();
+        }
+        let columns = self.column_tags_of_relation(&name.schema, &name.relation);
+        columns.and_then(|columns| columns.get(&name.column)).cloned().unwrap_or_default()
     }
 
     /// Copies the classifications of renamed relations to their new names, unless the new name is
     /// already classified. Returns `None` if there is nothing to copy.
     #[must_use]
     pub fn copy_to_renamed(&self, before: &Catalog, now: &Catalog) -> Option<Self> {
-        let mut known = None;
+        // `self` is cloned only when the first such relation is found.
+        let mut updated: Option<Self> = None;
         for relation in now.relations().iter().filter(|relation| has_own_rows(relation.kind)) {
+            // A relation keeps its OID when it is renamed.
+            let Some(old) = before.relation_by_oid(relation.oid) else { continue };
             let schema = &relation.schema;
             let name = &relation.name;
-            let Some(old) = before.relation_by_oid(relation.oid) else { continue };
-            if (&old.schema, &old.name) == (schema, name)
-                || self.column_tags_of_relation(schema, name).is_some()
-            {
+            let is_renamed = old.schema != *schema || old.name != *name;
+            if !is_renamed || self.column_tags_of_relation(schema, name).is_some() {
                 continue;
             }
-            let Some(columns) = self.column_tags_of_relation(&old.schema, &old.name).cloned()
-            else {
+            let Some(columns) = self.column_tags_of_relation(&old.schema, &old.name) else {
                 continue;
             };
 
-            let known: &mut Self = known.get_or_insert_with(|| self.clone());
+            let copy = updated.get_or_insert_with(|| self.clone());
             for column in columns.keys() {
                 if self.low_confidence.contains(&column_ref(old, column)) {
-                    known.low_confidence.insert(column_ref(relation, column));
+                    copy.low_confidence.insert(column_ref(relation, column));
                 }
             }
-            known.tags.entry(schema.clone()).or_default().insert(name.clone(), columns);
+            let relations = copy.tags.entry(schema.clone()).or_default();
+            relations.insert(name.clone(), columns.clone());
         }
 
-        known
+        updated
     }
 
     fn column_tags_of_relation(
@@ -278,47 +305,52 @@ pub fn add_sensitive_user_columns(
     add_derived_columns(catalog, known, derived, found)
 }
 
-/// Adds columns that are derived from sensitive ones, with the tags of their sources, unless an
-/// override marks them as harmless.
+/// Returns `sensitive` together with the columns that are derived from it. A derived column gets
+/// the tags of its sources, unless an override marks it as harmless.
 pub(crate) fn add_derived_columns(
     catalog: &Catalog,
     known: &KnownColumns,
     derived: &[DerivedColumn],
-    found: Vec<ColumnSensitivity>,
+    sensitive: Vec<ColumnSensitivity>,
 ) -> Vec<ColumnSensitivity> {
     if derived.is_empty() {
-        return found;
+        return sensitive;
     }
 
-    let mut tags: HashMap<SourceColumn, BTreeSet<Tag>> = HashMap::new();
-    for ColumnSensitivity { column, tag } in &found {
-        if let Some(at) = resolve_source_column(catalog, column) {
-            tags.entry(at).or_default().insert(tag.clone());
+    // Derivations refer to columns by OID and number, so index the tags in the same way.
+    let mut tags_by_column: HashMap<SourceColumn, BTreeSet<Tag>> = HashMap::new();
+    for ColumnSensitivity { column, tag } in &sensitive {
+        if let Some(source) = resolve_source_column(catalog, column) {
+            tags_by_column.entry(source).or_default().insert(tag.clone());
         }
     }
 
-    let mut more = Vec::new();
-    loop {
-        let before = more.len();
-        for pair in derived {
-            let Some(column) = resolve_column_name(catalog, pair.column) else { continue };
+    // A derived column can be the source of another, so repeat until a pass adds no tag.
+    let mut result = Vec::new();
+    let mut has_changed = true;
+    while has_changed {
+        has_changed = false;
+        for derivation in derived {
+            let Some(column) = resolve_column_name(catalog, derivation.column) else { continue };
             if known.harmless.contains(&column) {
                 continue;
             }
-            for tag in tags.get(&pair.from).cloned().unwrap_or_default() {
-                if tags.entry(pair.column).or_default().insert(tag.clone()) {
-                    more.push(ColumnSensitivity { column: column.clone(), tag });
+
+            let source_tags = tags_by_column.get(&derivation.from).cloned().unwrap_or_default();
+            for tag in source_tags {
+                let column_tags = tags_by_column.entry(derivation.column).or_default();
+                let is_new = column_tags.insert(tag.clone());
+                if is_new {
+                    result.push(ColumnSensitivity { column: column.clone(), tag });
+                    has_changed = true;
                 }
             }
-        }
-        if more.len() == before {
-            break;
         }
     }
 
     // Audit records use a column's last tag, so its own tag goes last.
-    more.extend(found);
-    more
+    result.extend(sensitive);
+    result
 }
 
 /// Returns true if the values of a non-sensitive column must be screened in results.
@@ -390,29 +422,32 @@ fn is_temporary(relation: &Relation) -> bool {
     relation.schema.starts_with("pg_temp") || relation.schema.starts_with("pg_toast")
 }
 
+/// Appends an entry to `sensitive` for each tag of each column of `relation`. `column_tags` has the
+/// tags of its classified columns, and is `None` if the relation has not been classified yet.
 fn collect_sensitive_columns(
     relation: &Relation,
-    known: Option<&BTreeMap<String, Vec<Tag>>>,
-    found: &mut Vec<ColumnSensitivity>,
+    column_tags: Option<&BTreeMap<String, Vec<Tag>>>,
+    sensitive: &mut Vec<ColumnSensitivity>,
 ) {
     let unclassified = UNCLASSIFIED.parse::<Tag>().ok();
-    let personal = known.is_some_and(|columns| columns.values().any(|tags| !tags.is_empty()));
+    let has_personal_data =
+        column_tags.is_some_and(|columns| columns.values().any(|tags| !tags.is_empty()));
 
     for column in &relation.columns {
-        let entry = known.and_then(|columns| columns.get(&column.name));
-        let tags = match entry {
+        let classified_tags = column_tags.and_then(|columns| columns.get(&column.name));
+        let tags = match classified_tags {
             Some(tags) => tags.as_slice(),
-            // New in a table with personal data: masked until it is classified.
-            None if personal => unclassified.as_slice(),
-            // The table has not been classified yet.
-            None if known.is_none() && can_type_hold_personal_data(column.type_category) => {
+            // A new column in a table with personal data is masked until it is classified.
+            None if has_personal_data => unclassified.as_slice(),
+            // Until a table is classified, the type of each column decides whether it is masked.
+            None if column_tags.is_none() && can_type_hold_personal_data(column.type_category) => {
                 unclassified.as_slice()
             }
             None => &[],
         };
 
         for tag in tags {
-            found.push(column_sensitivity(&relation.schema, &relation.name, &column.name, tag));
+            sensitive.push(column_sensitivity(&relation.schema, &relation.name, &column.name, tag));
         }
     }
 }

@@ -34,35 +34,40 @@ pub(crate) fn untrusted_text_columns(
     all.into_iter().map(|it| it.column).collect()
 }
 
-/// Returns the tags of the values that a statement reads. A column that is replaced by a constant
-/// does not count.
+/// Returns the tags of the values that a statement reads. They include [`UNTRUSTED_TEXT`] if it may
+/// read text that outsiders write.
 #[must_use]
 pub fn tags_read_by_statement(
     facts: &StatementFacts,
     sensitive: &SensitiveColumns,
     masks: &ColumnMasks,
 ) -> BTreeSet<Tag> {
-    // E2: opaque code may read anything.
-    let mut is_untrusted = !facts.opaque.is_empty();
+    // Opaque code may read anything, including untrusted text (E2).
+    let mut reads_untrusted_text = !facts.opaque.is_empty();
     let mut tags = BTreeSet::new();
     for table in &facts.reads {
-        let masked = masks.masks_of_relation(&table.schema, &table.name);
+        let table_masks = masks.masks_of_relation(&table.schema, &table.name);
         for name in &table.columns {
-            let mask = masked.and_then(|columns| columns.get(name));
-            if mask.is_some_and(|it| matches!(it.kind, MaskKind::Redact | MaskKind::Null)) {
+            // A column that is replaced by a constant reveals none of its values.
+            if let Some(table_masks) = table_masks
+                && let Some(mask) = table_masks.get(name)
+                && matches!(mask.kind, MaskKind::Redact | MaskKind::Null)
+            {
                 continue;
             }
 
-            let schema = table.schema.clone();
-            let relation = table.name.clone();
-            let column = ColumnRef { schema, relation, column: name.clone() };
+            let column = ColumnRef {
+                schema: table.schema.clone(),
+                relation: table.name.clone(),
+                column: name.clone(),
+            };
             tags.extend(sensitive.tags(&column).iter().cloned());
-            is_untrusted |= sensitive.holds_untrusted_text(&column);
+            reads_untrusted_text |= sensitive.holds_untrusted_text(&column);
         }
     }
 
-    if is_untrusted {
-        tags.extend(UNTRUSTED_TEXT.parse().ok());
+    if reads_untrusted_text && let Ok(tag) = UNTRUSTED_TEXT.parse::<Tag>() {
+        tags.insert(tag);
     }
     tags
 }

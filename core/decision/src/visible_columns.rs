@@ -15,14 +15,15 @@ pub struct VisibleColumn<'a> {
     pub is_untrusted: bool,
 }
 
-/// Returns the readable columns of a relation, or `None` if policy does not let the principal read it. `mask_tag` returns
-/// the tag because of which the column with a name is masked.
+/// Returns the readable columns of a relation, or `None` if policy does not let the principal read
+/// the relation. `mask_tag` takes a column's name, and returns the tag for which it is masked.
 pub fn visible_columns<'a>(
     policy: &PolicyContext<'_>,
     sensitive: &SensitiveColumns,
     relation: &'a Relation,
     mask_tag: impl Fn(&String) -> Option<Tag>,
 ) -> Option<Vec<VisibleColumn<'a>>> {
+    // Columns are readable unless policy would refuse a plain SELECT of them.
     let may_read = |columns: &[Column]| {
         let facts = StatementFacts::for_plain_select(RelationUse {
             oid: relation.oid,
@@ -35,6 +36,7 @@ pub fn visible_columns<'a>(
         !matches!(decision.verdict, Verdict::Deny(_))
     };
 
+    // If even a SELECT of no columns is refused, the whole relation is hidden.
     let may_read_all = may_read(&relation.columns);
     if !may_read_all && !may_read(&[]) {
         return None;
@@ -42,7 +44,9 @@ pub fn visible_columns<'a>(
 
     let mut visible = Vec::new();
     for column in &relation.columns {
-        if !may_read_all && !may_read(std::slice::from_ref(column)) {
+        // Each column needs a decision of its own only if the full list was refused.
+        let is_readable = may_read_all || may_read(std::slice::from_ref(column));
+        if !is_readable {
             continue;
         }
 

@@ -76,29 +76,41 @@ impl EngineSupport for MysqlSupport {
 
     fn client_examples(&self, settings: &ClientSettings<'_>) -> Vec<ClientExample> {
         let ClientSettings { host, port, database, user, token, ca_file } = *settings;
-        let [sh_host, sh_database, sh_user] = [host, database, user].map(shell_word);
-        let url_database = url_encoded(database);
 
-        let command = |client: &'static str, verify: &str| {
+        // The two command-line clients differ only in the option that verifies the certificate.
+        let shell_host = shell_word(host);
+        let shell_database = shell_word(database);
+        let shell_user = shell_word(user);
+        let shell_example = |client: &'static str, verify_option: &str| {
             let text = format!(
-                "MYSQL_PWD={token} \\\n  {client} --protocol tcp -h {sh_host} -P {port} -u {sh_user} --ssl-ca {ca_file} {verify} --comments {sh_database}"
+                "MYSQL_PWD={token} \\\n  \
+                 {client} --protocol tcp -h {shell_host} -P {port} -u {shell_user} \
+                 --ssl-ca {ca_file} {verify_option} --comments {shell_database}"
             );
             ClientExample { client, advice: IN_DIRECTORY, text }
         };
+
+        // DBeaver takes the JDBC URL without the credentials.
+        let url_database = url_encoded(database);
         let url = format!(
-            "jdbc:mariadb://{host}:{port}/{url_database}?useSsl=true&sslMode=verify-full&serverSslCert={ca_file}"
+            "jdbc:mariadb://{host}:{port}/{url_database}\
+             ?useSsl=true&sslMode=verify-full&serverSslCert={ca_file}"
         );
-        let jdbc = format!("{url}&user={user}&password={token}");
+        let url_with_login = format!("{url}&user={user}&password={token}");
+
+        let python_arguments = settings.python_arguments("database");
         let python = format!(
-            "import pymysql\n\nconnection = pymysql.connect(\n    {}\n    ssl={{\"ca\": \"{ca_file}\", \"check_hostname\": True}},\n)",
-            settings.python_arguments("database")
+            "import pymysql\n\n\
+             connection = pymysql.connect(\n    \
+             {python_arguments}\n    \
+             ssl={{\"ca\": \"{ca_file}\", \"check_hostname\": True}},\n)"
         );
 
         vec![
-            command("mysql", "--ssl-mode VERIFY_IDENTITY"),
-            command("mariadb", "--ssl-verify-server-cert"),
+            shell_example("mysql", "--ssl-mode VERIFY_IDENTITY"),
+            shell_example("mariadb", "--ssl-verify-server-cert"),
             ClientExample { client: "DBeaver", advice: DBEAVER, text: url },
-            ClientExample { client: "JDBC", advice: FULL_PATH, text: jdbc },
+            ClientExample { client: "JDBC", advice: FULL_PATH, text: url_with_login },
             ClientExample { client: "Python", advice: IN_DIRECTORY, text: python },
         ]
     }

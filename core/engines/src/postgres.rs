@@ -37,18 +37,21 @@ impl EngineSupport for PostgresSupport {
             implicit_code,
             engine_definitions: _,
         } = snapshot;
-
         let catalog =
             Catalog::new(server_version, relations, functions).with_implicit_code(implicit_code);
+
+        // A snapshot belongs to no edge or session. It therefore has no findings of its own, no
+        // tables that a session created, and no recent renames.
         let known =
             KnownColumns::new(classifications, &[]).extend_overrides_to_partitions(&catalog);
         let sensitive = SensitiveColumns::new(sensitive_columns(&catalog, &known, |_| false));
+        let renames = RecentRenames::default();
 
+        // Names are resolved with the snapshot's search path, which also serves as the default.
         let default_path =
             Arc::new(DefaultSearchPath { schemas: search_path.clone(), missing: Vec::new() });
         let names = NameContext { search_path, role, default_path, ..NameContext::default() };
 
-        let renames = RecentRenames::default();
         Box::new(PostgresSnapshot { catalog, known, sensitive, renames, names })
     }
 

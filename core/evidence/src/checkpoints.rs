@@ -108,39 +108,47 @@ impl CheckpointRange {
         self.last.content.tree_size
     }
 
-    /// Compares the computed roots and stream counts with the checkpoints.
+    /// Compares a pack's records with the checkpoints, and returns every mismatch. `roots` has the
+    /// computed Merkle roots by tree size, and `streams` the record counts by source.
     pub(crate) fn integrity_errors(
         &self,
         roots: &BTreeMap<u64, MerkleHash>,
-        found: u64,
+        record_count: u64,
         streams: &BTreeMap<String, StreamCount>,
         period: &PeriodSettings,
     ) -> Vec<IntegrityError> {
-        let mut doubts = self.check_range_covers_period(period);
+        let mut errors = Vec::new();
+
+        // The pack must end with the last record that the last checkpoint signs.
+        let signed = self.end_index();
+        if record_count != signed {
+            let checkpoint = self.last.content.number;
+            errors.push(IntegrityError::Size { checkpoint, signed, found: record_count });
+        }
+        errors.extend(self.check_range_covers_period(period));
+
+        // Each checkpoint must sign the root that the records produce, unless it covers none.
         for SignedCheckpoint { content, .. } in self.first.iter().chain([&self.last]) {
             let checkpoint = content.number;
             let records = content.tree_size;
             if records > 0 && roots.get(&records) != Some(&content.root) {
-                doubts.push(IntegrityError::Root { checkpoint, records });
+                errors.push(IntegrityError::Root { checkpoint, records });
             }
         }
 
-        if found != self.end_index() {
-            let checkpoint = self.last.content.number;
-            let signed = self.end_index();
-            doubts.insert(0, IntegrityError::Size { checkpoint, signed, found });
+        // Both checkpoints must come from the same lake, and be signed with the key it reported.
+        if let Some(key) = self.key {
+            errors.extend(self.check_signatures(&[key]));
         }
-
-        doubts.extend(self.key.into_iter().flat_map(|key| self.check_signatures(&[key])));
+        let last_lake = &self.last.content.lake;
         if let Some(first) = &self.first
-            && first.content.lake != self.last.content.lake
+            && first.content.lake != *last_lake
         {
-            let lakes = (first.content.lake.clone(), self.last.content.lake.clone());
-            doubts.push(IntegrityError::Lakes(lakes.0, lakes.1));
+            errors.push(IntegrityError::Lakes(first.content.lake.clone(), last_lake.clone()));
         }
 
-        doubts.extend(self.check_stream_counts(streams));
-        doubts
+        errors.extend(self.check_stream_counts(streams));
+        errors
     }
 
     /// Checks that the checkpoints enclose the period.
@@ -187,7 +195,10 @@ impl CheckpointRange {
         })
     }
 
-    fn check_stream_counts(&self, found: &BTreeMap<String, StreamCount>) -> Vec<IntegrityError> {
+    /// Checks that the pack has exactly the records that each source wrote between the two
+    /// checkpoints. `counts` describes the records in the pack, by source.
+    fn check_stream_counts(&self, counts: &BTreeMap<String, StreamCount>) -> Vec<IntegrityError> {
+        // A checkpoint has a head for each source, with the sequence number of its last record.
         let first_heads: &[SourceHead] = match &self.first {
             Some(first) => &first.content.heads,
             None => &[],
@@ -200,7 +211,8 @@ impl CheckpointRange {
             let seq_before = first_head.map_or(0, |first_head| first_head.seq);
             let signed = head.seq.saturating_sub(seq_before);
 
-            let count = found.get(&head.source).copied().unwrap_or_default();
+            // The records must be consecutive and end at the head, unless there are none.
+            let count = counts.get(&head.source).copied().unwrap_or_default();
             let reaches_head = count.is_contiguous && count.last_seq == head.seq;
             let is_complete = count.records == signed && (signed == 0 || reaches_head);
             if !is_complete {
@@ -209,12 +221,12 @@ impl CheckpointRange {
             }
         }
 
-        for (source, count) in found {
+        // The pack must have no records from a source that the last checkpoint does not list.
+        for (source, count) in counts {
             let is_signed = last_heads.iter().any(|head| head.source == *source);
             if !is_signed {
-                let source_name = source.clone();
                 errors.push(IntegrityError::Stream {
-                    source_name,
+                    source_name: source.clone(),
                     signed: 0,
                     found: count.records,
                 });

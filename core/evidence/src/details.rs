@@ -63,49 +63,48 @@ impl DetailCollector<'_> {
         }
     }
 
+    /// Records the time, user and object of the reported items, if `population` names a table of
+    /// database activity. Each row is offered under the label that the tests give its item.
     fn add_activity_details(&mut self, tables: &PopulationTables, population: &str) {
         match population {
             "statements" => {
                 for row in &tables.statements {
                     let id = &row.statement_id;
                     let user = row.actor_user.as_deref().unwrap_or_default();
-                    self.add_detail(id, row.time, user, || {
-                        format!(
-                            "Database {}: {} (statement {id})",
-                            row.database, row.statement_kinds
-                        )
-                    });
+                    let kinds = &row.statement_kinds;
+                    let describe =
+                        || format!("Database {}: {kinds} (statement {id})", row.database);
+                    self.add_detail(id, row.time, user, describe);
                 }
             }
             "sessions" => {
                 for row in &tables.sessions {
-                    self.add_detail(&row.session_id, row.time, &row.actor_user, || {
-                        let client = &row.client.client_address;
-                        format!(
-                            "Database {}, from {client} (session {})",
-                            row.database, row.session_id
-                        )
-                    });
+                    let id = &row.session_id;
+                    let client = &row.client.client_address;
+                    let describe =
+                        || format!("Database {}, from {client} (session {id})", row.database);
+                    self.add_detail(id, row.time, &row.actor_user, describe);
                 }
             }
             "access" => {
                 for row in &tables.access {
+                    // Only an unmasked read of a tagged column can be an item.
                     if !checks::is_unmasked_read(row) || &*row.operation != "read" {
                         continue;
                     }
                     let column =
                         format!("{}.{}.{}", row.database, row.relation_name, row.column_name);
                     let item = format!("{} {column}", row.actor_user);
-                    self.add_detail(&item, row.time, &row.actor_user, || {
-                        format!("Column {column}")
-                    });
+                    let describe = || format!("Column {column}");
+                    self.add_detail(&item, row.time, &row.actor_user, describe);
                 }
             }
             "connections_refused" => {
                 for row in &tables.connections_refused {
-                    self.add_detail(&row.claimed_user, row.time, &row.claimed_user, || {
-                        format!("Database {}, from {}", row.database, row.client_address)
-                    });
+                    let user = &row.claimed_user;
+                    let describe =
+                        || format!("Database {}, from {}", row.database, row.client_address);
+                    self.add_detail(user, row.time, user, describe);
                 }
             }
             "record_reads" => {
@@ -117,106 +116,113 @@ impl DetailCollector<'_> {
         }
     }
 
+    /// Records the time, user and object of the reported items, if `population` names a table of
+    /// approvals or changes. Each row is offered under the label that the tests give its item.
     fn add_approval_and_change_details(&mut self, tables: &PopulationTables, population: &str) {
         match population {
             "approvals" => {
                 for row in &tables.approvals {
-                    let approvers = row.approved_by.as_deref().filter(|names| !names.is_empty());
-                    let approvers = approvers.unwrap_or("nobody");
-                    self.add_detail(&row.approval_id, row.time, &row.actor_user, || {
-                        format!("Request {}, approved by {approvers}", row.approval_id)
-                    });
+                    let approvers = match row.approved_by.as_deref() {
+                        None | Some("") => "nobody",
+                        Some(names) => names,
+                    };
+                    let id = &row.approval_id;
+                    let describe = || format!("Request {id}, approved by {approvers}");
+                    self.add_detail(id, row.time, &row.actor_user, describe);
                 }
             }
-            "approval_uses" => {
-                let requesters: BTreeMap<&str, &str> = tables
-                    .approvals
-                    .iter()
-                    .map(|row| (&*row.approval_id, &*row.actor_user))
-                    .collect();
-                for row in &tables.approval_uses {
-                    let id = &*row.approval_id;
-                    let session = &row.session_id;
-                    let user = requesters.get(id).copied().unwrap_or_default();
-                    self.add_detail(&format!("{id} {session}"), row.used_at, user, || {
-                        format!("Statement run under request {id} (session {session})")
-                    });
-                }
-            }
+            "approval_uses" => self.add_approval_use_details(tables),
             "account_changes" => {
                 for row in &tables.account_changes {
-                    self.add_detail(&row.event_seq.to_string(), row.time, &row.actor, || {
+                    // Emergency access is described by its review, which follows the grant.
+                    let describe = || {
                         if &*row.kind == checks::EMERGENCY_ACCESS {
                             let review = describe_emergency_review(tables, &row.after);
                             return format!("Group {}, {review}", row.after);
                         }
                         format!("Account {}: {}", row.subject, row.kind.replace('_', " "))
-                    });
+                    };
+                    self.add_detail(&row.event_seq.to_string(), row.time, &row.actor, describe);
                 }
             }
             "rule_changes" => {
                 for row in &tables.rule_changes {
-                    self.add_detail(&row.event_seq.to_string(), row.time, &row.actor, || {
-                        format!("Configuration ({}): {}", row.kind.replace('_', " "), row.summary)
-                    });
+                    let kind = row.kind.replace('_', " ");
+                    let describe = || format!("Configuration ({kind}): {}", row.summary);
+                    self.add_detail(&row.event_seq.to_string(), row.time, &row.actor, describe);
                 }
             }
             "refused_commands" => {
                 for row in &tables.refused_commands {
                     let item = format!("{} {}", row.actor, row.command);
-                    self.add_detail(&item, row.time, &row.actor, || {
-                        format!("Command: {}", row.command)
-                    });
+                    let describe = || format!("Command: {}", row.command);
+                    self.add_detail(&item, row.time, &row.actor, describe);
                 }
             }
             _ => {}
         }
     }
 
+    /// Records the details of the reported uses of approvals. Each is attributed to the requester.
+    fn add_approval_use_details(&mut self, tables: &PopulationTables) {
+        let requesters: BTreeMap<&str, &str> =
+            tables.approvals.iter().map(|row| (&*row.approval_id, &*row.actor_user)).collect();
+
+        for row in &tables.approval_uses {
+            let id = &*row.approval_id;
+            let session = &row.session_id;
+            let requester = requesters.get(id).copied().unwrap_or_default();
+            let describe = || format!("Statement run under request {id} (session {session})");
+            self.add_detail(&format!("{id} {session}"), row.used_at, requester, describe);
+        }
+    }
+
+    /// Records the time, user and object of the reported items, if `population` names a table of
+    /// alerts, detection runs, reviews or deployments. Each row is offered under its item's label.
     fn add_oversight_details(&mut self, tables: &PopulationTables, population: &str) {
         match population {
             "alerts" => {
                 for row in &tables.alerts {
-                    self.add_detail(&row.number.to_string(), row.time, &row.subject, || {
-                        let state = match (&row.closed_by, row.closed_at) {
-                            (Some(by), Some(at)) => format!("closed by {by} on {}", at.short()),
-                            _ => "still open".to_owned(),
-                        };
-                        format!("Alert {} ({}), {state}", row.number, row.rule)
-                    });
+                    let state = match (&row.closed_by, row.closed_at) {
+                        (Some(user), Some(time)) => format!("closed by {user} on {}", time.short()),
+                        _ => "still open".to_owned(),
+                    };
+                    let describe = || format!("Alert {} ({}), {state}", row.number, row.rule);
+                    self.add_detail(&row.number.to_string(), row.time, &row.subject, describe);
                 }
             }
             "detection_days" => {
                 for row in &tables.detection_days {
                     let day = row.day.parse().unwrap_or(tables.settings.period_start);
-                    self.add_detail(&row.day, day, "System", || {
-                        format!("Detection rules (failed runs: {})", row.failures)
-                    });
+                    let describe = || format!("Detection rules (failed runs: {})", row.failures);
+                    self.add_detail(&row.day, day, "System", describe);
                 }
             }
             "review_items" => {
                 for row in &tables.review_items {
-                    self.add_detail(&review_item_label(row), row.due_at, &row.principal, || {
-                        let state = match row.closed_at {
-                            Some(at) => format!("closed on {}", at.short()),
-                            None if row.decision.is_some() => "removal still pending".to_owned(),
-                            None => "not decided".to_owned(),
-                        };
-                        format!("Group {} in review {}, {state}", row.group_name, row.review)
-                    });
+                    let state = match row.closed_at {
+                        Some(time) => format!("closed on {}", time.short()),
+                        // A decision to keep closes the item, so an open one awaits a removal.
+                        None if row.decision.is_some() => "removal still pending".to_owned(),
+                        None => "not decided".to_owned(),
+                    };
+                    let describe =
+                        || format!("Group {} in review {}, {state}", row.group_name, row.review);
+                    self.add_detail(&review_item_label(row), row.due_at, &row.principal, describe);
                 }
             }
             "deployments" => {
                 for row in &tables.deployments {
-                    self.add_detail(&row.approval_id, row.time, &row.actor_user, || {
-                        format!("Deployment {}: {}", row.approval_id, row.summary)
-                    });
+                    let describe = || format!("Deployment {}: {}", row.approval_id, row.summary);
+                    self.add_detail(&row.approval_id, row.time, &row.actor_user, describe);
                 }
             }
             _ => {}
         }
     }
 
+    /// Records the time, user and object of the reported items, if `check` reads a table of
+    /// accounts, streams or servers. An item that is a state is dated at the end of the period.
     fn add_account_and_system_details(
         &mut self,
         tables: &PopulationTables,
@@ -227,6 +233,7 @@ impl DetailCollector<'_> {
 
         match check.population {
             "accounts" => {
+                // An item about a terminated user is dated at the termination.
                 let is_leaver_test = checks::LEAVER_TESTS.contains(&check.id);
                 for row in &tables.accounts {
                     let time = if is_leaver_test { row.left_at.unwrap_or(end) } else { end };
@@ -241,11 +248,14 @@ impl DetailCollector<'_> {
                 }
             }
             "server_sessions" => {
+                // A connection counter does not show who connected.
+                let unknown_user = "";
                 for row in &tables.server_sessions {
+                    // The period can start in the middle of its first day.
                     let day = row.day.parse::<Moment>().unwrap_or(start).max(start);
                     let describe =
                         || format!("Database {}; see its server log for that day", row.database);
-                    self.add_detail(&checks::database_day_label(row), day, "", describe);
+                    self.add_detail(&checks::database_day_label(row), day, unknown_user, describe);
                 }
             }
             "server_roles" => {

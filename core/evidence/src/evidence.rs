@@ -73,6 +73,7 @@ pub struct TestResult {
 }
 
 impl TestResult {
+    /// Runs the test `check`. `is_conclusive` is false if the evidence is too weak for it to pass.
     fn new(
         check: &TestDefinition,
         tables: &PopulationTables,
@@ -80,24 +81,32 @@ impl TestResult {
         is_conclusive: bool,
     ) -> Self {
         let findings = check.run(tables);
-        let status = match check.kind {
-            TestKind::Review if findings.cases > 0 => TestStatus::ManualReview,
-            _ if !findings.items.is_empty() => TestStatus::ExceptionsNoted,
-            _ if !is_conclusive => TestStatus::Inconclusive,
-            _ if findings.cases == 0 => TestStatus::NotTested,
-            _ => TestStatus::NoExceptions,
+
+        // A review only lists items for a person to judge, so it neither passes nor fails.
+        let is_review = check.kind == TestKind::Review;
+        let status = if is_review && findings.cases > 0 {
+            TestStatus::ManualReview
+        } else if !findings.items.is_empty() {
+            TestStatus::ExceptionsNoted
+        } else if !is_conclusive {
+            TestStatus::Inconclusive
+        } else if findings.cases == 0 {
+            TestStatus::NotTested
+        } else {
+            TestStatus::NoExceptions
         };
 
-        let with_response = |(item, detail): (String, ItemDetail)| {
-            let response = if check.kind == TestKind::Review {
-                None
-            } else {
-                responses::find(responses, check.id, &item).and_then(|at| responses.get(at))
-            };
-            ItemDetail { response: response.map(|it| it.response.clone()), ..detail }
-        };
-        let details = details::collect_item_details(tables, check, &findings.items);
-        let details = details.into_iter().map(with_response).collect();
+        // Attach management's response to each item. The items of a review take no responses.
+        let mut details = Vec::new();
+        for (item, mut detail) in details::collect_item_details(tables, check, &findings.items) {
+            if !is_review
+                && let Some(index) = responses::find(responses, check.id, &item)
+                && let Some(answer) = responses.get(index)
+            {
+                detail.response = Some(answer.response.clone());
+            }
+            details.push(detail);
+        }
 
         let TestDefinition { id, kind, title, population, .. } = *check;
         Self {
@@ -200,6 +209,7 @@ struct ResultsFile<'e> {
 }
 
 impl Evidence {
+    /// Checks the folded records against the checkpoints, and runs the tests on their tables.
     pub(crate) fn new(
         options: ExportOptions,
         checkpoints: CheckpointRange,
@@ -222,19 +232,24 @@ impl Evidence {
 
         let integrity_errors =
             checkpoints.integrity_errors(&roots, size, &streams, &options.settings);
+
+        // Connections are reconciled if every database was counted, and exactly so on every day.
+        let is_exact =
+            |day: &ServerDay| checks::has_comparable_session_counts(day) && day.uncertain == 0;
         let is_reconciled = uncounted_databases.is_empty()
             && without_census.is_empty()
-            && tables
-                .server_sessions
-                .iter()
-                .all(|row| checks::has_comparable_session_counts(row) && row.uncertain == 0);
+            && tables.server_sessions.iter().all(is_exact);
 
         let mut results = Vec::new();
         let mut skipped_tests = Vec::new();
         for check in CHECKS.iter() {
-            if options.leavers.is_none() && LEAVER_TESTS.contains(&check.id) {
+            let lacks_termination_list =
+                options.leavers.is_none() && LEAVER_TESTS.contains(&check.id);
+            if lacks_termination_list {
                 skipped_tests.push(SkippedTest::new(check));
             } else if checks::sessions::applies_to_framework(check, options.framework) {
+                // No test can pass on records that differ from the checkpoints. A test of the
+                // connection counters also needs reconciled counts.
                 let has_evidence = is_reconciled || !COUNTER_TESTS.contains(&check.id);
                 let is_conclusive = has_evidence && integrity_errors.is_empty();
                 results.push(TestResult::new(check, &tables, &options.responses, is_conclusive));
@@ -319,45 +334,57 @@ impl Evidence {
         let mut gaps = Vec::new();
         if let Some((first, last)) = self.events_missing {
             gaps.push(format!(
-                "administrative events {first} to {last} are missing, so some accounts, gateways and approvals may be unknown"
+                "administrative events {first} to {last} are missing, \
+                 so some accounts, gateways and approvals may be unknown"
             ));
         }
-        if let Some(first_record_at) = self.first_record
-            && self.checkpoints.first.is_none()
+
+        // Without a checkpoint before the period, the log may have started during the period.
+        if self.checkpoints.first.is_none()
+            && let Some(first_record_at) = self.first_record
             && first_record_at > self.options.settings.period_start
         {
             gaps.push(format!("the audit log only starts at {}", first_record_at.short()));
         }
 
-        let findings_of = |id: &str| self.result(id).map(|test| &test.findings.items);
-        add_gap_with_names(&mut gaps, "audit records were lost", findings_of("nothing-lost"));
+        // These tests find records that never reached the log.
+        let lost = "audit records were lost";
+        add_gap_with_names(&mut gaps, lost, self.items_found_by("nothing-lost"));
         let late = "a gateway has not reported since the period ended";
-        add_gap_with_names(&mut gaps, late, findings_of("nothing-late"));
+        add_gap_with_names(&mut gaps, late, self.items_found_by("nothing-late"));
 
-        let unfinished_count = findings_of("outcome-known").map_or(0, BTreeSet::len);
+        let unfinished_count = self.items_found_by("outcome-known").map_or(0, BTreeSet::len);
         if unfinished_count > 0 {
             gaps.push(format!("some statements have no recorded outcome ({unfinished_count})"));
         }
 
-        add_gap_with_names(
-            &mut gaps,
-            "connections bypassed Writ",
-            findings_of("nobody-went-around"),
-        );
-        let unusable = "connection counts could not be reconciled";
-        add_gap_with_names(&mut gaps, unusable, findings_of("server-count-usable"));
+        self.add_bypass_gaps(&mut gaps);
+        gaps
+    }
 
-        let unreconciled_count = self.connection_totals().map_or(0, |counts| counts.unreconciled);
+    /// Adds each reason that connections bypassed Writ, or may have done so unnoticed.
+    fn add_bypass_gaps(&self, gaps: &mut Vec<String>) {
+        let bypassed = "connections bypassed Writ";
+        add_gap_with_names(gaps, bypassed, self.items_found_by("nobody-went-around"));
+        let unusable = "connection counts could not be reconciled";
+        add_gap_with_names(gaps, unusable, self.items_found_by("server-count-usable"));
+
+        let unreconciled_count = self.connection_totals().map_or(0, |totals| totals.unreconciled);
         if unreconciled_count > 0 {
             gaps.push(format!(
-                "some connections started while a counter was being read and could not be reconciled ({unreconciled_count})"
+                "some connections started while a counter was being read \
+                 and could not be reconciled ({unreconciled_count})"
             ));
         }
 
         let unread = "a connection counter has not been read since the period ended";
-        add_gap_with_names(&mut gaps, unread, Some(&self.uncounted_databases));
-        add_gap_with_names(&mut gaps, &describe_missing_census(), Some(&self.without_census));
-        gaps
+        add_gap_with_names(gaps, unread, Some(&self.uncounted_databases));
+        add_gap_with_names(gaps, &describe_missing_census(), Some(&self.without_census));
+    }
+
+    /// Returns the items that the test `id` found, if it ran.
+    fn items_found_by(&self, id: &str) -> Option<&BTreeSet<String>> {
+        self.result(id).map(|test| &test.findings.items)
     }
 
     /// Describes the redacted records, one entry per kind.
@@ -405,29 +432,40 @@ impl Evidence {
         files: &[ManifestEntry],
         out: &mut dyn Write,
     ) -> io::Result<()> {
-        if let Some((_, sql)) = DERIVATION_SQL_FILES.iter().find(|(its, _)| *its == name) {
+        // Files with fixed names come first, because some of them are also in `queries/`.
+        if let Some((_, sql)) = DERIVATION_SQL_FILES.iter().find(|(path, _)| *path == name) {
+            return out.write_all(sql.as_bytes());
+        }
+        match name {
+            report::HTML_FILE | report::PDF_FILE | report::WORKBOOK_FILE => {
+                return report::write_report(self, name, out);
+            }
+            RESULTS_FILE => return self.write_results(out),
+            LOAD_SQL_FILE => return out.write_all(duckdb_load_sql().as_bytes()),
+            _ => {}
+        }
+
+        // There is one file for each table, and one for the SQL of each test.
+        if let Some(file) = name.strip_prefix("populations/")
+            && let Some(table) = file.strip_suffix(".jsonl.gz")
+        {
+            return self.tables.write_table(table, out);
+        }
+        if let Some(file) = name.strip_prefix("queries/")
+            && let Some(test_id) = file.strip_suffix(".sql")
+        {
+            let check = CHECKS.iter().find(|check| check.id == test_id);
+            let sql = check.map(checks::render_sql_file).unwrap_or_default();
             return out.write_all(sql.as_bytes());
         }
 
-        let table = name.strip_prefix("populations/").and_then(|n| n.strip_suffix(".jsonl.gz"));
-        let query = name.strip_prefix("queries/").and_then(|name| name.strip_suffix(".sql"));
-        match (name, table, query) {
-            (report::HTML_FILE | report::PDF_FILE | report::WORKBOOK_FILE, ..) => {
-                report::write_report(self, name, out)
-            }
-            (RESULTS_FILE, ..) => self.write_results(out),
-            (LOAD_SQL_FILE, ..) => out.write_all(duckdb_load_sql().as_bytes()),
-            (_, Some(table), _) => self.tables.write_table(table, out),
-            (_, _, Some(id)) => {
-                let check = CHECKS.iter().find(|check| check.id == id);
-                out.write_all(check.map(checks::render_sql_file).unwrap_or_default().as_bytes())
-            }
-            _ if name.starts_with(fedramp::DIRECTORY) => fedramp::write_document(self, name, out),
-            _ if name.starts_with(oscal::DIRECTORY) => {
-                oscal::write_document(self, files, name, out)
-            }
-            _ => Err(io::Error::other(format!("unknown pack file `{name}`"))),
+        if name.starts_with(fedramp::DIRECTORY) {
+            return fedramp::write_document(self, name, out);
         }
+        if name.starts_with(oscal::DIRECTORY) {
+            return oscal::write_document(self, files, name, out);
+        }
+        Err(io::Error::other(format!("unknown pack file `{name}`")))
     }
 
     fn write_results(&self, out: &mut dyn Write) -> io::Result<()> {

@@ -53,47 +53,68 @@ fn format_test_result(outcome: &TestResult) -> String {
     format!("{}: population {}; {}", outcome.id, outcome.findings.cases, test_result_text(outcome))
 }
 
+/// Returns the entry for one FedRAMP key security indicator (KSI).
 fn indicator_json(evidence: &Evidence, control: &Control) -> Value {
-    let settings = &evidence.options.settings;
-    let period = format!("{} to {}", settings.period_start.short(), settings.period_end.short());
-    let outcomes: Vec<&TestResult> =
-        control.tests.iter().filter_map(|id| evidence.result(id)).collect();
-
-    let missing = control.tests.iter().filter(|id| evidence.result(id).is_none());
-    let missing = missing.map(|id| format!("{id}: not tested in this export"));
-    let doubts =
-        evidence.integrity_errors.iter().map(|doubt| format!("Do not rely on this pack: {doubt}"));
-    let validation =
-        doubts.chain(outcomes.iter().map(|outcome| format_test_result(outcome))).chain(missing);
-    let validation: Vec<String> = validation.map(|what| format!("{period}: {what}")).collect();
-
-    let limit = if control.limit.is_empty() {
-        "applies only to databases accessed through Writ"
-    } else {
-        &control.limit
+    let implementation = format!(
+        "{} Writ authorizes and records every statement that passes through it, \
+         and records every approval, account change and policy change.",
+        control.question
+    );
+    let limit = match control.limit.as_str() {
+        "" => "applies only to databases accessed through Writ",
+        stated_limit => stated_limit,
     };
-    let tests = outcomes.iter().map(|outcome| {
-        let TestResult { id, title, population, .. } = outcome;
-        format!(
+
+    // Only the tests that ran in this export are described.
+    let mut tests = Vec::new();
+    for id in &control.tests {
+        let Some(TestResult { title, population, .. }) = evidence.result(id) else { continue };
+        tests.push(format!(
             "{id}: {title}. Run over every row of {population}, for the period and for each day."
-        )
-    });
+        ));
+    }
+
+    let files = [
+        evidence_entry(evidence, "Daily values of each test", DAILY_VALUES_FILE),
+        evidence_entry(evidence, "Test results with all exceptions", "results.json"),
+        evidence_entry(
+            evidence,
+            "Every file with its hash, and the signed checkpoints",
+            "manifest.json",
+        ),
+    ];
 
     json!({
         "ksiId": control.id,
-        "ksiImplementation": [
-            format!("{} Writ authorizes and records every statement that passes through it, and records every approval, account change and policy change.", control.question),
-            format!("Limitation: {limit}."),
-        ],
-        "ksiValidation": validation,
+        "ksiImplementation": [implementation, format!("Limitation: {limit}.")],
+        "ksiValidation": validation_lines(evidence, control),
         "ksiAssessment": [],
-        "ksiTests": tests.collect::<Vec<String>>(),
-        "ksiEvidence": [
-            evidence_entry(evidence, "Daily values of each test", DAILY_VALUES_FILE),
-            evidence_entry(evidence, "Test results with all exceptions", "results.json"),
-            evidence_entry(evidence, "Every file with its hash, and the signed checkpoints", "manifest.json"),
-        ],
+        "ksiTests": tests,
+        "ksiEvidence": files,
     })
+}
+
+/// Lists the pack's integrity errors, the results of a control's tests, and its tests that did not
+/// run. Each line starts with the period.
+fn validation_lines(evidence: &Evidence, control: &Control) -> Vec<String> {
+    let settings = &evidence.options.settings;
+    let period = format!("{} to {}", settings.period_start.short(), settings.period_end.short());
+
+    let mut lines = Vec::new();
+    for error in &evidence.integrity_errors {
+        lines.push(format!("{period}: Do not rely on this pack: {error}"));
+    }
+
+    let mut untested = Vec::new();
+    for id in &control.tests {
+        match evidence.result(id) {
+            Some(result) => lines.push(format!("{period}: {}", format_test_result(result))),
+            None => untested.push(format!("{period}: {id}: not tested in this export")),
+        }
+    }
+
+    lines.extend(untested);
+    lines
 }
 
 /// Returns an evidence entry. It has a location only if the pack has a publication URL.

@@ -48,38 +48,65 @@ pub enum LeaversError {
     Order(usize),
 }
 
-/// Parses a list. A termination date without a time means the end of that day.
+/// Parses a termination list in CSV format. Each line has a person, a termination date and an
+/// optional return date. A termination date without a time means the end of that day.
 pub fn parse(bytes: &[u8]) -> Result<Vec<Leaver>, LeaversError> {
-    let text = std::str::from_utf8(bytes).map_err(|_| LeaversError::Encoding)?;
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let first = text.lines().next().unwrap_or_default();
-    let separator = [';', '\t'].into_iter().find(|c| first.contains(*c)).unwrap_or(',');
+    const BYTE_ORDER_MARK: char = '\u{feff}';
+
+    let decoded = std::str::from_utf8(bytes).map_err(|_| LeaversError::Encoding)?;
+    let text = decoded.strip_prefix(BYTE_ORDER_MARK).unwrap_or(decoded);
+
+    // The first line shows which separator the file uses.
+    let first_row = text.lines().next().unwrap_or_default();
+    let separator = [';', '\t'].into_iter().find(|sign| first_row.contains(*sign)).unwrap_or(',');
 
     let mut leavers = Vec::new();
-    for (line, row) in (1..).zip(text.lines()).filter(|(_, row)| !row.trim().is_empty()) {
-        let cells = split_csv_line(row, separator);
-        let cell = |at: usize| cells.get(at).map(|cell| cell.trim()).filter(|c| !c.is_empty());
-        let date = |text: &str, ends: bool| {
-            parse_date(text, ends).ok_or_else(|| LeaversError::Date { line, text: text.to_owned() })
-        };
-
-        let (Some(person), Some(left_at)) = (cell(0), cell(1)) else {
-            return Err(LeaversError::Line(line));
-        };
-        // Skip a header line: unlike a date, it has no digits.
-        if line == 1 && !left_at.contains(|c: char| c.is_ascii_digit()) {
+    for (line, row) in (1..).zip(text.lines()) {
+        if row.trim().is_empty() {
             continue;
         }
 
-        let left_at = date(left_at, true)?;
-        let returned = cell(2).map(|text| date(text, false)).transpose()?;
-        if returned.is_some_and(|returned| returned < left_at) {
-            return Err(LeaversError::Order(line));
+        let cells = split_csv_line(row, separator);
+        let mut values = cells.iter().map(|cell| cell.trim());
+        let person = values.next().unwrap_or_default();
+        let termination_date = values.next().unwrap_or_default();
+        let return_date = values.next().unwrap_or_default();
+        if person.is_empty() || termination_date.is_empty() {
+            return Err(LeaversError::Line(line));
         }
-        leavers.push(Leaver { person: person.to_owned(), left_at, returned });
+
+        // Unlike a date, the title of a column has no digits.
+        let is_header = line == 1 && !termination_date.contains(|c: char| c.is_ascii_digit());
+        if !is_header {
+            leavers.push(parse_leaver(line, person, termination_date, return_date)?);
+        }
     }
 
     Ok(leavers)
+}
+
+/// Parses the cells of line number `line`. `return_date` is empty if the person has not returned.
+fn parse_leaver(
+    line: usize,
+    person: &str,
+    termination_date: &str,
+    return_date: &str,
+) -> Result<Leaver, LeaversError> {
+    const END_OF_DAY: bool = true;
+    const START_OF_DAY: bool = false;
+    let invalid = |text: &str| LeaversError::Date { line, text: text.to_owned() };
+
+    let left_at =
+        parse_date(termination_date, END_OF_DAY).ok_or_else(|| invalid(termination_date))?;
+    if return_date.is_empty() {
+        return Ok(Leaver { person: person.to_owned(), left_at, returned: None });
+    }
+
+    let returned_at = parse_date(return_date, START_OF_DAY).ok_or_else(|| invalid(return_date))?;
+    if returned_at < left_at {
+        return Err(LeaversError::Order(line));
+    }
+    Ok(Leaver { person: person.to_owned(), left_at, returned: Some(returned_at) })
 }
 
 /// Splits a CSV line. Quoted cells may contain separators and doubled quotes.

@@ -96,12 +96,12 @@ pub struct ExportOptions {
 }
 
 impl ExportOptions {
-    /// Returns the first invalid option. The preparer controls these values and the report repeats them, so verifiers
-    /// check them too.
+    /// Describes the first invalid option, if there is one. The preparer controls these values and
+    /// the report repeats them, so verifiers check them too.
     #[must_use]
     pub fn first_invalid_option(&self) -> Option<&'static str> {
-        let names = [&self.organization, &self.system, &self.preparer];
-        if !names.into_iter().flatten().all(|name| is_valid_stated_name(name)) {
+        let stated_names = [&self.organization, &self.system, &self.preparer];
+        if !stated_names.into_iter().flatten().all(|name| is_valid_stated_name(name)) {
             return Some(
                 "organization, system and preparer must each be one line of 1 to 120 characters",
             );
@@ -119,6 +119,7 @@ impl ExportOptions {
             return Some("`outcome_before` is not one day before the period ends");
         }
 
+        // An export takes its thresholds as `u32` values, so no other value is genuine.
         let thresholds = [
             settings.dormant_days,
             settings.leaver_hours,
@@ -131,14 +132,20 @@ impl ExportOptions {
             return Some("a threshold is out of range");
         }
 
-        let is_back_early = |leaver: &Leaver| leaver.returned.is_some_and(|at| at < leaver.left_at);
-        if self.leavers.iter().flatten().any(is_back_early) {
-            return Some("a return date precedes its termination date");
+        for leaver in self.leavers.iter().flatten() {
+            if leaver.returned.is_some_and(|returned_at| returned_at < leaver.left_at) {
+                return Some("a return date precedes its termination date");
+            }
         }
-        if !self.published_at.iter().all(|url| is_plain_web_url(url)) {
+
+        if let Some(url) = &self.published_at
+            && !is_plain_web_url(url)
+        {
             return Some("the publication URL must start with https:// or http://");
         }
-        if !self.writ_version.strip_prefix("writ ").is_some_and(is_valid_version_number) {
+
+        let version_number = self.writ_version.strip_prefix("writ ");
+        if !version_number.is_some_and(is_valid_version_number) {
             return Some("`writ_version` is not a valid version of `writ`");
         }
 

@@ -254,27 +254,32 @@ impl<'p> PackWriter<'p> {
         lines.try_for_each(|line| self.write_and_fold_line(line))
     }
 
-    /// Adds the next record.
+    /// Adds the next record, without the content that must not be exported.
     pub fn push(&mut self, stored: StoredRecord) -> Result<(), PackError> {
         let StoredRecord { index, leaf, bytes } = stored;
         let Some(bytes) = bytes else {
+            // Consecutive omitted records are collected, and written later as subtree roots.
             self.omitted.push(index, leaf);
             return Ok(());
         };
 
+        // A `Whole` line has a record that matches its leaf hash. A `Partial` line has one that
+        // does not, so the line must state the hash.
         let record = Record::decode(&bytes).map_err(|error| PackError::Record(index, error))?;
-        let stripped = detachable::strip_detachable_section(&bytes)
-            .filter(|stripped| leaf_hash(stripped) == leaf);
-        let redacted = redaction::redact_record(&record, self.options.with_text);
-        let line = match (redacted, stripped) {
-            // The record is verifiable without its text.
-            (Some(_), Some(stripped)) => RecordLine::Whole { index, record: stripped.to_vec() },
-            (Some(redacted), None) => {
-                RecordLine::Partial { index, leaf, record: redacted.to_bytes(writ_audit::NO_SALT) }
-            }
-            (None, _) if leaf_hash(&bytes) == leaf => RecordLine::Whole { index, record: bytes },
-            // The lake redacted this record.
-            (None, _) => RecordLine::Partial { index, leaf, record: bytes },
+        let line = match redaction::redact_record(&record, self.options.with_text) {
+            Some(redacted) => match detachable::strip_detachable_section(&bytes) {
+                // The record is verifiable without its text.
+                Some(stripped) if leaf_hash(stripped) == leaf => {
+                    RecordLine::Whole { index, record: stripped.to_vec() }
+                }
+                _ => {
+                    let redacted_bytes = redacted.to_bytes(writ_audit::NO_SALT);
+                    RecordLine::Partial { index, leaf, record: redacted_bytes }
+                }
+            },
+            None if leaf_hash(&bytes) == leaf => RecordLine::Whole { index, record: bytes },
+            // The lake has already redacted this record.
+            None => RecordLine::Partial { index, leaf, record: bytes },
         };
 
         self.flush_omitted_records()?;
@@ -291,31 +296,33 @@ impl<'p> PackWriter<'p> {
         Ok(self.fold.push(line)?)
     }
 
-    /// Writes the generated files and the manifest.
+    /// Writes the generated files and the manifest. Returns the evidence that the pack contains.
     pub fn finish(mut self) -> Result<Evidence, PackError> {
+        // Complete the records file, which is the first entry of the manifest.
         self.flush_omitted_records()?;
-        let Self { options, checkpoints, create_file: mut create, records, fold, .. } = self;
-        let mut files = vec![records.finish()?.finish(RECORDS_FILE)?];
-        let evidence = Evidence::new(options.clone(), checkpoints.clone(), fold.finish());
+        let Self { options, checkpoints, mut create_file, records, fold, .. } = self;
+        let records_file = records.finish()?;
+        let mut entries = vec![records_file.finish(RECORDS_FILE)?];
 
+        // Generate the other files from the records. A file can refer to those written before it.
+        let evidence = Evidence::new(options.clone(), checkpoints.clone(), fold.finish());
         for name in evidence.file_names() {
-            let mut file = HashingWriter::new(create(&name)?);
+            let mut file = HashingWriter::new(create_file(&name)?);
             if name.ends_with(".gz") {
-                let mut packed = GzEncoder::new(file, Compression::fast());
-                evidence.write_file(&name, &files, &mut packed)?;
-                file = packed.finish()?;
+                let mut encoder = GzEncoder::new(file, Compression::fast());
+                evidence.write_file(&name, &entries, &mut encoder)?;
+                file = encoder.finish()?;
             } else {
-                evidence.write_file(&name, &files, &mut file)?;
+                evidence.write_file(&name, &entries, &mut file)?;
             }
-            files.push(file.finish(&name)?);
+            entries.push(file.finish(&name)?);
         }
 
-        let manifest = Manifest::new(options, checkpoints, files).render();
         // The manifest is written last, so an interrupted export is not a valid pack.
-        for (name, text) in
-            [(MANIFEST_HASH_FILE, &manifest_hash(&manifest)), (MANIFEST_FILE, &manifest)]
-        {
-            let mut file = create(name)?;
+        let manifest = Manifest::new(options, checkpoints, entries).render();
+        let hash = manifest_hash(&manifest);
+        for (name, text) in [(MANIFEST_HASH_FILE, &hash), (MANIFEST_FILE, &manifest)] {
+            let mut file = create_file(name)?;
             file.write_all(text.as_bytes())?;
             file.flush()?;
         }

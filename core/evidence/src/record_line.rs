@@ -101,21 +101,24 @@ impl RecordLine {
         }
     }
 
-    /// Writes the line, including the newline.
+    /// Writes the line as JSON, including the newline.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
-        let written = match self {
+        let json_line = match self {
+            // A reader computes the leaf hash from the record.
             Self::Whole { index, record } => JsonLine {
                 index: *index,
                 count: None,
                 hash: None,
                 record: Some(STANDARD.encode(record)),
             },
+            // A redacted record no longer matches its leaf hash, so the line states the hash.
             Self::Partial { index, leaf, record } => JsonLine {
                 index: *index,
                 count: None,
                 hash: Some(leaf.to_string()),
                 record: Some(STANDARD.encode(record)),
             },
+            // The root of a subtree replaces 2^level omitted records.
             Self::Elsewhere { index, level, hash } => JsonLine {
                 index: *index,
                 count: 1_u64.checked_shl(*level),
@@ -124,7 +127,7 @@ impl RecordLine {
             },
         };
 
-        let text = serde_json::to_string(&written)?;
+        let text = serde_json::to_string(&json_line)?;
         writeln!(out, "{text}")
     }
 

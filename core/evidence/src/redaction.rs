@@ -73,23 +73,26 @@ pub(crate) fn classify_redacted_record(left: &Record, with_text: bool) -> Option
 }
 
 /// Returns the redacted record, or `None` if nothing needs to be removed.
+///
+/// SQL text and values are kept only if `with_text` is true.
 pub(crate) fn redact_record(record: &Record, with_text: bool) -> Option<Record> {
-    let mut left = record.clone();
-    match &mut left.body {
+    let mut redacted = record.clone();
+    match &mut redacted.body {
         RecordBody::ControlEvent(event) => {
             strip_payload_fields(event, ALWAYS_REDACTED_FIELDS);
             if !with_text {
                 strip_payload_fields(event, SQL_TEXT_FIELDS);
             }
         }
-        RecordBody::Intent(_) | RecordBody::Question(_) if !with_text => {
-            left = record.without_detachable()
+        // These records have their text in the detachable section.
+        RecordBody::Intent(_) | RecordBody::Question(_) => {
+            if !with_text {
+                redacted = record.without_detachable();
+            }
         }
         // Digests are personal data, and no test reads them.
-        RecordBody::Disclosure(_) => left = record.without_detachable(),
-        RecordBody::Intent(_)
-        | RecordBody::Question(_)
-        | RecordBody::SourceStarted(_)
+        RecordBody::Disclosure(_) => redacted = record.without_detachable(),
+        RecordBody::SourceStarted(_)
         | RecordBody::Gap(_)
         | RecordBody::SessionOpened(_)
         | RecordBody::SessionClosed(_)
@@ -101,7 +104,7 @@ pub(crate) fn redact_record(record: &Record, with_text: bool) -> Option<Record> 
         | RecordBody::ServerRoles(_) => {}
     }
 
-    (left != *record).then_some(left)
+    if redacted == *record { None } else { Some(redacted) }
 }
 
 fn strip_payload_fields(event: &mut ControlEvent, parts: &[(&str, &str, &[&str])]) {

@@ -54,12 +54,11 @@ pub enum ResponsesError {
 
 /// Parses the sheet `findings`, saved as CSV. Other columns, and rows without a response, are ignored.
 pub fn parse(bytes: &[u8]) -> Result<Vec<Response>, ResponsesError> {
-    let first_line = bytes.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    let separator =
-        [b';', b'\t'].into_iter().find(|byte| first_line.contains(byte)).unwrap_or(b',');
+    let separator = detect_separator(bytes);
     let mut reader =
         csv::ReaderBuilder::new().delimiter(separator).flexible(true).from_reader(bytes);
 
+    // The required columns are identified by their headers, and can be in any order.
     let headers = reader.headers()?;
     let find_column =
         |name: &str| headers.iter().position(|header| header.trim().eq_ignore_ascii_case(name));
@@ -73,32 +72,44 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Response>, ResponsesError> {
     for (row_number, row) in (2..).zip(reader.records()) {
         let row = row?;
         let cell = |column| row.get(column).unwrap_or_default().trim();
-        let text = cell(response_column).split_whitespace().collect::<Vec<_>>().join(" ");
+        let text = normalize_text(cell(response_column));
         if text.is_empty() {
             continue;
         }
 
-        // Spreadsheets insert these, and the PDF's fonts lack them.
-        let text = text.replace(['‘', '’'], "'").replace(['“', '”'], "\"").replace('—', "–");
         let response = Response {
             test: cell(test_column).to_owned(),
             item: cell(item_column).to_owned(),
             response: text,
         };
-
         if !response.is_valid() {
             return Err(ResponsesError::Field(row_number));
         }
-        if responses
+
+        // Each item of a test can have only one response.
+        let is_repeated = responses
             .iter()
-            .any(|earlier| earlier.test == response.test && earlier.item == response.item)
-        {
+            .any(|earlier| earlier.test == response.test && earlier.item == response.item);
+        if is_repeated {
             return Err(ResponsesError::Repeated(row_number));
         }
         responses.push(response);
     }
 
     Ok(responses)
+}
+
+/// Returns the field separator: a semicolon or a tab if the first line has one, or else a comma.
+fn detect_separator(bytes: &[u8]) -> u8 {
+    let first_line = bytes.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    [b';', b'\t'].into_iter().find(|byte| first_line.contains(byte)).unwrap_or(b',')
+}
+
+/// Returns a response's text as one line, without typographic quotes and em dashes.
+fn normalize_text(text: &str) -> String {
+    let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    // Spreadsheets insert these, and the PDF's fonts lack them.
+    line.replace(['‘', '’'], "'").replace(['“', '”'], "\"").replace('—', "–")
 }
 
 #[cfg(test)]

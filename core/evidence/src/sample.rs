@@ -109,7 +109,9 @@ fn record_leaf_hash(line: &RecordLine) -> Option<MerkleHash> {
 #[error("{0}")]
 pub struct SampleError(String);
 
-/// Draws a sample. `evidence` must be the result of verifying the same pack.
+/// Draws up to `size` statements from `population`, each with a proof that it is in the audit log.
+///
+/// `evidence` must be the result of verifying the same pack.
 pub fn draw_sample(
     files: &dyn PackFiles,
     evidence: &Evidence,
@@ -117,24 +119,67 @@ pub fn draw_sample(
     seed: &str,
     size: usize,
 ) -> Result<Sample, SampleError> {
-    let rows = evidence.tables.statements.iter().filter(|row| population.contains(row));
-    let rows: BTreeMap<u64, &StatementRow> = rows.map(|row| (row.lake_index, row)).collect();
+    let mut statements = BTreeMap::new();
+    for statement in &evidence.tables.statements {
+        if population.contains(statement) {
+            statements.insert(statement.lake_index, statement);
+        }
+    }
 
+    // The seed and the leaf hashes determine the selection, so anyone can repeat it.
+    let leaves = read_leaf_hashes(files, &statements)?;
+    let drawn_indexes = draw_sample_indexes(&leaves, seed, size);
+
+    // A second pass over the records collects an inclusion proof for each selected one.
+    let tree = build_tree_with_proofs(files, &drawn_indexes)?;
+    let tree_size = tree.size();
+    let proofs: BTreeMap<u64, _> =
+        tree.into_proofs().into_iter().map(|proof| (proof.index, proof)).collect();
+
+    // Each proof must lead to the root that the last checkpoint signs.
+    let root = evidence.checkpoints.last.content.root;
+    let mut papers = Vec::new();
+    for index in drawn_indexes {
+        let Some(&statement) = statements.get(&index) else { continue };
+        let Some(proof) = proofs.get(&index) else { continue };
+        let is_proven = verify_inclusion(proof.leaf, index, tree_size, &proof.path, root).is_ok();
+        papers.push(WorkingPaper {
+            statement: statement.clone(),
+            approved: check_statement_approval(evidence, statement),
+            leaf: proof.leaf.to_string(),
+            proof: proof.path.iter().map(ToString::to_string).collect(),
+            is_proven,
+        });
+    }
+
+    Ok(Sample { seed: seed.to_owned(), population: statements.len(), papers })
+}
+
+/// Returns the leaf hash of each statement's record. Both maps are keyed by lake index.
+fn read_leaf_hashes(
+    files: &dyn PackFiles,
+    statements: &BTreeMap<u64, &StatementRow>,
+) -> Result<BTreeMap<u64, MerkleHash>, SampleError> {
     let mut leaves = BTreeMap::new();
     for_each_record(files, |line| {
         let index = line.first_record_index();
-        if !rows.contains_key(&index) {
-            return Ok(());
-        }
-        if let Some(leaf) = record_leaf_hash(&line) {
+        if statements.contains_key(&index)
+            && let Some(leaf) = record_leaf_hash(&line)
+        {
             leaves.insert(index, leaf);
         }
         Ok(())
     })
     .map_err(SampleError)?;
+    Ok(leaves)
+}
 
-    let drawn = draw_sample_indexes(&leaves, seed, size);
-    let mut tree = MerkleTree::with_proofs_for(drawn.iter().copied().collect::<BTreeSet<u64>>());
+/// Rebuilds the Merkle tree of the pack, with inclusion proofs for the records at `indexes`.
+fn build_tree_with_proofs(
+    files: &dyn PackFiles,
+    indexes: &[u64],
+) -> Result<MerkleTree, SampleError> {
+    let mut tree = MerkleTree::with_proofs_for(indexes.iter().copied().collect::<BTreeSet<u64>>());
     for_each_record(files, |line| {
         let (level, hash) = match &line {
             RecordLine::Elsewhere { level, hash, .. } => (*level, *hash),
@@ -146,27 +191,7 @@ pub fn draw_sample(
         tree.push(level, hash).ok_or_else(|| "subtree is misaligned".to_owned())
     })
     .map_err(SampleError)?;
-
-    let root = evidence.checkpoints.last.content.root;
-    let records = tree.size();
-    let proofs: BTreeMap<u64, _> =
-        tree.into_proofs().into_iter().map(|proof| (proof.index, proof)).collect();
-
-    let mut papers = Vec::new();
-    for index in drawn {
-        let Some(&statement) = rows.get(&index) else { continue };
-        let Some(proof) = proofs.get(&index) else { continue };
-        let is_proven = verify_inclusion(proof.leaf, index, records, &proof.path, root).is_ok();
-        papers.push(WorkingPaper {
-            statement: statement.clone(),
-            approved: check_statement_approval(evidence, statement),
-            leaf: proof.leaf.to_string(),
-            proof: proof.path.iter().map(ToString::to_string).collect(),
-            is_proven,
-        });
-    }
-
-    Ok(Sample { seed: seed.to_owned(), population: rows.len(), papers })
+    Ok(tree)
 }
 
 fn check_statement_approval(

@@ -152,18 +152,18 @@ impl Catalog {
         let mut catalog = Self { server_version_num, relations, functions, ..Self::default() };
 
         for (index, relation) in catalog.relations.iter().enumerate() {
-            catalog
-                .relation_by_name
-                .entry(relation.schema.clone())
-                .or_default()
-                .insert(relation.name.clone(), index);
+            let schema_index = catalog.relation_by_name.entry(relation.schema.clone()).or_default();
+            schema_index.insert(relation.name.clone(), index);
             catalog.relation_by_oid.insert(relation.oid, index);
             catalog.column_names.push(relation.column_names());
+
+            // A relation lists only its parents, so record the reverse direction too.
             for parent in &relation.parents {
                 catalog.children.entry(*parent).or_default().push(relation.oid);
             }
         }
 
+        // Several functions can have the same name.
         for (index, function) in catalog.functions.iter().enumerate() {
             catalog.functions_by_name.entry(function.name.clone()).or_default().push(index);
             catalog.function_by_oid.insert(function.oid, index);

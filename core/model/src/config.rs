@@ -398,30 +398,36 @@ pub fn resolve_actor(
     principals: &dyn PrincipalLookup,
     id: &PrincipalId,
 ) -> Result<Actor, ActorError> {
-    let find = |id: &PrincipalId| {
-        let found = principals.principal(id).ok_or_else(|| ActorError::Unknown(id.clone()))?;
-        if found.disabled {
-            return Err(ActorError::Disabled(id.clone()));
-        }
-        if found.on_behalf_of.is_none() && id.kind() == crate::ids::PrincipalKind::Agent {
-            return Err(ActorError::NobodyBehind(id.clone()));
-        }
-        Ok(found)
-    };
+    let principal = find_active_principal(principals, id)?;
 
-    let principal = find(id)?.clone();
+    // Follow `on_behalf_of` to a principal that acts for itself. The limit also ends a loop.
     let mut chain = Vec::new();
-    let mut next = principal.on_behalf_of.clone();
-    while let Some(behind) = next {
+    let mut next_id = principal.on_behalf_of.clone();
+    while let Some(delegator_id) = next_id {
         if chain.len() == DELEGATION_DEPTH_MAX {
             return Err(ActorError::ChainTooLong(id.clone()));
         }
-        let found = find(&behind)?.clone();
-        next = found.on_behalf_of.clone();
-        chain.push(found);
+        let delegator = find_active_principal(principals, &delegator_id)?;
+        next_id = delegator.on_behalf_of.clone();
+        chain.push(delegator);
     }
 
     Ok(Actor { principal, chain })
+}
+
+/// Returns the principal `id`. Fails if it is unknown, disabled, or an agent that acts for nobody.
+fn find_active_principal(
+    principals: &dyn PrincipalLookup,
+    id: &PrincipalId,
+) -> Result<Principal, ActorError> {
+    let principal = principals.principal(id).ok_or_else(|| ActorError::Unknown(id.clone()))?;
+    if principal.disabled {
+        return Err(ActorError::Disabled(id.clone()));
+    }
+    if principal.on_behalf_of.is_none() && id.kind() == crate::ids::PrincipalKind::Agent {
+        return Err(ActorError::NobodyBehind(id.clone()));
+    }
+    Ok(principal.clone())
 }
 
 /// Resolves `id` as [`resolve_actor`] does. Under a delegation, `person` replaces the chain that the

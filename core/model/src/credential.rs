@@ -81,6 +81,7 @@ impl fmt::Display for VaultRef {
 
 impl FromStr for VaultRef {
     type Err = CredentialRefError;
+    /// Parses `[vault:]PATH#FIELD`. For a static role, the field defaults to `password`.
     fn from_str(text: &str) -> Result<Self, CredentialRefError> {
         let invalid = |problem: &'static str| CredentialRefError::InvalidVaultRef {
             text: text.to_owned(),
@@ -90,7 +91,7 @@ impl FromStr for VaultRef {
         let reference = text.strip_prefix(VAULT_PREFIX).unwrap_or(text);
         let is_static_role = vault_endpoint(reference) == Some(STATIC_ROLE_ENDPOINT);
         let (path, field) = match reference.split_once('#') {
-            Some(path_and_field) => path_and_field,
+            Some((path, field)) => (path, field),
             None if is_static_role => (reference, "password"),
             None => return Err(invalid("names no field")),
         };
@@ -100,10 +101,12 @@ impl FromStr for VaultRef {
 
         // The path goes into the HTTP request line, so it must not need escaping.
         let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '/');
+        let needs_escaping = !path.chars().all(is_plain);
         let has_invalid_segment = path.split('/').any(|segment| matches!(segment, "" | "." | ".."));
-        if !path.chars().all(is_plain) || has_invalid_segment {
+        if needs_escaping || has_invalid_segment {
             return Err(invalid("has an invalid path (only letters, digits and -_./ are allowed)"));
         }
+
         if vault_endpoint(path).is_none() {
             return Err(invalid("is not the path of a KV version 2 secret or of a static role"));
         }

@@ -83,20 +83,45 @@ impl HoldTerms {
     /// A step that has groups in common with an existing one narrows that step to those groups. Any
     /// other step is added at the end.
     pub fn merge(&mut self, other: &Self) {
-        // Every rule that asks for votes must allow Slack.
-        self.approve_in_slack = match (self.quorum, other.quorum) {
-            (0, _) => other.approve_in_slack,
-            (_, 0) => self.approve_in_slack,
-            _ => self.approve_in_slack && other.approve_in_slack,
-        };
+        // Every rule that asks for votes must allow Slack. A quorum of 0 asks for none.
+        if self.quorum == 0 {
+            self.approve_in_slack = other.approve_in_slack;
+        } else if other.quorum > 0 {
+            self.approve_in_slack &= other.approve_in_slack;
+        }
 
+        // The request needs the tickets of both rules.
         for pattern in &other.ticket_patterns {
             if !self.ticket_patterns.contains(pattern) {
                 self.ticket_patterns.push(pattern.clone());
             }
         }
 
+        // The last step is stored separately from the earlier ones.
+        let mut steps = self.merged_steps(other);
+        if let Some(last_step) = steps.pop() {
+            self.earlier_steps = steps;
+            self.approvers = last_step.approvers;
+            self.quorum = last_step.quorum;
+        }
+
+        // A login or a confirmation is required if either rule requires it.
+        self.step_up |= other.step_up;
+        self.confirm |= other.confirm;
+        self.confirm_each_run |= other.confirm_each_run;
+        // A dry run takes place only if both rules ask for it.
+        self.dry_run &= other.dry_run;
+
+        self.expires = self.expires.min(other.expires);
+        if !self.reason.contains(&other.reason) {
+            self.reason = format!("{}; {}", self.reason, other.reason);
+        }
+    }
+
+    /// Returns the steps that satisfy the steps of both `self` and `other`.
+    fn merged_steps(&self, other: &Self) -> Vec<ApprovalStep> {
         let mut steps = self.steps();
+        // The steps of `other` keep their order, so each one is matched after the previous one.
         let mut first_free = 0;
         for step in other.steps() {
             let is_common = |group: &GroupName| step.approvers.contains(group);
@@ -112,21 +137,7 @@ impl HoldTerms {
                 first_free = steps.len();
             }
         }
-
-        if let Some(last) = steps.pop() {
-            self.earlier_steps = steps;
-            self.approvers = last.approvers;
-            self.quorum = last.quorum;
-        }
-
-        self.step_up |= other.step_up;
-        self.confirm |= other.confirm;
-        self.confirm_each_run |= other.confirm_each_run;
-        self.dry_run &= other.dry_run;
-        self.expires = self.expires.min(other.expires);
-        if !self.reason.contains(&other.reason) {
-            self.reason = format!("{}; {}", self.reason, other.reason);
-        }
+        steps
     }
 }
 

@@ -268,6 +268,14 @@ fn lookup_indexed<'a, T, K: std::hash::Hash + Eq>(
     index.get(key).map_or(&[][..], Vec::as_slice).iter().filter_map(|at| all.get(*at))
 }
 
+/// Removes the functions whose body satisfies `is_match` from `functions`, and returns them.
+fn extract_by_body<'f>(
+    functions: &mut Vec<&'f FunctionBody>,
+    is_match: impl Fn(&str) -> bool,
+) -> Vec<&'f FunctionBody> {
+    functions.extract_if(.., |function| function.body.as_deref().is_some_and(&is_match)).collect()
+}
+
 /// Returns true if a function's body may change the search path: it names that setting, or a setting whose
 /// name is not one plain literal.
 fn may_set_search_path(body: &str) -> bool {
@@ -311,16 +319,21 @@ impl crate::Catalog {
     /// Returns true if a trigger or an event trigger may change the search path, also through the functions that it
     /// names. The edge notices every other call of such a function.
     pub(crate) fn may_trigger_set_search_path(&self) -> bool {
-        let mut others: Vec<&FunctionBody> = self.implicit_code().functions.iter().collect();
-        let mut setters: Vec<&FunctionBody> = others
-            .extract_if(.., |function| function.body.as_deref().is_some_and(may_set_search_path))
-            .collect();
+        // The hooks of event triggers belong to no relation, and are stored under this OID.
+        const NO_RELATION: u32 = 0;
+
+        // A setter is a function that may change the search path. Start with those that do so in
+        // their own body.
+        let mut other_functions: Vec<&FunctionBody> =
+            self.implicit_code().functions.iter().collect();
+        let mut setters = extract_by_body(&mut other_functions, may_set_search_path);
 
         while !setters.is_empty() {
             let mut setter_names = Vec::new();
             for setter in &setters {
-                if setter.trigger || self.relation_hooks(0).any(|hook| hook.function == setter.oid)
-                {
+                let is_event_trigger =
+                    self.relation_hooks(NO_RELATION).any(|hook| hook.function == setter.oid);
+                if setter.trigger || is_event_trigger {
                     return true;
                 }
                 if let Some(function) = self.function_by_oid(setter.oid) {
@@ -328,14 +341,11 @@ impl crate::Catalog {
                 }
             }
 
-            // A function that names a setter may change the search path too.
-            let names_setter = |body: &str| {
-                let body = body.to_lowercase();
-                setter_names.iter().any(|name| body.contains(name.as_str()))
-            };
-            setters = others
-                .extract_if(.., |function| function.body.as_deref().is_some_and(names_setter))
-                .collect();
+            // A function that names a setter is a setter too, and is examined in the next round.
+            setters = extract_by_body(&mut other_functions, |body| {
+                let lowercase_body = body.to_lowercase();
+                setter_names.iter().any(|name| lowercase_body.contains(name.as_str()))
+            });
         }
 
         false

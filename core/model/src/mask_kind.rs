@@ -163,51 +163,58 @@ pub enum MaskKindError {
 impl FromStr for MaskKind {
     type Err = MaskKindError;
 
+    /// Parses `name` or `name(parameters)`, such as `redact` or `shift(30)`.
     fn from_str(text: &str) -> Result<Self, MaskKindError> {
-        let (name, inside) = match text.trim().split_once('(') {
+        let unknown_mask = || MaskKindError::Unknown(text.to_owned());
+        let (name, parenthesized) = match text.trim().split_once('(') {
             None => (text.trim(), None),
-            Some((name, rest)) => {
-                let inside = rest.strip_suffix(')');
-                let inside = inside.ok_or_else(|| MaskKindError::Unknown(text.to_owned()))?;
+            Some((name, after_name)) => {
+                let inside = after_name.strip_suffix(')').ok_or_else(unknown_mask)?;
                 (name.trim_end(), Some(inside))
             }
         };
+        let has_parameters = parenthesized.is_some();
+        let parameters = parenthesized.unwrap_or_default();
 
-        match (name, inside) {
-            ("redact", None) => Ok(Self::Redact),
-            ("null", None) => Ok(Self::Null),
-            ("token", None) => Ok(Self::Token),
-            ("partial", inside) => parse_partial_mask(inside.unwrap_or_default()),
-            ("hash", None) => Ok(Self::Hash { characters: HASH_CHARACTERS_DEFAULT }),
-            ("hash", Some(inside)) => Ok(Self::Hash {
-                characters: parse_bounded_number(
+        match name {
+            // These masks take no parameters.
+            "redact" | "null" | "token" if has_parameters => Err(MaskKindError::Parameters {
+                kind: if name == "token" { "token" } else { "this mask" },
+                parameters: parameters.to_owned(),
+                expected: format!("write {name:?} alone"),
+            }),
+            "redact" => Ok(Self::Redact),
+            "null" => Ok(Self::Null),
+            "token" => Ok(Self::Token),
+
+            // These masks have a default for their parameters.
+            "hash" if has_parameters => {
+                let characters = parse_bounded_number(
                     "hash",
-                    inside,
+                    parameters,
                     HASH_CHARACTERS_MIN,
                     HASH_CHARACTERS_MAX,
                     "characters",
-                )?,
-            }),
-            ("bucket", inside) => parse_bucket_size(inside.unwrap_or_default()).map(Self::Bucket),
-            ("noise", inside) => {
-                let inside = inside.unwrap_or_default();
+                )?;
+                Ok(Self::Hash { characters })
+            }
+            "hash" => Ok(Self::Hash { characters: HASH_CHARACTERS_DEFAULT }),
+            "json" if has_parameters => parse_json_mask(parameters),
+            "json" => Ok(Self::Json { paths: BTreeSet::new() }),
+
+            // For these masks, missing parameters are the same as empty parentheses.
+            "partial" => parse_partial_mask(parameters),
+            "bucket" => parse_bucket_size(parameters).map(Self::Bucket),
+            "noise" => {
                 let percent =
-                    parse_bounded_number("noise", inside, 1, NOISE_PERCENT_MAX, "percent")?;
+                    parse_bounded_number("noise", parameters, 1, NOISE_PERCENT_MAX, "percent")?;
                 Ok(Self::Noise { percent })
             }
-            ("shift", inside) => {
-                let inside = inside.unwrap_or_default();
-                let days = parse_bounded_number("shift", inside, 1, SHIFT_DAYS_MAX, "days")?;
+            "shift" => {
+                let days = parse_bounded_number("shift", parameters, 1, SHIFT_DAYS_MAX, "days")?;
                 Ok(Self::Shift { days })
             }
-            ("json", None) => Ok(Self::Json { paths: BTreeSet::new() }),
-            ("json", Some(inside)) => parse_json_mask(inside),
-            ("redact" | "null" | "token", Some(inside)) => Err(MaskKindError::Parameters {
-                kind: if name == "token" { "token" } else { "this mask" },
-                parameters: inside.to_owned(),
-                expected: format!("write {name:?} alone"),
-            }),
-            _ => Err(MaskKindError::Unknown(text.to_owned())),
+            _ => Err(unknown_mask()),
         }
     }
 }

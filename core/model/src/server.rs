@@ -50,24 +50,11 @@ pub enum ServerListError {
 }
 
 impl ServerAddress {
-    /// Parses `host`, `host:port`, `address` or `[address]:port`. `port` is the default port.
-    fn parse(text: &str, port: u16) -> Result<Self, ServerListError> {
-        let (host, port_text) = if let Some(bracketed) = text.strip_prefix('[') {
-            let Some((host, suffix)) = bracketed.split_once(']') else {
-                return Err(ServerListError::UnclosedBracket(text.to_owned()));
-            };
-            let port_text = suffix.strip_prefix(':').unwrap_or(suffix);
-            if suffix.is_empty() { (host, None) } else { (host, Some(port_text)) }
-        } else {
-            // More than one colon: an IPv6 address without a port.
-            match text.split_once(':') {
-                Some((host, port_text)) if !port_text.contains(':') => (host, Some(port_text)),
-                _ => (text, None),
-            }
-        };
-
+    /// Parses `host`, `host:port`, `address` or `[address]:port`.
+    fn parse(text: &str, default_port: u16) -> Result<Self, ServerListError> {
+        let (host, port_text) = Self::split_host_and_port(text)?;
         let port = match port_text {
-            None => port,
+            None => default_port,
             Some(port_text) => port_text.parse().map_err(|_| ServerListError::InvalidPort {
                 port: port_text.to_owned(),
                 entry: text.to_owned(),
@@ -78,6 +65,25 @@ impl ServerAddress {
             return Err(ServerListError::Incomplete(text.to_owned()));
         }
         Ok(Self { host: host.to_owned(), port })
+    }
+
+    /// Splits an entry into its host, without brackets, and the text of its port, if it has one.
+    fn split_host_and_port(text: &str) -> Result<(&str, Option<&str>), ServerListError> {
+        if let Some(bracketed) = text.strip_prefix('[') {
+            return match bracketed.split_once(']') {
+                None => Err(ServerListError::UnclosedBracket(text.to_owned())),
+                Some((host, "")) => Ok((host, None)),
+                Some((host, suffix)) => {
+                    Ok((host, Some(suffix.strip_prefix(':').unwrap_or(suffix))))
+                }
+            };
+        }
+
+        // An entry with more than one colon is an IPv6 address without a port.
+        match text.split_once(':') {
+            Some((host, port_text)) if !port_text.contains(':') => Ok((host, Some(port_text))),
+            _ => Ok((text, None)),
+        }
     }
 }
 

@@ -36,9 +36,13 @@ pub struct ColumnFlows {
 }
 
 impl StatementAnalyzer<'_> {
-    /// Returns `None` unless the statement is a simple `SELECT`, `UPDATE` or `DELETE`.
+    /// Returns the columns whose values the statement returns or stores, or `None` unless it is a
+    /// simple `SELECT`, `UPDATE` or `DELETE`.
     pub(crate) fn trace_columns(&self) -> Option<ColumnFlows> {
         let tokens = self.tokens;
+
+        // Tracing is reliable only if the statement is fully understood, and has no view, variable,
+        // subquery or other route for values. The first token is its own verb, and is skipped.
         let is_simple = self.indirect.is_empty()
             && self.facts.opaque.is_empty()
             && !self.session.uses_variables
@@ -48,35 +52,49 @@ impl StatementAnalyzer<'_> {
             return None;
         }
 
-        let find_keyword =
-            |word| tokens.top_level(0..tokens.len()).find(|at| tokens.keyword(*at) == word);
-        let mut flows = ColumnFlows::default();
         match (tokens.keyword(0), self.scan.change.as_ref()) {
-            ("select", None) => {
-                let list_start =
-                    (0..tokens.len()).find(|at| !starts_select_list(tokens.keyword(*at)))?;
-                let list_end = find_keyword("from")?;
-                for item in tokens.split_at_commas(list_start..list_end) {
-                    let is_selected = is_plain_column(tokens, item.clone());
-                    let list = if is_selected { &mut flows.selected } else { &mut flows.computed };
-                    for at in item {
-                        list.extend(self.columns_named_at(at));
-                    }
-                }
-            }
+            ("select", None) => self.trace_select_list(),
             ("update", Some(change)) if change.verb == ChangeVerb::Update => {
-                let values_start = find_keyword("set")?;
-                let values_end = find_keyword("where").unwrap_or(tokens.len());
-                for at in values_start..values_end {
-                    if !change.assigned.contains(&at) {
-                        flows.computed.extend(self.columns_named_at(at));
-                    }
-                }
+                self.trace_assigned_values(&change.assigned)
             }
-            ("delete", Some(change)) if change.verb == ChangeVerb::Delete => {}
-            _ => return None,
+            // A DELETE neither returns nor stores any value.
+            ("delete", Some(change)) if change.verb == ChangeVerb::Delete => {
+                Some(ColumnFlows::default())
+            }
+            _ => None,
         }
+    }
 
+    /// Traces the columns in the select list. Returns `None` if the query has no `FROM`.
+    fn trace_select_list(&self) -> Option<ColumnFlows> {
+        let tokens = self.tokens;
+        let list_start = (0..tokens.len()).find(|at| !starts_select_list(tokens.keyword(*at)))?;
+        let list_end = find_top_level_keyword(tokens, "from")?;
+
+        let mut flows = ColumnFlows::default();
+        for item in tokens.split_at_commas(list_start..list_end) {
+            let is_selected = is_plain_column(tokens, item.clone());
+            let columns = if is_selected { &mut flows.selected } else { &mut flows.computed };
+            for at in item {
+                columns.extend(self.columns_named_at(at));
+            }
+        }
+        Some(flows)
+    }
+
+    /// Traces the columns in the values of `SET`. `targets` has the positions of the columns that
+    /// receive those values.
+    fn trace_assigned_values(&self, targets: &[usize]) -> Option<ColumnFlows> {
+        let tokens = self.tokens;
+        let values_start = find_top_level_keyword(tokens, "set")?;
+        let values_end = find_top_level_keyword(tokens, "where").unwrap_or(tokens.len());
+
+        let mut flows = ColumnFlows::default();
+        for at in values_start..values_end {
+            if !targets.contains(&at) {
+                flows.computed.extend(self.columns_named_at(at));
+            }
+        }
         Some(flows)
     }
 
@@ -92,6 +110,11 @@ impl StatementAnalyzer<'_> {
             None => Vec::new(),
         }
     }
+}
+
+/// Returns the position of the first `word` that is not inside parentheses.
+fn find_top_level_keyword(tokens: &Tokens, word: &str) -> Option<usize> {
+    tokens.top_level(0..tokens.len()).find(|at| tokens.keyword(*at) == word)
 }
 
 /// Returns true for `column`, `table.column` or `*`, with an optional `AS alias`.

@@ -7,16 +7,17 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use writ_model::facts::MYSQL_BUILT_IN_SCHEMA;
-use writ_model::{OpaqueReason, StatementFacts, StatementKind};
+use writ_model::{OpaqueReason, RelationUse, StatementFacts, StatementKind};
 
+use crate::NameScope;
 use crate::analyzer::{
     IndirectUse, ResolvedName, StatementAnalyzer, UsedTable, merge_use, relation_use,
 };
 use crate::catalog::MysqlTable;
 use crate::masking::process_list::is_activity_table;
-use crate::syntax::lexer::{TokenKind, Tokens};
+use crate::syntax::lexer::{TokenKind, Tokens, tokenize};
 use crate::syntax::scan::Clause;
-use crate::syntax::tokens::before;
+use crate::syntax::tokens::{ObjectName, before};
 use crate::syntax::words::{
     can_precede_parenthesis, is_harmless_function, is_reserved, starts_select_list,
 };
@@ -88,37 +89,42 @@ fn starts_table_reference(tokens: &Tokens, at: usize) -> bool {
 /// Returns the positions after a comma or a parenthesis at which a list of tables may go on. Only reserved words that
 /// cannot be part of such a list end it.
 fn positions_in_table_lists(tokens: &Tokens) -> BTreeSet<usize> {
+    const WORDS_BEFORE_TABLE: [&str; 5] = ["from", "join", "straight_join", "update", "ignore"];
     let mut positions = BTreeSet::new();
     let mut is_in_list = false;
-    let mut outer_lists = Vec::new();
+    // The value of `is_in_list` outside each open parenthesis.
+    let mut outer_states = Vec::new();
 
     for at in 0..tokens.len() {
         let previous_word = tokens.keyword(before(at));
         match (tokens.kind(at), tokens.keyword(at)) {
+            // A word after a dot is a name, even if it is reserved.
             _ if tokens.is_symbol(before(at), b'.') => {}
+            // A parenthesis continues the list only where a table is expected.
             (TokenKind::Symbol(b'('), _) => {
-                outer_lists.push(is_in_list);
-                let is_table_expected = positions.contains(&at)
-                    || matches!(
-                        previous_word,
-                        "from" | "join" | "straight_join" | "update" | "ignore"
-                    );
-                is_in_list &= is_table_expected;
+                outer_states.push(is_in_list);
+                let is_table_expected =
+                    positions.contains(&at) || WORDS_BEFORE_TABLE.contains(&previous_word);
+                is_in_list = is_in_list && is_table_expected;
             }
-            (TokenKind::Symbol(b')'), _) => is_in_list = outer_lists.pop().unwrap_or_default(),
+            (TokenKind::Symbol(b')'), _) => is_in_list = outer_states.pop().unwrap_or_default(),
             (_, "from" | "join") => is_in_list = true,
+            // No tables follow ON DUPLICATE KEY UPDATE or FOR UPDATE.
             (_, "update") => is_in_list = !matches!(previous_word, "key" | "for"),
             (_, "select" | "where" | "having") => is_in_list = false,
-            // After FOR, these are part of an index hint.
+            // ORDER BY and GROUP BY end the list, except after FOR, where they are an index hint.
             (_, "order" | "group") if tokens.keyword(at + 1) == "by" => {
-                is_in_list &= previous_word == "for";
+                is_in_list = is_in_list && previous_word == "for";
             }
             _ => {}
         }
 
-        let is_assigned = tokens.is_symbol(at + 2, b'=');
-        if is_in_list && !is_assigned && matches!(tokens.kind(at), TokenKind::Symbol(b',' | b'(')) {
-            positions.insert(at + 1);
+        // A name before `=` is a column, as in `UPDATE t SET a = 1, b = 2`.
+        let next = at + 1;
+        let is_next_assigned = tokens.is_symbol(next + 1, b'=');
+        let starts_item = matches!(tokens.kind(at), TokenKind::Symbol(b',' | b'('));
+        if is_in_list && starts_item && !is_next_assigned {
+            positions.insert(next);
         }
     }
     positions
@@ -131,23 +137,35 @@ pub(crate) fn collect_calls_in_definition(
     range: Range<usize>,
     facts: &mut StatementFacts,
 ) {
+    // Outside an expression, a name before a parenthesis is not a call, as in `VARCHAR(10)`.
     let mut expression_end = 0;
 
-    for at in range.filter(|at| tokens.is_symbol(at + 1, b'(')) {
-        let is_default = tokens.keyword(before(at)) == "default";
-        // MariaDB accepts some defaults without parentheses, such as CASE. Only SETVAL has an effect there.
-        let is_call = at < expression_end || is_default || tokens.identifier(at) == Some("setval");
+    for at in range {
+        let parenthesis = at + 1;
+        if !tokens.is_symbol(parenthesis, b'(') {
+            continue;
+        }
+        let is_in_expression = at < expression_end;
+        let follows_default = tokens.keyword(before(at)) == "default";
 
-        let starts_expression =
-            matches!(tokens.keyword(at), "as" | "default" | "check") || tokens.is_symbol(at, b'(');
-        if starts_expression || is_default {
-            expression_end = expression_end.max(tokens.skip_group(at + 1));
+        // An expression starts at `AS (`, `DEFAULT (`, `CHECK (`, `DEFAULT name(`, or at the `((`
+        // of an index expression.
+        let starts_expression = matches!(tokens.keyword(at), "as" | "default" | "check")
+            || follows_default
+            || tokens.is_symbol(at, b'(');
+        if starts_expression {
+            expression_end = expression_end.max(tokens.skip_group(parenthesis));
         }
 
+        // MariaDB accepts some defaults without parentheses, such as CASE. Only SETVAL has an
+        // effect there, so it counts as a call everywhere.
+        let Some(name) = tokens.identifier(at) else { continue };
+        let is_call = is_in_expression || follows_default || name == "setval";
         if !is_call {
             continue;
         }
-        let Some(name) = tokens.identifier(at) else { continue };
+
+        // Any other name is untrusted, unless it is a keyword such as IN.
         let function = format!("{MYSQL_BUILT_IN_SCHEMA}.{name}");
         if is_harmless_function(name) {
             facts.functions.insert(function);
@@ -193,36 +211,41 @@ impl<'a> StatementAnalyzer<'a> {
         move |table| alias.is_none_or(|alias| table.reference.alias.eq_ignore_ascii_case(alias))
     }
 
-    /// Fills in the columns of each table reference.
+    /// Records, for each table reference, the columns that the statement may read through it.
     pub(crate) fn collect_columns(&mut self) {
         let tokens = self.tokens;
         let mut seen = BTreeSet::new();
         for at in self.scan.start..tokens.len() {
+            // A `*` and a NATURAL join use columns without naming them.
             let place = self.scan.place(at);
-            let names_all_columns = (is_wildcard(tokens, at) && place.clause != Clause::TableName)
-                || tokens.keyword(at) == "natural";
+            let is_column_wildcard = is_wildcard(tokens, at) && place.clause != Clause::TableName;
+            let uses_all_columns = is_column_wildcard || tokens.keyword(at) == "natural";
             let name = match self.column_token(at) {
                 Some(name) => name,
-                None if names_all_columns => "*",
+                None if uses_all_columns => "*",
                 None => continue,
             };
 
-            // A `*` in an outer query selects only what a derived table has named.
+            // Without a qualifier, they apply only to the tables of their own query. A `*` in an
+            // outer query selects only what a derived table has named.
             let table_alias = qualifier(tokens, at);
-            let is_bare_wildcard = names_all_columns && table_alias.is_none();
-            let only_query = is_bare_wildcard.then_some(place.query);
-            let is_new = seen.insert((name, table_alias, only_query, names_all_columns));
+            let is_unqualified_wildcard = uses_all_columns && table_alias.is_none();
+            let only_query = if is_unqualified_wildcard { Some(place.query) } else { None };
+
+            // Repeating a name adds no columns.
+            let is_new = seen.insert((name, table_alias, only_query, uses_all_columns));
             if !is_new {
                 continue;
             }
 
-            let is_owner = self.owners_of(at);
+            // The name counts for every table that it can belong to.
+            let may_belong_to = self.owners_of(at);
             for used in &mut self.tables {
                 let is_in_scope = only_query.is_none_or(|query| query == used.reference.query);
-                if !is_owner(used) || !is_in_scope {
+                if !may_belong_to(used) || !is_in_scope {
                     continue;
                 }
-                if names_all_columns {
+                if uses_all_columns {
                     used.columns = used.table.column_names();
                 } else {
                     used.columns.extend(columns_named(used.table, name).cloned());
@@ -230,8 +253,11 @@ impl<'a> StatementAnalyzer<'a> {
             }
         }
 
-        for used in self.tables.iter_mut().filter(|used| used.reference.is_table_statement) {
-            used.columns = used.table.column_names();
+        // `TABLE name` is short for `SELECT * FROM name`.
+        for used in &mut self.tables {
+            if used.reference.is_table_statement {
+                used.columns = used.table.column_names();
+            }
         }
     }
 
@@ -239,72 +265,58 @@ impl<'a> StatementAnalyzer<'a> {
     pub(crate) fn collect_calls(&mut self) {
         let tokens = self.tokens;
         for at in self.scan.start..tokens.len() {
+            // NEXT VALUE FOR is another way to write a call of NEXTVAL.
             if tokens.has_keywords(at, &["next", "value", "for"]) {
                 self.facts.functions.insert(format!("{MYSQL_BUILT_IN_SCHEMA}.nextval"));
             }
 
-            let Some(name) = tokens.identifier(at) else { continue };
-            if !tokens.is_symbol(at + 1, b'(') {
-                continue;
+            // After a table's name or after AS, a parenthesis does not make a call.
+            let is_call = tokens.is_symbol(at + 1, b'(')
+                && self.scan.place(at).clause != Clause::TableName
+                && tokens.keyword(before(at)) != "as";
+            if is_call && let Some(name) = tokens.identifier(at) {
+                self.record_function_call(at, name);
             }
-            if self.scan.place(at).clause == Clause::TableName || tokens.keyword(before(at)) == "as"
-            {
-                continue;
-            }
+        }
+    }
 
-            let written_schema = match qualifier(tokens, at) {
-                Some(_) => tokens.exact_identifier(at - 2),
-                None => None,
-            };
-            let schema =
-                written_schema.as_deref().or(self.names.database.as_deref()).unwrap_or_default();
-            // `count (1)`, with a space, calls a stored function of that name.
-            let is_built_in =
-                written_schema.is_none() && !self.catalog.may_have_function(schema, name);
-            if is_built_in && is_harmless_function(name) {
-                self.facts.functions.insert(format!("{MYSQL_BUILT_IN_SCHEMA}.{name}"));
-                continue;
-            }
+    /// Records a call of the function `name`, whose token is at `at`.
+    fn record_function_call(&mut self, at: usize, name: &str) {
+        let tokens = self.tokens;
 
-            let is_syntax = is_built_in && can_precede_parenthesis(tokens.keyword(at));
-            if !is_syntax && name != "load_file" {
-                let function = format!("{schema}.{name}");
-                self.facts.functions.insert(function.clone());
-                self.facts.opaque.insert(OpaqueReason::UntrustedFunction(function));
-            }
+        // In `schema.name(`, the schema is two tokens before the name.
+        let is_qualified = qualifier(tokens, at).is_some();
+        let written_schema = if is_qualified { tokens.exact_identifier(at - 2) } else { None };
+        let default_schema = self.names.database.as_deref().unwrap_or_default();
+        let schema = written_schema.as_deref().unwrap_or(default_schema);
+
+        // A stored function can have a built-in's name: `count (1)`, with a space, calls it.
+        let is_built_in = written_schema.is_none() && !self.catalog.may_have_function(schema, name);
+        if is_built_in && is_harmless_function(name) {
+            self.facts.functions.insert(format!("{MYSQL_BUILT_IN_SCHEMA}.{name}"));
+            return;
+        }
+
+        // A keyword such as IN is not a function, and `check_server_files` handles LOAD_FILE.
+        let is_syntax = is_built_in && can_precede_parenthesis(tokens.keyword(at));
+        if !is_syntax && name != "load_file" {
+            let function = format!("{schema}.{name}");
+            self.facts.functions.insert(function.clone());
+            self.facts.opaque.insert(OpaqueReason::UntrustedFunction(function));
         }
     }
 
     /// Counts each name that could be a table as a read of all its columns, so that a fault of the finder is no leak.
     pub(crate) fn collect_missed_tables(&mut self) {
-        let tokens = self.tokens;
-        let in_table_lists = positions_in_table_lists(tokens);
+        let table_list_positions = positions_in_table_lists(self.tokens);
 
-        for at in self.scan.start..tokens.len() {
-            let Some(word) = tokens.identifier(at) else { continue };
-            if tokens.is_symbol(before(at), b'.') {
-                continue;
-            }
-            if matches!(self.scan.place(at).clause, Clause::TableName | Clause::InsertColumns)
-                || !self.can_follow_table_keyword(at)
-            {
-                continue;
-            }
-            let Some(name) = tokens.object_name(at) else { continue };
-            let is_column = name.schema.is_none()
-                && !starts_table_reference(tokens, before(at))
-                && !in_table_lists.contains(&at)
-                && self.tables.iter().any(|it| it.table.column(word).is_some());
-            if is_column || matches!(tokens.kind(name.tokens.end), TokenKind::Symbol(b'(' | b'.')) {
-                continue;
-            }
+        for at in self.scan.start..self.tokens.len() {
+            let Some(name) = self.possible_table_name(at, &table_list_positions) else { continue };
             match self.resolve(&name) {
                 ResolvedName::Table(table) => {
                     merge_use(&mut self.facts.reads, relation_use(table, table.column_names()));
-                    self.indirect.push(IndirectUse::Whole(
-                        "its name is also used for something else; choose another alias",
-                        table,
-                    ));
+                    let reason = "its name is also used for something else; choose another alias";
+                    self.indirect.push(IndirectUse::Whole(reason, table));
                     self.read_view(table, &mut BTreeSet::new());
                 }
                 ResolvedName::System(schema, table) if name.schema.is_some() => {
@@ -313,6 +325,32 @@ impl<'a> StatementAnalyzer<'a> {
                 ResolvedName::System(..) | ResolvedName::Temporary | ResolvedName::Unknown => {}
             }
         }
+    }
+
+    /// Returns the name at `at` if it could be a table that the finder has not accounted for.
+    fn possible_table_name(
+        &self,
+        at: usize,
+        table_list_positions: &BTreeSet<usize>,
+    ) -> Option<ObjectName> {
+        let tokens = self.tokens;
+        let word = tokens.identifier(at)?;
+        let follows_dot = tokens.is_symbol(before(at), b'.');
+        let is_accounted_for =
+            matches!(self.scan.place(at).clause, Clause::TableName | Clause::InsertColumns);
+        if follows_dot || is_accounted_for || !self.can_follow_table_keyword(at) {
+            return None;
+        }
+
+        // The name of a known column counts as that column, except where a table is expected.
+        let name = tokens.object_name(at)?;
+        let is_column = name.schema.is_none()
+            && !starts_table_reference(tokens, before(at))
+            && !table_list_positions.contains(&at)
+            && self.tables.iter().any(|used| used.table.column(word).is_some());
+        let is_function_or_qualifier =
+            matches!(tokens.kind(name.tokens.end), TokenKind::Symbol(b'(' | b'.'));
+        if is_column || is_function_or_qualifier { None } else { Some(name) }
     }
 
     /// Returns false if the previous token shows that `at` is not a table. This uses nothing that the finder computed.
@@ -352,56 +390,64 @@ impl<'a> StatementAnalyzer<'a> {
         }
     }
 
-    /// Adds what a view reads and calls. `seen` has the views that were already added.
+    /// Adds what a view reads and calls. Does nothing for a plain table. `seen` has the views that
+    /// were already added.
     pub(crate) fn read_view(&mut self, view: &'a MysqlTable, seen: &mut BTreeSet<u32>) {
         const VIEWS_MAX: usize = 64;
         let Some(definition) = view.definition.as_ref() else { return };
-        if !seen.insert(view.oid) {
+        let is_new = seen.insert(view.oid);
+        if !is_new {
             return;
         }
 
-        let name = format!("{}.{}", view.schema, view.name);
-        let tokenized =
-            crate::syntax::lexer::tokenize(definition.as_bytes(), self.catalog.version, false);
-        let tokens = match tokenized {
+        // The definition is empty if the edge's account may not see it.
+        let view_name = format!("{}.{}", view.schema, view.name);
+        let is_latin1 = false;
+        let tokens = match tokenize(definition.as_bytes(), self.catalog.version, is_latin1) {
             Ok(tokens) if tokens.len() > 0 && seen.len() <= VIEWS_MAX => tokens,
             _ => {
                 let description =
-                    format!("the view {name}, whose definition the edge cannot read,");
+                    format!("the view {view_name}, whose definition the edge cannot read,");
                 self.facts.opaque.insert(OpaqueReason::UnknownNode(description));
                 return;
             }
         };
 
-        let names =
-            crate::NameScope { database: Some(view.schema.clone()), ..crate::NameScope::default() };
-        let mut inner = StatementAnalyzer::new(&tokens, self.catalog, &names);
-        inner.check_server_files();
-        inner.read_query(0, seen);
+        // Analyze the definition as a query whose default database is the view's own.
+        let names = NameScope { database: Some(view.schema.clone()), ..NameScope::default() };
+        let mut view_analyzer = StatementAnalyzer::new(&tokens, self.catalog, &names);
+        view_analyzer.check_server_files();
+        view_analyzer.read_query(0, seen);
+        self.merge_view_analysis(&view_name, view_analyzer);
+    }
 
-        let has_statistics = inner.system_tables.iter().any(|(_, table)| {
+    /// Adds the results of analyzing the definition of a view to those of this statement.
+    fn merge_view_analysis(&mut self, view_name: &str, view: StatementAnalyzer<'_>) {
+        // Only the first source of server data or of counters is kept. Masking cannot replace a
+        // table of statistics inside a view, so such a view is itself a source of server data.
+        let has_statistics = view.system_tables.iter().any(|(_, table)| {
             matches!(table.as_str(), "column_statistics" | "partitions") || is_activity_table(table)
         });
         if self.server_data.is_none() {
-            self.server_data = inner.server_data;
+            self.server_data = view.server_data;
         }
         if self.server_data.is_none() && has_statistics {
-            self.server_data = Some(name.clone());
+            self.server_data = Some(view_name.to_owned());
         }
         if self.server_counters.is_none() {
-            self.server_counters = inner.server_counters;
+            self.server_counters = view.server_counters;
         }
-        self.facts.opaque.extend(inner.facts.opaque);
-        self.facts.functions.extend(inner.facts.functions);
 
-        for read in inner.facts.reads {
+        self.facts.opaque.extend(view.facts.opaque);
+        self.facts.functions.extend(view.facts.functions);
+
+        // The view's reads are indirect, because masking cannot replace its tables either.
+        for read in view.facts.reads {
             if let Some(table) = self.catalog.table(&read.schema, &read.name) {
-                self.indirect.push(IndirectUse::View(name.clone(), table, read.columns.clone()));
+                let columns = read.columns.clone();
+                self.indirect.push(IndirectUse::View(view_name.to_owned(), table, columns));
             }
-            merge_use(
-                &mut self.facts.reads,
-                writ_model::RelationUse { through_view: true, ..read },
-            );
+            merge_use(&mut self.facts.reads, RelationUse { through_view: true, ..read });
         }
     }
 
@@ -421,22 +467,23 @@ impl<'a> StatementAnalyzer<'a> {
         }
     }
 
+    /// Looks up each table reference of the scan in the catalog, and records what it refers to.
     fn resolve_references(&mut self) {
         const REFERENCES_MAX: usize = 1_000;
         if self.scan.tables.len() + self.scan.ctes.len() > REFERENCES_MAX {
             self.scan.tables.clear();
-            self.facts
-                .opaque
-                .insert(OpaqueReason::Limit(format!("{REFERENCES_MAX} references to tables")));
+            let limit = format!("{REFERENCES_MAX} references to tables");
+            self.facts.opaque.insert(OpaqueReason::Limit(limit));
             return;
         }
 
+        // If a CTE has the name of a table, a reference to that name could mean either.
         let database = self.names.database.as_deref().unwrap_or_default();
-        let mut cte_names = self.scan.ctes.iter().map(|cte| &cte.name);
-        if let Some(name) = cte_names.find(|name| self.shadows_table(database, name)) {
-            self.facts.opaque.insert(OpaqueReason::UnknownNode(format!(
-                "a CTE with the name of a table, {name},"
-            )));
+        let shadowing_cte =
+            self.scan.ctes.iter().find(|cte| self.shadows_table(database, &cte.name));
+        if let Some(cte) = shadowing_cte {
+            let description = format!("a CTE with the name of a table, {},", cte.name);
+            self.facts.opaque.insert(OpaqueReason::UnknownNode(description));
         }
 
         for reference in self.scan.tables.clone() {
@@ -456,10 +503,14 @@ impl<'a> StatementAnalyzer<'a> {
                     }
                     self.system_tables.push((reference, name));
                 }
+                // A temporary table holds values that earlier statements have read.
                 ResolvedName::Temporary => self.session.reads_earlier_values = true,
-                ResolvedName::Unknown
-                    if self.scan.refers_to_cte(&reference, self.catalog.ignores_name_case) => {}
-                ResolvedName::Unknown => self.add_unknown_table(&reference.name),
+                ResolvedName::Unknown => {
+                    let ignores_case = self.catalog.ignores_name_case;
+                    if !self.scan.refers_to_cte(&reference, ignores_case) {
+                        self.add_unknown_table(&reference.name);
+                    }
+                }
             }
         }
     }

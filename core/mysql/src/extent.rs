@@ -12,6 +12,16 @@ use crate::syntax::lexer::{TokenKind, Tokens};
 /// The most rows that a condition on a key can list and still be bounded.
 const BOUNDED_ROWS_MAX: usize = 100;
 
+/// Returns true if `XOR`, `||`, `&&` or `:=` starts at `at`. A condition with such an operator
+/// cannot be split at `AND` and `OR` alone.
+fn has_unusual_precedence(tokens: &Tokens, at: usize) -> bool {
+    let is_doubled = |symbol| tokens.is_symbol(at, symbol) && tokens.is_symbol(at + 1, symbol);
+    tokens.keyword(at) == "xor"
+        || is_doubled(b'|')
+        || is_doubled(b'&')
+        || tokens.is_symbol(at, b':')
+}
+
 /// Reads the condition of a change. `tables` are the tables that the change itself lists.
 pub(crate) struct ConditionReader<'a> {
     pub(crate) tokens: &'a Tokens,
@@ -46,44 +56,49 @@ impl ConditionReader<'_> {
         range
     }
 
-    /// Splits a condition into its alternatives, and each of those into its terms. Returns `None` for operators whose
-    /// precedence depends on the SQL mode or is lower than that of `OR`.
+    /// Splits a condition at `OR` into its alternatives, and each of those at `AND` into its terms.
+    ///
+    /// Returns `None` if the precedence of an operator makes that uncertain.
     fn split(&self, range: Range<usize>) -> Option<Vec<Vec<Range<usize>>>> {
         let tokens = self.tokens;
         let mut alternatives = Vec::new();
         let mut terms = Vec::new();
-        let mut start = range.start;
-        let mut case_depth = 0_usize;
+        let mut term_start = range.start;
         let mut is_in_between = false;
+        // This is set at an expression whose end is not known. Nothing after that is split.
+        let mut is_end_unknown = false;
 
         for at in tokens.top_level(range.clone()) {
-            let is_doubled =
-                |symbol| tokens.is_symbol(at, symbol) && tokens.is_symbol(at + 1, symbol);
+            if has_unusual_precedence(tokens, at) {
+                return None;
+            }
+
             match tokens.keyword(at) {
-                "case" => case_depth += 1,
+                // A column can be named `end`, so the end of a CASE is not known.
+                "case" => is_end_unknown = true,
                 // The operand of INTERVAL can be any expression, so its end is not known either.
-                "interval" if !self.is_plain_interval(at) => case_depth += 1,
-                // A column can be named `end`, so nothing after a CASE is split.
-                "or" | "xor" if case_depth > 0 => return None,
-                "xor" => return None,
-                _ if is_doubled(b'|') || is_doubled(b'&') || tokens.is_symbol(at, b':') => {
-                    return None;
-                }
-                _ if case_depth > 0 => {}
+                "interval" if !self.is_plain_interval(at) => is_end_unknown = true,
+                "or" if is_end_unknown => return None,
+                _ if is_end_unknown => {}
+
+                // The AND of a BETWEEN does not end a term.
                 "between" => is_in_between = true,
                 "and" if is_in_between => is_in_between = false,
-                word @ ("and" | "or") => {
-                    terms.push(start..at);
-                    start = at + 1;
-                    if word == "or" {
-                        alternatives.push(std::mem::take(&mut terms));
-                    }
+
+                "and" => {
+                    terms.push(term_start..at);
+                    term_start = at + 1;
+                }
+                "or" => {
+                    terms.push(term_start..at);
+                    term_start = at + 1;
+                    alternatives.push(std::mem::take(&mut terms));
                 }
                 _ => {}
             }
         }
 
-        terms.push(start..range.end);
+        terms.push(term_start..range.end);
         alternatives.push(terms);
         Some(alternatives)
     }
@@ -128,37 +143,47 @@ impl ConditionReader<'_> {
         }
     }
 
-    /// Adds the number of values that each column can have, for the terms `column = value` and `column IN (values)`.
+    /// Records in `value_counts` how many values each column can have, for the terms
+    /// `column = value` and `column IN (values)`. Returns `None` if the condition has another form.
     fn collect_fixed_columns<'s>(
         &'s self,
         range: Range<usize>,
-        counts: &mut BTreeMap<&'s str, usize>,
+        value_counts: &mut BTreeMap<&'s str, usize>,
     ) -> Option<()> {
         let tokens = self.tokens;
-        let range = self.without_parentheses(range);
-        let alternatives = self.split(range.clone())?;
-        // With OR, no column is fixed.
-        let [terms] = <[_; 1]>::try_from(alternatives).ok()?;
+        let condition = self.without_parentheses(range);
+        let alternatives = self.split(condition.clone())?;
 
+        // With OR, no column is fixed.
+        let [terms] = alternatives.as_slice() else { return None };
+
+        // With AND, each term can fix a column. A term of another form is ignored.
         if terms.len() > 1 {
             for term in terms {
-                self.collect_fixed_columns(term, counts);
+                self.collect_fixed_columns(term.clone(), value_counts);
             }
             return Some(());
         }
 
-        let (column, next) = self.column_at(range.start)?;
-        let values = match tokens.keyword(next) {
-            "in" if tokens.skip_group(next + 1) == range.end => {
-                tokens.split_at_commas(next + 2..range.end - 1)
-            }
-            _ if tokens.is_symbol(next, b'=') => std::iter::once(next + 1..range.end).collect(),
-            _ => return None,
+        let (column, operator) = self.column_at(condition.start)?;
+        let operand = operator + 1..condition.end;
+        let is_in_list =
+            tokens.keyword(operator) == "in" && tokens.skip_group(operand.start) == operand.end;
+        let values = if is_in_list {
+            let inside_parentheses = operand.start + 1..operand.end - 1;
+            tokens.split_at_commas(inside_parentheses)
+        } else if tokens.is_symbol(operator, b'=') {
+            vec![operand]
+        } else {
+            return None;
         };
 
-        if values.iter().all(|value| value.len() == 1 && self.is_single_value(column, value.start))
-        {
-            counts.insert(&column.name, values.len());
+        // Each value must be one token, of a type that can match only one value of the column.
+        let is_fixed = values
+            .iter()
+            .all(|value| value.len() == 1 && self.is_single_value(column, value.start));
+        if is_fixed {
+            value_counts.insert(&column.name, values.len());
         }
         Some(())
     }

@@ -112,28 +112,34 @@ impl<'a> AccountGrants<'a> {
         let allowed = allowed_privileges(kind);
         let mut problems = Vec::new();
 
-        for line in &self.lines {
-            let Some(object) = line.object else {
-                let roles = line.privileges.join(", ");
+        for grant in &self.lines {
+            // A grant without an object grants roles, and a limited account must have none.
+            let Some(object) = grant.object else {
+                let roles = grant.privileges.join(", ");
                 problems.push(self.problem("roles", format!("has the role {roles}")));
                 continue;
             };
 
-            let is_of_server = is_server_object(object);
+            // The allowed privileges are allowed only on a user's databases, not on the server.
+            let is_on_server = is_server_object(object);
             let mut excess: Vec<&str> = Vec::new();
-            for &privilege in &line.privileges {
-                // An owner may grant this so that DBAs see all sessions. The edge removes the literals from their SQL.
-                let is_optional = privilege == "PROCESS" && kind == LoginKind::Writer;
-                if !is_optional && (is_of_server || !allowed.contains(&privilege)) {
+            for &privilege in &grant.privileges {
+                // An owner may grant PROCESS so that DBAs see all sessions. The edge removes the
+                // literals from their SQL.
+                if privilege == "PROCESS" && kind == LoginKind::Writer {
+                    continue;
+                }
+                if is_on_server || !allowed.contains(&privilege) {
                     excess.push(privilege);
                 }
             }
-            if line.can_grant {
+            if grant.can_grant {
                 excess.push("GRANT OPTION");
             }
 
             if !excess.is_empty() {
-                problems.push(self.problem(object, format!("has {}", excess.join(", "))));
+                let description = format!("has {}", excess.join(", "));
+                problems.push(self.problem(object, description));
             }
         }
 

@@ -199,21 +199,21 @@ pub fn analyze(
     names: &NameScope,
     masks: &ColumnMasks,
 ) -> StatementAnalysis {
+    // The `mysql` program sends this invalid query at each start. It is harmless.
     if text == DOLLAR_QUOTE_PROBE {
-        let kinds = [writ_model::StatementKind::Select].into();
-        let facts = StatementFacts { statements: 1, kinds, ..StatementFacts::default() };
-        let literals = Some(Vec::new());
-        return StatementAnalysis { facts, sql: text.to_vec(), literals, ..Default::default() };
+        return dollar_quote_probe_analysis();
     }
     let tokens = match tokenize(text, catalog.version, names.is_latin1) {
         Ok(tokens) => tokens,
         Err(reason) => return unreadable_statement(text, reason, masks),
     };
-    if let Some(max) = names.lock_wait_max
-        && let Some(capped) = cap_lock_waits(&tokens, max)
+
+    // If the statement asks to wait too long for a lock, shorten the wait and analyze that SQL.
+    if let Some(seconds_max) = names.lock_wait_max
+        && let Some(capped_text) = cap_lock_waits(&tokens, seconds_max)
     {
-        let names = NameScope { lock_wait_max: None, ..names.clone() };
-        return analyze(&capped, catalog, &names, masks);
+        let names_without_cap = NameScope { lock_wait_max: None, ..names.clone() };
+        return analyze(&capped_text, catalog, &names_without_cap, masks);
     }
 
     let mut analyzer = StatementAnalyzer::new(&tokens, catalog, names);
@@ -221,15 +221,31 @@ pub fn analyze(
     let column_flows = analyzer.trace_columns();
     let shows_session_sql = masking::shows_session_sql(&analyzer, masks);
     let masked = masking::apply_masks(analyzer, masks);
-    let mut analysis = StatementAnalysis { column_flows, shows_session_sql, ..masked };
+    let literals = Some(literal_spans(&tokens));
 
-    let is_literal = |at: &usize| matches!(tokens.kind(*at), TokenKind::String | TokenKind::Number);
-    let literals = (0..tokens.len()).filter(is_literal).map(|at| tokens.span(at..at + 1));
-    analysis.literals = Some(literals.collect());
-    // The server accepts a statement that has only a comment, but not an empty one.
+    // The SQL to send has no comments. The server accepts a statement that has only a comment, but
+    // not an empty one, so such a statement becomes one that does nothing.
     let had_only_comments = tokens.len() == 0 && tokens.sql != text;
-    analysis.sql = if had_only_comments { b"DO 0".to_vec() } else { tokens.sql };
-    analysis
+    let sql = if had_only_comments { b"DO 0".to_vec() } else { tokens.sql };
+
+    StatementAnalysis { sql, literals, column_flows, shows_session_sql, ..masked }
+}
+
+/// Returns the analysis of [`DOLLAR_QUOTE_PROBE`], which counts as a query that reads nothing.
+fn dollar_quote_probe_analysis() -> StatementAnalysis {
+    let kinds = [writ_model::StatementKind::Select].into();
+    StatementAnalysis {
+        facts: StatementFacts { statements: 1, kinds, ..StatementFacts::default() },
+        sql: DOLLAR_QUOTE_PROBE.to_vec(),
+        literals: Some(Vec::new()),
+        ..StatementAnalysis::default()
+    }
+}
+
+/// Returns the bytes of the SQL that each string and each number covers.
+fn literal_spans(tokens: &Tokens) -> Vec<Range<usize>> {
+    let is_literal = |at: &usize| matches!(tokens.kind(*at), TokenKind::String | TokenKind::Number);
+    (0..tokens.len()).filter(is_literal).map(|at| tokens.span(at..at + 1)).collect()
 }
 
 /// Returns the SQL with `max` in each `WAIT n` that is longer, or `None` if it has no such clause. Nowhere else can a

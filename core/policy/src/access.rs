@@ -62,8 +62,6 @@ pub(crate) fn parse_max_duration(policy: &Policy) -> Result<DurationMs, String> 
 impl Policies {
     /// Decides whether `user` may request `access`, and returns the rule that permits it with its
     /// terms. `amr` has the authentication methods of the user's login.
-    ///
-    /// If several rules permit the duration, the one with the shortest `@max_duration` applies.
     pub fn decide_access_request(
         &self,
         user: &Principal,
@@ -71,7 +69,7 @@ impl Policies {
         now: Timestamp,
         amr: &[String],
     ) -> Result<(RuleId, HoldTerms), Denial> {
-        let RequestedAccess { group, duration, emergency } = access;
+        // Services and agents cannot request temporary access.
         if user.id.kind() != PrincipalKind::User {
             return Err(Denial {
                 reason: format!("{} is not a user", user.id),
@@ -79,77 +77,92 @@ impl Policies {
             });
         }
 
-        let authorize = || {
-            let user_entity = principal_entity(user)?;
-            let entities =
-                Entities::from_entities([user_entity], None).map_err(BuildError::from_error)?;
-            let context = build_temporary_access_context(now, amr)?;
-            let evaluator = PolicyEvaluator {
-                policies: self,
-                set: &self.access,
-                entities,
-                context,
-                authorizer: Authorizer::new(),
-            };
+        let access_kind = if access.emergency { "emergency access" } else { "access" };
+        let description = format!("{access_kind} to {}", access.group);
+        let answer = self.authorize_access_request(user, access, now, amr);
+        let rules = permitting_rules(answer, user, &description, "group", access.duration)?;
 
-            let principal = principal_uid(user)?;
-            let action = if *emergency { BREAK_GLASS_ACTION } else { REQUEST_ACCESS_ACTION };
-            let resource = entity_uid("Group", group.as_str())?;
-            Ok(evaluator.authorize(&principal, action, &resource))
-        };
-
-        let access_kind = if *emergency { "emergency access" } else { "access" };
-        let description = format!("{access_kind} to {group}");
-        let rules = permitting_rules(authorize(), user, &description, "group", *duration)?;
-
+        // If several rules permit the duration, the one with the shortest `@max_duration` applies.
         let shortest_rule = rules.into_iter().min_by_key(|rule| rule.duration_max);
         let rule = shortest_rule.ok_or_else(no_approvers_denial)?;
         let hold = rule.hold.as_ref().ok_or_else(no_approvers_denial)?;
         Ok((rule.id.clone(), hold.terms.clone()))
     }
 
-    /// Returns the longest access of each kind that `user` may request, with its terms. `known` are the groups that exist.
+    /// Asks Cedar which rules let `user` request `access`, whatever its duration.
+    fn authorize_access_request(
+        &self,
+        user: &Principal,
+        access: &RequestedAccess,
+        now: Timestamp,
+        amr: &[String],
+    ) -> Result<AuthorizationResult<'_>, BuildError> {
+        let user_entity = principal_entity(user)?;
+        let entities =
+            Entities::from_entities([user_entity], None).map_err(BuildError::from_error)?;
+        let evaluator = self.temporary_access_evaluator(entities, now, amr)?;
+
+        let principal = principal_uid(user)?;
+        let action = if access.emergency { BREAK_GLASS_ACTION } else { REQUEST_ACCESS_ACTION };
+        let resource = entity_uid("Group", access.group.as_str())?;
+        Ok(evaluator.authorize(&principal, action, &resource))
+    }
+
+    /// Returns an evaluator of the rules about temporary access and deployments.
+    fn temporary_access_evaluator(
+        &self,
+        entities: Entities,
+        now: Timestamp,
+        amr: &[String],
+    ) -> Result<PolicyEvaluator<'_>, BuildError> {
+        Ok(PolicyEvaluator {
+            policies: self,
+            set: &self.access,
+            entities,
+            context: build_temporary_access_context(now, amr)?,
+            authorizer: Authorizer::new(),
+        })
+    }
+
+    /// Returns the longest normal and the longest emergency access to each group that `user` may
+    /// request, with its terms. `amr` has the authentication methods of the user's login.
     pub fn access_offers<'g>(
         &self,
         user: &Principal,
-        known: impl Iterator<Item = &'g GroupName>,
+        existing_groups: impl Iterator<Item = &'g GroupName>,
         now: Timestamp,
         amr: &[String],
     ) -> Vec<(RequestedAccess, HoldTerms)> {
-        let rules = || self.access.policies().filter_map(|policy| self.rules.get(policy.id()));
-        let durations: BTreeSet<DurationMs> = rules().map(|rule| rule.duration_max).collect();
+        let rules: Vec<&CompiledRule> =
+            self.access.policies().filter_map(|policy| self.rules.get(policy.id())).collect();
 
-        let mut groups: BTreeSet<GroupName> = known.cloned().collect();
+        // The longest permitted duration is always the maximum of some rule.
+        let durations: BTreeSet<DurationMs> = rules.iter().map(|rule| rule.duration_max).collect();
+
         // A group without permanent members exists only in the rules.
-        for (_, token) in rules().flat_map(|rule| tokenize(&rule.source)) {
-            let CedarToken::Text(text) = token else { continue };
-            let Ok(group) = text.parse::<GroupName>() else { continue };
-            let entity = format!("Group::\"{group}\"");
-            if rules().any(|rule| rule.source.contains(&entity)) {
-                groups.insert(group);
-            }
-        }
+        let mut groups: BTreeSet<GroupName> = existing_groups.cloned().collect();
+        groups.extend(groups_named_in_rules(&rules));
 
         let mut offers = Vec::new();
         for group in &groups {
             for emergency in [false, true] {
                 // The durations ascend, so the last one before a refusal is the longest.
-                let mut longest = None;
+                let mut longest_offer = None;
                 for &duration in &durations {
                     let access = RequestedAccess { group: group.clone(), duration, emergency };
-                    let Ok((_, terms)) = self.decide_access_request(user, &access, now, amr) else {
-                        break;
-                    };
-                    longest = Some((access, terms));
+                    match self.decide_access_request(user, &access, now, amr) {
+                        Ok((_, terms)) => longest_offer = Some((access, terms)),
+                        Err(_) => break,
+                    }
                 }
-                offers.extend(longest);
+                offers.extend(longest_offer);
             }
         }
         offers
     }
 
-    /// Decides whether a principal may request a deployment. Returns the rules that permit it, and terms that
-    /// satisfy all of them.
+    /// Decides whether a principal may request a deployment. Returns the rules that permit it, and
+    /// terms that satisfy all of them. `amr` has the authentication methods of its login.
     pub fn decide_deployment(
         &self,
         subject: &PolicySubject<'_>,
@@ -158,36 +171,57 @@ impl Policies {
         amr: &[String],
     ) -> Result<(Vec<RuleId>, HoldTerms), Denial> {
         let requester = &subject.actor.principal;
-        let authorize = || {
-            let entities = build_entities(subject, &[].into(), &[], &ExtraEntities::default())?;
-            let context = build_temporary_access_context(now, amr)?;
-            let evaluator = PolicyEvaluator {
-                policies: self,
-                set: &self.access,
-                entities,
-                context,
-                authorizer: Authorizer::new(),
-            };
-
-            let principal = principal_uid(requester)?;
-            let database = database_uid(subject)?;
-            Ok(evaluator.authorize(&principal, DEPLOYMENT_ACTION, &database))
+        let description = format!("a deployment to {}", subject.database.name);
+        let rules_permitting = |length: DurationMs| {
+            let answer = self.authorize_deployment_request(subject, now, amr);
+            permitting_rules(answer, requester, &description, "database", length)
         };
 
-        let description = format!("a deployment to {}", subject.database.name);
-        // A long run must not escape the approvers of a rule that permits only short ones.
-        permitting_rules(authorize(), requester, &description, "database", duration)?;
-        let rules =
-            permitting_rules(authorize(), requester, &description, "database", DurationMs(0))?;
+        // At least one rule must permit the requested duration.
+        rules_permitting(duration)?;
 
-        let holds = rules.iter().filter_map(|rule| rule.hold.clone()).collect();
-        let terms =
-            holds::combine_holds(holds, &subject.database.owner, &StatementFacts::default())?;
-        let terms = terms.ok_or_else(no_approvers_denial)?;
+        // The terms come from the rules for any duration. A long run must not escape the approvers
+        // of a rule that permits only short ones.
+        let rules = rules_permitting(DurationMs(0))?;
+        let rule_holds = rules.iter().filter_map(|rule| rule.hold.clone()).collect();
+        let owner = &subject.database.owner;
+        let Some(terms) = holds::combine_holds(rule_holds, owner, &StatementFacts::default())?
+        else {
+            return Err(no_approvers_denial());
+        };
 
         let rule_ids = rules.iter().map(|rule| rule.id.clone()).collect();
         Ok((rule_ids, terms))
     }
+
+    /// Asks Cedar which rules let the subject request a deployment, whatever its duration.
+    fn authorize_deployment_request(
+        &self,
+        subject: &PolicySubject<'_>,
+        now: Timestamp,
+        amr: &[String],
+    ) -> Result<AuthorizationResult<'_>, BuildError> {
+        let entities = build_entities(subject, &[].into(), &[], &ExtraEntities::default())?;
+        let evaluator = self.temporary_access_evaluator(entities, now, amr)?;
+
+        let principal = principal_uid(&subject.actor.principal)?;
+        let database = database_uid(subject)?;
+        Ok(evaluator.authorize(&principal, DEPLOYMENT_ACTION, &database))
+    }
+}
+
+/// Returns the groups that `rules` name as `Group::"name"`.
+fn groups_named_in_rules(rules: &[&CompiledRule]) -> Vec<GroupName> {
+    let mut groups = Vec::new();
+    for (_, token) in rules.iter().flat_map(|rule| tokenize(&rule.source)) {
+        let CedarToken::Text(text) = token else { continue };
+        let Ok(group) = text.parse::<GroupName>() else { continue };
+        let entity = format!("Group::\"{group}\"");
+        if rules.iter().any(|rule| rule.source.contains(&entity)) {
+            groups.push(group);
+        }
+    }
+    groups
 }
 
 fn no_approvers_denial() -> Denial {
@@ -197,8 +231,10 @@ fn no_approvers_denial() -> Denial {
     }
 }
 
-/// Returns the rules that permit a request of this duration. `what` describes the request, and `resource` is
-/// the kind of object that it is for.
+/// Returns the rules that permit a request of this duration, given Cedar's `answer` to it.
+///
+/// `what` describes the request, and `resource` is the kind of object that it is for. Both are used
+/// only in the text of a denial.
 fn permitting_rules<'p>(
     answer: Result<AuthorizationResult<'p>, BuildError>,
     requester: &Principal,
@@ -209,6 +245,7 @@ fn permitting_rules<'p>(
     let answer = answer.map_err(|error| denial_from_build_error(&error).denial)?;
     let mut rules = match answer {
         AuthorizationResult::Yes(rules) => rules,
+        // No rule forbids the request, but none permits it either.
         AuthorizationResult::No(rules) if rules.is_empty() => {
             return Err(Denial {
                 reason: format!("no rule lets {} request {what}", requester.id),
@@ -223,13 +260,15 @@ fn permitting_rules<'p>(
         }
     };
 
-    let longest = rules.iter().map(|rule| rule.duration_max).max().unwrap_or_default();
+    // A rule permits the request only up to its own maximum duration.
+    let longest_permitted = rules.iter().map(|rule| rule.duration_max).max().unwrap_or_default();
     rules.retain(|rule| duration <= rule.duration_max);
     if rules.is_empty() {
         return Err(Denial {
-            reason: format!("{what} can last at most {}", longest.describe()),
+            reason: format!("{what} can last at most {}", longest_permitted.describe()),
             next_step: "request a shorter time with --for".to_owned(),
         });
     }
+
     Ok(rules)
 }

@@ -43,17 +43,20 @@ pub(crate) fn is_column_rule(policy: &Policy) -> Result<bool, String> {
 pub(crate) type ColumnRequests = BTreeMap<ColumnRef, (ColumnResource, BTreeSet<&'static str>)>;
 
 impl Policies {
-    /// Returns the actions that column rules must be asked about, for each column that the statement uses.
-    /// A column with several tags is in one round per tag, because an entity has one tag.
+    /// Returns the actions that column rules must be asked about, for each column that the
+    /// statement uses.
+    ///
+    /// The requests are grouped into rounds of evaluation. A column with several tags is in one
+    /// round per tag, because a Cedar entity has one tag.
     pub(crate) fn column_requests(
         &self,
         facts: &StatementFacts,
         sensitive: &[ColumnSensitivity],
         masks: &ColumnMasks,
     ) -> Vec<ColumnRequests> {
-        let mut tags: BTreeMap<&ColumnRef, BTreeSet<&Tag>> = BTreeMap::new();
+        let mut tags_by_column: BTreeMap<&ColumnRef, BTreeSet<&Tag>> = BTreeMap::new();
         for ColumnSensitivity { column, tag } in sensitive {
-            tags.entry(column).or_default().insert(tag);
+            tags_by_column.entry(column).or_default().insert(tag);
         }
 
         let mut rounds: Vec<ColumnRequests> = Vec::new();
@@ -67,25 +70,25 @@ impl Policies {
                 let masked = masks
                     .masks_of_relation(&table.schema, &table.name)
                     .is_some_and(|table_masks| table_masks.contains_key(name));
-                let column_tags: Vec<&str> = match tags.get(&column) {
-                    Some(column_tags) => column_tags.iter().map(|tag| tag.as_str()).collect(),
+
+                // A column that is not sensitive is evaluated once, with an empty tag.
+                let tags: Vec<&str> = match tags_by_column.get(&column) {
+                    Some(tags) => tags.iter().map(|tag| tag.as_str()).collect(),
                     None => vec![""],
                 };
 
-                if rounds.len() < column_tags.len() {
-                    rounds.resize_with(column_tags.len(), ColumnRequests::new);
+                // The first tag goes into the first round, the second into the second, and so on.
+                if rounds.len() < tags.len() {
+                    rounds.resize_with(tags.len(), ColumnRequests::new);
                 }
-                for (round, tag) in rounds.iter_mut().zip(column_tags) {
+                for (round, tag) in rounds.iter_mut().zip(tags) {
                     let resource = ColumnResource {
                         column: column.clone(),
                         tag: tag.to_owned(),
                         masked,
-                        through_view: true,
+                        through_view: table.through_view,
                     };
-                    let (resource, column_actions) =
-                        round.entry(column.clone()).or_insert((resource, BTreeSet::new()));
-                    resource.through_view &= table.through_view;
-                    column_actions.extend(&actions);
+                    add_request(round, resource, &actions);
                 }
             }
         }
@@ -113,4 +116,14 @@ impl Policies {
             .filter(|(table, actions)| !actions.is_empty() && !table.columns.is_empty())
             .collect()
     }
+}
+
+/// Adds `actions` to the request about a column, which the round may already have.
+fn add_request(round: &mut ColumnRequests, resource: ColumnResource, actions: &[&'static str]) {
+    let through_view = resource.through_view;
+    let (merged_resource, merged_actions) =
+        round.entry(resource.column.clone()).or_insert((resource, BTreeSet::new()));
+    // One direct use means that the column is not used only through views.
+    merged_resource.through_view &= through_view;
+    merged_actions.extend(actions);
 }

@@ -202,9 +202,47 @@ impl Policies {
         }
     }
 
+    /// Compiles `files`, or returns all the problems found in them. `depth` is the nesting depth of
+    /// the deepest rule, for which the caller has reserved enough stack.
     fn compile_with_depth(files: &[PolicyFile], depth: usize) -> Result<Self, PolicyError> {
+        // The schema is part of the binary, so only a broken build fails here.
+        let validators = match &*VALIDATORS {
+            Ok(validators) => validators,
+            Err(error) => {
+                let problem = PolicyProblem {
+                    file: "pack/writ.cedarschema".to_owned(),
+                    line: 1,
+                    column: 1,
+                    message: format!("{error}; this build of writ is broken, install it again"),
+                };
+                return Err(PolicyError { problems: vec![problem] });
+            }
+        };
+
+        let mut policies = Self::empty(depth);
         let mut problems = Vec::new();
-        let mut policies = Self {
+        for file in files {
+            policies.add_file(file, validators, &mut problems);
+        }
+
+        // These steps need the rules of all files.
+        policies.masks_by_tag = policies.set.policies().all(depends_only_on_tags);
+        policies.detect_used_features();
+        policies.report_invalid_exemptions(files, &mut problems);
+
+        if problems.is_empty() {
+            return Ok(policies);
+        }
+
+        // The validator reports an error once per action of a rule. Keep one per location.
+        problems.sort_by(|a, b| a.location().cmp(&b.location()).then(a.message.cmp(&b.message)));
+        problems.dedup_by(|a, b| a.location() == b.location());
+        Err(PolicyError { problems })
+    }
+
+    /// Returns a set without rules, which can take rules that are nested `depth` levels deep.
+    fn empty(depth: usize) -> Self {
+        Self {
             depth,
             set: PolicySet::new(),
             access: PolicySet::new(),
@@ -220,32 +258,7 @@ impl Policies {
             wants_estimates: false,
             counts_usage: false,
             depends_on_time: false,
-        };
-
-        let validators = match &*VALIDATORS {
-            Ok(validators) => validators,
-            Err(error) => {
-                let problem = PolicyProblem {
-                    file: "pack/writ.cedarschema".to_owned(),
-                    line: 1,
-                    column: 1,
-                    message: format!("{error}; this build of writ is broken, install it again"),
-                };
-                return Err(PolicyError { problems: vec![problem] });
-            }
-        };
-
-        for file in files {
-            policies.add_file(file, validators, &mut problems);
         }
-        policies.masks_by_tag = policies.set.policies().all(depends_only_on_tags);
-        policies.detect_used_features();
-        policies.report_invalid_exemptions(files, &mut problems);
-
-        // The validator reports an error once per action of a rule. Keep one per location.
-        problems.sort_by(|a, b| a.location().cmp(&b.location()).then(a.message.cmp(&b.message)));
-        problems.dedup_by(|a, b| a.location() == b.location());
-        if problems.is_empty() { Ok(policies) } else { Err(PolicyError { problems }) }
     }
 
     /// Returns true if a rule uses `context.rows_expected`, so that the planner's estimate must be
@@ -333,6 +346,7 @@ impl Policies {
         self.permits_computing = permits(COMPUTE_ON_MASK_ACTION);
     }
 
+    /// Parses and validates a policy file, and adds its rules. Errors are appended to `problems`.
     fn add_file(
         &mut self,
         file: &PolicyFile,
@@ -350,27 +364,31 @@ impl Policies {
         };
 
         if parsed.templates().next().is_some() {
-            problems.push(problem_at_offset(
-                file,
-                0,
-                "templates are not supported; write out the policy",
-            ));
+            let start_of_file = 0;
+            let message = "templates are not supported; write out the policy";
+            problems.push(problem_at_offset(file, start_of_file, message));
         }
 
-        for (validator, is_for_access) in validators.iter().zip([false, true]) {
-            let mut subset = PolicySet::new();
-            for policy in parsed.policies() {
-                if access::is_temporary_access_rule(policy) == is_for_access {
-                    // The ids in one file are distinct, so adding cannot fail.
-                    _ = subset.add(policy.clone());
-                }
+        // Rules about statements and rules about temporary access have different schemas.
+        let mut statement_rules = PolicySet::new();
+        let mut access_rules = PolicySet::new();
+        for policy in parsed.policies() {
+            // The ids in one file are distinct, so adding cannot fail.
+            if access::is_temporary_access_rule(policy) {
+                _ = access_rules.add(policy.clone());
+            } else {
+                _ = statement_rules.add(policy.clone());
             }
-            validate_against_schema(file, &subset, validator, problems);
         }
+        let [statement_validator, access_validator] = validators;
+        validate_against_schema(file, &statement_rules, statement_validator, problems);
+        validate_against_schema(file, &access_rules, access_validator, problems);
 
         for policy in parsed.policies() {
+            // A problem is reported where the rule's text occurs, or else at the start of the file.
             let source = policy.to_string();
             let offset = file.text.find(source.trim()).unwrap_or(0);
+
             if let Some(warning) = missing_byte_budget_warning(policy) {
                 self.warnings.push(problem_at_offset(file, offset, &warning));
             }
@@ -380,7 +398,10 @@ impl Policies {
         }
     }
 
+    /// Compiles one rule of `file` and adds it to each set in which it is evaluated. An error is a
+    /// message for the rule's author.
     fn add_policy(&mut self, file: &PolicyFile, policy: &Policy) -> Result<(), String> {
+        // A rule without `@id` is named after its file and the id that Cedar generated.
         let name = match policy.annotation("id") {
             Some(id) => id.to_owned(),
             None => format!("{}/{}", file.name, policy.id()),
@@ -395,11 +416,13 @@ impl Policies {
             return Err(duplicate_error());
         }
 
+        // Rules about temporary access are evaluated apart from all others.
         let is_access_rule = access::is_temporary_access_rule(policy);
         let set = if is_access_rule { &mut self.access } else { &mut self.set };
         set.add(policy.new_id(id.clone())).map_err(|_| duplicate_error())?;
 
-        // The id is new in `set`, and so in its subsets.
+        // Column rules and exemptions are also kept in subsets. Adding to a subset cannot fail,
+        // because the id was new in the whole set.
         if !is_access_rule && columns::is_column_rule(policy)? {
             _ = self.columns.add(policy.new_id(id.clone()));
             self.reads_masked_flag |= tokens::mentions_any(&rule.source, &["masked"]);
@@ -468,15 +491,19 @@ fn parse_mask_annotation(policy: &Policy) -> Result<MaskKind, String> {
         .to_owned())
 }
 
+/// Parses and validates the annotations of a rule. An error is a message for the rule's author.
 fn compile_rule(id: RuleId, policy: &Policy) -> Result<CompiledRule, String> {
-    let known = [ANNOTATIONS.as_slice(), &LIMIT_ANNOTATIONS, &session_terms::ANNOTATIONS].concat();
-    if let Some((unknown, _)) = policy.annotations().find(|(key, _)| !known.contains(key)) {
-        // A misspelled @audit or @quorum would silently weaken the rule.
-        let all = known.join(", @");
-        return Err(format!("@{unknown} is not known; write one of @{all}"));
+    // Unknown annotations are refused, because a misspelled @audit or @quorum would silently
+    // weaken the rule.
+    let supported_keys =
+        [ANNOTATIONS.as_slice(), &LIMIT_ANNOTATIONS, &session_terms::ANNOTATIONS].concat();
+    for (key, _) in policy.annotations() {
+        if !supported_keys.contains(&key) {
+            let choices = supported_keys.join(", @");
+            return Err(format!("@{key} is not known; write one of @{choices}"));
+        }
     }
 
-    let text = |key: &str| policy.annotation(key).map(str::to_owned);
     let strict = match policy.annotation("audit") {
         None => false,
         Some("strict") => true,
@@ -492,8 +519,8 @@ fn compile_rule(id: RuleId, policy: &Policy) -> Result<CompiledRule, String> {
         limits: RuleLimits::from_policy(policy)?,
         session: session_terms::parse_session_terms(policy)?,
         redact_record,
-        reason: text("reason"),
-        next_step: text("next_step"),
+        reason: policy.annotation("reason").map(str::to_owned),
+        next_step: policy.annotation("next_step").map(str::to_owned),
         hold: RuleHold::from_policy(&id, policy)?,
         exempts: holds::parse_exemptions(policy)?,
         source: policy.to_string().trim().to_owned(),

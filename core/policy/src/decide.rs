@@ -9,6 +9,7 @@ use writ_model::{
 };
 
 use crate::calls;
+use crate::columns::ColumnRequests;
 use crate::compile::{CompiledRule, Policies};
 use crate::entities::{
     BuildError, ColumnSensitivity, ExtraEntities, PolicySubject, RequestContext, build_context,
@@ -56,49 +57,59 @@ impl Policies {
         })
     }
 
-    /// Decides whether a statement is allowed, held or denied.
+    /// Decides whether a statement is allowed, held for approval, or denied.
     #[must_use]
     pub fn decide(
         &self,
-        s: &PolicySubject<'_>,
-        c: &RequestContext,
+        subject: &PolicySubject<'_>,
+        context: &RequestContext,
         facts: &StatementFacts,
         sensitive: &[ColumnSensitivity],
     ) -> Decision {
-        self.evaluate_and_build_decision(s, c, facts, sensitive, |evaluator, principals, tally| {
-            // Functions that policy permits by name no longer make the statement opaque.
-            let facts = &calls::authorize_calls(evaluator, principals, s, facts, tally)?;
-            let required =
-                required_permissions(s, facts).map_err(|e| denial_from_build_error(&e))?;
-            let to_skip_approval =
-                permissions_to_skip_approval(s, facts).map_err(|e| denial_from_build_error(&e))?;
+        self.evaluate_and_build_decision(
+            subject,
+            context,
+            facts,
+            sensitive,
+            |evaluator, principals, tally| {
+                // Functions that policy permits by name no longer make the statement opaque.
+                let facts = &calls::authorize_calls(evaluator, principals, subject, facts, tally)?;
+                let required = required_permissions(subject, facts)
+                    .map_err(|error| denial_from_build_error(&error))?;
+                let to_skip_approval = permissions_to_skip_approval(subject, facts)
+                    .map_err(|error| denial_from_build_error(&error))?;
 
-            for (id, principal) in principals {
-                tally.current_principal = Some(id.clone());
-                for permission in &required {
-                    require_permission(evaluator, principal, permission, facts, tally)?;
+                // Every principal in the delegation chain needs every permission.
+                for (id, principal) in principals {
+                    tally.current_principal = Some(id.clone());
+                    for permission in &required {
+                        require_permission(evaluator, principal, permission, facts, tally)?;
+                    }
                 }
-            }
 
-            self.evaluate_column_rules(evaluator, s, c, facts, sensitive, tally)?;
+                // Access is granted per table, and column rules can then narrow it.
+                self.evaluate_column_rules(evaluator, subject, context, facts, sensitive, tally)?;
 
-            for (id, principal) in principals {
-                tally.current_principal = Some(id.clone());
-                for permission in &to_skip_approval {
-                    check_approval_needed(evaluator, principal, permission, facts, tally)?;
+                // The statement is permitted, but rules can still hold it for approval.
+                for (id, principal) in principals {
+                    tally.current_principal = Some(id.clone());
+                    for permission in &to_skip_approval {
+                        check_approval_needed(evaluator, principal, permission, facts, tally)?;
+                    }
                 }
-            }
 
-            Ok(())
-        })
+                Ok(())
+            },
+        )
     }
 
-    /// Evaluates the column rules. `tables` is the evaluator of the statement's other requests.
+    /// Evaluates the column rules on each column that the statement uses, and stops at the first
+    /// denial. `table_evaluator` is the evaluator of the statement's other requests.
     fn evaluate_column_rules(
         &self,
-        tables: &PolicyEvaluator<'_>,
-        s: &PolicySubject<'_>,
-        c: &RequestContext,
+        table_evaluator: &PolicyEvaluator<'_>,
+        subject: &PolicySubject<'_>,
+        context: &RequestContext,
         facts: &StatementFacts,
         sensitive: &[ColumnSensitivity],
         tally: &mut DecisionBuilder,
@@ -107,49 +118,30 @@ impl Policies {
             return Ok(());
         }
 
-        // Masks are evaluated independently of any statement.
-        let session_context =
-            RequestContext { rows_expected: None, rows_undone: None, ..c.clone() };
+        // The masks are needed only if a rule reads `resource.masked`. They are evaluated
+        // independently of any statement, so the row counts are left out.
         let maskable: &[ColumnSensitivity] = if self.reads_masked_flag { sensitive } else { &[] };
-        let masks = self.evaluate_masks(s, &session_context, maskable)?;
+        let session_context =
+            RequestContext { rows_expected: None, rows_undone: None, ..context.clone() };
+        let masks = self.evaluate_masks(subject, &session_context, maskable)?;
 
-        let principals = principal_chain_uids(s).map_err(|e| denial_from_build_error(&e))?;
+        let principals =
+            principal_chain_uids(subject).map_err(|error| denial_from_build_error(&error))?;
+
+        // A column with several tags is evaluated in one round per tag.
         for round in self.column_requests(facts, sensitive, &masks) {
-            let columns: Vec<_> = round.values().map(|(resource, _)| resource.clone()).collect();
-            let parents = round
-                .keys()
-                .map(|column| (column.schema.as_str(), column.relation.as_str()))
-                .collect();
-            let entities = build_entities(s, &parents, &columns, &ExtraEntities::default())
-                .map_err(|e| denial_from_build_error(&e))?;
-            let evaluator = PolicyEvaluator {
-                policies: self,
-                set: &self.columns,
-                entities,
-                context: tables.context.clone(),
-                authorizer: Authorizer::new(),
-            };
+            let evaluator = self
+                .build_column_evaluator(table_evaluator, subject, &round)
+                .map_err(|error| denial_from_build_error(&error))?;
 
             for (column, (_, actions)) in &round {
-                let resource = column_uid(s, column).map_err(|e| denial_from_build_error(&e))?;
-                for &action in actions {
-                    let permission = RequiredPermission {
-                        action,
-                        resource: resource.clone(),
-                        unless_forbidden: true,
-                    };
-                    for (id, principal) in &principals {
-                        tally.current_principal = Some(id.clone());
-                        let result = if action == "WithoutApproval" {
-                            check_approval_needed(&evaluator, principal, &permission, facts, tally)
-                        } else {
-                            require_permission(&evaluator, principal, &permission, facts, tally)
-                        };
-                        if let Err(PolicyDenial { rules, mut denial }) = result {
-                            denial.reason = format!("{} (column {column})", denial.reason);
-                            return Err(PolicyDenial { rules, denial });
-                        }
-                    }
+                let resource =
+                    column_uid(subject, column).map_err(|error| denial_from_build_error(&error))?;
+                let result =
+                    check_column_actions(&evaluator, &principals, &resource, actions, facts, tally);
+                if let Err(PolicyDenial { rules, mut denial }) = result {
+                    denial.reason = format!("{} (column {column})", denial.reason);
+                    return Err(PolicyDenial { rules, denial });
                 }
             }
         }
@@ -157,13 +149,40 @@ impl Policies {
         Ok(())
     }
 
+    /// Builds an evaluator of the column rules for the columns of one round.
+    fn build_column_evaluator(
+        &self,
+        table_evaluator: &PolicyEvaluator<'_>,
+        subject: &PolicySubject<'_>,
+        round: &ColumnRequests,
+    ) -> Result<PolicyEvaluator<'_>, BuildError> {
+        let mut tables = BTreeSet::new();
+        let mut columns = Vec::new();
+        for (column, (resource, _)) in round {
+            tables.insert((column.schema.as_str(), column.relation.as_str()));
+            columns.push(resource.clone());
+        }
+
+        Ok(PolicyEvaluator {
+            policies: self,
+            set: &self.columns,
+            entities: build_entities(subject, &tables, &columns, &ExtraEntities::default())?,
+            context: table_evaluator.context.clone(),
+            authorizer: Authorizer::new(),
+        })
+    }
+
+    /// Runs the authorization requests of `run_checks` and combines their results into a decision.
+    ///
+    /// `run_checks` receives an evaluator, the principals of the delegation chain, and the tally in
+    /// which it collects matching rules, holds and limits.
     fn evaluate_and_build_decision(
         &self,
-        s: &PolicySubject<'_>,
-        c: &RequestContext,
+        subject: &PolicySubject<'_>,
+        context: &RequestContext,
         facts: &StatementFacts,
         sensitive: &[ColumnSensitivity],
-        ask: impl FnOnce(
+        run_checks: impl FnOnce(
             &PolicyEvaluator<'_>,
             &[(PrincipalId, EntityUid)],
             &mut DecisionBuilder,
@@ -171,64 +190,82 @@ impl Policies {
     ) -> Decision {
         let mut tally = DecisionBuilder {
             strict: facts.needs_strict_audit(),
-            is_observed: s.actor.principal.is_in_observe_mode(),
+            is_observed: subject.actor.principal.is_in_observe_mode(),
             ..DecisionBuilder::default()
         };
 
+        // A failure to build the requests counts as a denial, like a failed check.
         let evaluate = || -> CheckResult {
             let evaluator = self
-                .build_evaluator(s, c, facts, sensitive)
-                .map_err(|e| denial_from_build_error(&e))?;
-            let principals = principal_chain_uids(s).map_err(|e| denial_from_build_error(&e))?;
-            ask(&evaluator, &principals, &mut tally)
+                .build_evaluator(subject, context, facts, sensitive)
+                .map_err(|error| denial_from_build_error(&error))?;
+            let principals =
+                principal_chain_uids(subject).map_err(|error| denial_from_build_error(&error))?;
+            run_checks(&evaluator, &principals, &mut tally)
         };
         let outcome = evaluate();
 
         let DecisionBuilder { mut rules, holds, strict, limits, .. } = tally;
         let verdict = match outcome {
-            Ok(()) => match holds::combine_holds(holds, &s.database.owner, facts) {
+            Ok(()) => match holds::combine_holds(holds, &subject.database.owner, facts) {
                 Ok(None) => Verdict::Allow,
                 Ok(Some(terms)) => Verdict::Hold(terms),
                 Err(denial) => Verdict::Deny(denial),
             },
             Err(refusal) => {
+                // The decision names only the rules that caused the denial.
                 rules = refusal.rules;
                 Verdict::Deny(refusal.denial)
             }
         };
 
+        // A held statement is always audited strictly.
         let strict = strict || matches!(verdict, Verdict::Hold(_));
-        Decision { verdict, rules: rules.into_iter().collect(), epoch: s.epoch, strict, limits }
+        Decision {
+            verdict,
+            rules: rules.into_iter().collect(),
+            epoch: subject.epoch,
+            strict,
+            limits,
+        }
     }
 
+    /// Builds an evaluator with the Cedar entities and context that describe a statement.
     fn build_evaluator(
         &self,
-        s: &PolicySubject<'_>,
-        c: &RequestContext,
+        subject: &PolicySubject<'_>,
+        context: &RequestContext,
         facts: &StatementFacts,
         sensitive: &[ColumnSensitivity],
     ) -> Result<PolicyEvaluator<'_>, BuildError> {
-        let relations = facts.reads.iter().chain(&facts.writes);
-        let tables = relations.map(|table| (table.schema.as_str(), table.name.as_str())).collect();
+        let mut tables = BTreeSet::new();
+        for table in facts.reads.iter().chain(&facts.writes) {
+            tables.insert((table.schema.as_str(), table.name.as_str()));
+        }
 
+        let mut through_views = Vec::new();
+        for table in &facts.reads {
+            if table.through_view {
+                through_views.push((table.schema.as_str(), table.name.as_str()));
+            }
+        }
+
+        // Rules can also refer to the schemas that DDL changes and to the called functions.
         let schemas: Vec<&str> = facts.ddl.schemas.iter().filter_map(Option::as_deref).collect();
-        let functions = calls::functions_to_authorize(facts, s.database.engine, self.forbids_calls);
-        let view_reads = facts.reads.iter().filter(|read| read.through_view);
-        let through_views: Vec<_> =
-            view_reads.map(|read| (read.schema.as_str(), read.name.as_str())).collect();
+        let functions = calls::functions_to_authorize(facts, subject.database.engine, self.forbids_calls);
         let extra_entities = ExtraEntities {
             schemas: &schemas,
             functions: &functions,
             through_views: &through_views,
         };
 
-        let entities = build_entities(s, &tables, &[], &extra_entities)?;
-        let context = build_context(s, c, facts, sensitive)?;
+        // Column rules have their own evaluator, so this one needs no column entities.
+        let columns = &[];
         Ok(PolicyEvaluator {
             policies: self,
             set: &self.set,
-            entities,
-            context,
+            entities: build_entities(subject, &tables, columns, &extra_entities)?,
+            context: build_context(subject, context, facts, sensitive)?,
             authorizer: Authorizer::new(),
         })
     }
@@ -269,27 +306,31 @@ impl RequiredPermission {
 
 /// Returns the permissions that the statement needs, ordered so that the first denial is the most
 /// informative.
+///
+/// Where the affected schema or table is not known, the permission is required on the database.
 fn required_permissions(
-    s: &PolicySubject<'_>,
+    subject: &PolicySubject<'_>,
     facts: &StatementFacts,
 ) -> Result<Vec<RequiredPermission>, BuildError> {
     use StatementKind as K;
-    let database = database_uid(s)?;
-    let has = |wanted: &[K]| facts.kinds.iter().any(|k| wanted.contains(k));
+    let database = database_uid(subject)?;
+    let has_any_kind = |kinds: &[K]| facts.kinds.iter().any(|kind| kinds.contains(kind));
     let mut permissions = Vec::new();
 
-    if facts.kinds.iter().any(|k| is_administrative(*k)) {
+    if facts.kinds.iter().copied().any(is_administrative) {
         permissions.push(RequiredPermission::new("Administer", database.clone()));
     }
-    // E2: these are opaque even where the analysis gave no reason.
-    if !facts.opaque.is_empty() || has(&[K::Unknown, K::Do, K::Call]) {
+
+    // E2: these kinds are opaque even where the analysis gave no reason.
+    if !facts.opaque.is_empty() || has_any_kind(&[K::Unknown, K::Do, K::Call]) {
         permissions.push(RequiredPermission::new("RunOpaque", database.clone()));
     }
 
-    if has(&[K::Create, K::Alter, K::Drop, K::AlterNew, K::Maintenance]) {
+    // DDL needs `Define` on each schema that it changes.
+    if has_any_kind(&[K::Create, K::Alter, K::Drop, K::AlterNew, K::Maintenance]) {
         for schema in &facts.ddl.schemas {
             let resource = match schema {
-                Some(schema) => schema_uid(s, schema)?,
+                Some(schema) => schema_uid(subject, schema)?,
                 None => database.clone(),
             };
             permissions.push(RequiredPermission::new("Define", resource));
@@ -299,40 +340,46 @@ fn required_permissions(
         }
     }
 
-    let is_write = has(&[K::Insert, K::Update, K::Delete, K::Merge, K::Truncate, K::CopyIn])
-        || !facts.are_writes_bounded();
+    // A write needs `Write` on each table that it changes.
+    let write_kinds = [K::Insert, K::Update, K::Delete, K::Merge, K::Truncate, K::CopyIn];
+    let is_write = has_any_kind(&write_kinds) || !facts.are_writes_bounded();
     if is_write && facts.writes.is_empty() {
         permissions.push(RequiredPermission::new("Write", database.clone()));
     }
     for table in &facts.writes {
-        let resource = table_uid(s, &table.schema, &table.name)?;
+        let resource = table_uid(subject, &table.schema, &table.name)?;
         permissions.push(RequiredPermission::new("Write", resource));
     }
 
-    let read_permission = |action, table: &RelationUse, resource| RequiredPermission {
-        action,
-        resource,
-        unless_forbidden: table.through_view,
-    };
+    // Each table that is read needs `Read`, and also `Export` if the statement is COPY TO.
     for table in &facts.reads {
-        let resource = table_uid(s, &table.schema, &table.name)?;
-        permissions.push(read_permission("Read", table, resource));
+        permissions.push(read_permission("Read", subject, table)?);
     }
-
-    if has(&[K::CopyOut]) {
+    if has_any_kind(&[K::CopyOut]) {
         for table in &facts.reads {
-            let resource = table_uid(s, &table.schema, &table.name)?;
-            permissions.push(read_permission("Export", table, resource));
+            permissions.push(read_permission("Export", subject, table)?);
         }
         if facts.reads.is_empty() {
             permissions.push(RequiredPermission::new("Export", database.clone()));
         }
     }
 
+    // Even a statement such as `SELECT 1` needs one permission.
     if permissions.is_empty() {
         permissions.push(RequiredPermission::new("Read", database));
     }
     Ok(permissions)
+}
+
+/// Returns the permission for `action` on a table that the statement reads. A table that is read
+/// only through views needs no `permit`.
+fn read_permission(
+    action: &'static str,
+    subject: &PolicySubject<'_>,
+    table: &RelationUse,
+) -> Result<RequiredPermission, BuildError> {
+    let resource = table_uid(subject, &table.schema, &table.name)?;
+    Ok(RequiredPermission { action, resource, unless_forbidden: table.through_view })
 }
 
 /// Returns the `WithoutApproval` requests: one per table that the statement uses, and one for the
@@ -383,23 +430,29 @@ fn require_permission(
     }
 }
 
+/// Evaluates a `WithoutApproval` request, and adds the holds that apply to `tally`. An error means
+/// that the statement is denied outright.
 fn check_approval_needed(
-    asker: &PolicyEvaluator<'_>,
+    evaluator: &PolicyEvaluator<'_>,
     principal: &EntityUid,
-    question: &RequiredPermission,
+    permission: &RequiredPermission,
     facts: &StatementFacts,
     tally: &mut DecisionBuilder,
 ) -> CheckResult {
-    let RequiredPermission { action, resource, unless_forbidden } = question;
-    let mut holding_rules = match asker.authorize(principal, action, resource) {
+    let RequiredPermission { action, resource, unless_forbidden } = permission;
+    let mut holding_rules = match evaluator.authorize(principal, action, resource) {
         AuthorizationResult::Yes(rules) => {
             record_matched_rules(&rules, tally);
             return Ok(());
         }
-        AuthorizationResult::No(rules) if rules.is_empty() && *unless_forbidden => return Ok(()),
+        // No rule matches, which is a denial unless the permission is granted by default.
         AuthorizationResult::No(rules) if rules.is_empty() => {
+            if *unless_forbidden {
+                return Ok(());
+            }
             return Err(no_permit_denial(action, resource.id().unescaped(), facts));
         }
+        // A `forbid` without approval terms cannot be satisfied by an approval.
         AuthorizationResult::No(rules) if rules.iter().any(|rule| rule.hold.is_none()) => {
             return Err(denial_from_forbid_rules(&rules));
         }
@@ -409,30 +462,67 @@ fn check_approval_needed(
         }
     };
 
-    let answer =
-        asker.authorize_with_policy_set(&asker.policies.exemptions, principal, action, resource);
-    let exemptions = match answer {
-        AuthorizationResult::Yes(exemptions) => exemptions,
-        AuthorizationResult::No(_) => Vec::new(),
-        AuthorizationResult::Broken(rule, error) => {
-            return Err(evaluation_error_denial(rule, &error));
-        }
-    };
-
-    holding_rules
-        .retain(|rule| !exemptions.iter().any(|exemption| exemption.exempts.contains(&rule.id)));
+    // A matching rule with `@exempt_from` lifts the holds of the rules that it names.
+    let exemptions = matching_exemptions(evaluator, principal, permission)?;
+    for exemption in &exemptions {
+        holding_rules.retain(|rule| !exemption.exempts.contains(&rule.id));
+    }
     let is_exempt = holding_rules.is_empty();
     if is_exempt {
         record_matched_rules(&exemptions, tally);
     }
+
+    // Nobody approves a statement whose holds are lifted by an exemption or by observe mode, so
+    // the limits of the `permit` rules still apply to it.
     if is_exempt || tally.is_observed {
-        add_overridden_permit_limits(asker, principal, question, tally)?;
+        add_overridden_permit_limits(evaluator, principal, permission, tally)?;
     }
 
     record_matched_rules(&holding_rules, tally);
-    for hold in holding_rules.iter().filter_map(|rule| rule.hold.as_ref()) {
-        if !tally.holds.contains(hold) {
+    for rule in &holding_rules {
+        if let Some(hold) = &rule.hold
+            && !tally.holds.contains(hold)
+        {
             tally.holds.push(hold.clone());
+        }
+    }
+    Ok(())
+}
+
+/// Returns the rules with `@exempt_from` that match a request.
+fn matching_exemptions<'p>(
+    evaluator: &PolicyEvaluator<'p>,
+    principal: &EntityUid,
+    permission: &RequiredPermission,
+) -> Result<Vec<&'p CompiledRule>, PolicyDenial> {
+    let RequiredPermission { action, resource, .. } = permission;
+    let candidates = &evaluator.policies.exemptions;
+    match evaluator.authorize_with_policy_set(candidates, principal, action, resource) {
+        AuthorizationResult::Yes(exemptions) => Ok(exemptions),
+        AuthorizationResult::No(_) => Ok(Vec::new()),
+        AuthorizationResult::Broken(rule, error) => Err(evaluation_error_denial(rule, &error)),
+    }
+}
+
+/// Checks each of `actions` on one column for every principal. A column needs no `permit`.
+fn check_column_actions(
+    evaluator: &PolicyEvaluator<'_>,
+    principals: &[(PrincipalId, EntityUid)],
+    column: &EntityUid,
+    actions: &BTreeSet<&'static str>,
+    facts: &StatementFacts,
+    tally: &mut DecisionBuilder,
+) -> CheckResult {
+    for &action in actions {
+        let permission =
+            RequiredPermission { action, resource: column.clone(), unless_forbidden: true };
+        for (id, principal) in principals {
+            tally.current_principal = Some(id.clone());
+            if action == "WithoutApproval" {
+                check_approval_needed(evaluator, principal, &permission, facts, tally)?;
+            } else {
+                require_permission(evaluator, principal, &permission, facts, tally)?;
+            }
         }
     }
     Ok(())

@@ -74,28 +74,36 @@ impl BracketDepth {
     }
 }
 
-/// Computes the depth of `text` from its tokens, without parsing. The result is arbitrary for input
-/// that Cedar rejects.
+/// Computes the nesting depth of Cedar source from its tokens, without parsing. The result is
+/// arbitrary for input that Cedar rejects.
 pub fn nesting_depth(text: &str) -> Result<usize, DepthExceeded> {
-    let mut outer: Vec<BracketDepth> = Vec::new();
-    let mut group = BracketDepth::default();
+    // Each open bracket has its own counters. `current` belongs to the innermost one.
+    let mut enclosing: Vec<BracketDepth> = Vec::new();
+    let mut current = BracketDepth::default();
     let mut deepest = 0;
+
     for (offset, token) in tokenize(text) {
         match token {
-            Sign("(" | "[" | "{") => outer.push(std::mem::take(&mut group)),
-            Sign(")" | "]" | "}") => {
-                let inner = group.depth() + 1;
-                group = outer.pop().unwrap_or_default();
-                group.bracket_depth = group.bracket_depth.max(inner);
+            Sign("(" | "[" | "{") => {
+                enclosing.push(current);
+                current = BracketDepth::default();
             }
-            Sign("," | ";") => group.start_next_list_item(),
-            Sign("&&" | "||") | Word("if" | "when" | "unless") => group.start_next_boolean_term(),
+            Sign(")" | "]" | "}") => {
+                // The brackets themselves add one level to their content.
+                let closed_depth = current.depth() + 1;
+                current = enclosing.pop().unwrap_or_default();
+                current.bracket_depth = current.bracket_depth.max(closed_depth);
+            }
+            // The items of a list are siblings, so their depths do not add up.
+            Sign("," | ";") => current.start_next_list_item(),
+            // Each operator in a chain such as `a && b && c` adds a level.
+            Sign("&&" | "||") | Word("if" | "when" | "unless") => current.start_next_boolean_term(),
             Sign("+" | "-" | "*" | "." | "!" | "<" | ">" | "==" | "!=" | "<=" | ">=")
-            | Word("in" | "is" | "has" | "like") => group.operators += 1,
+            | Word("in" | "is" | "has" | "like") => current.operators += 1,
             Sign(_) | Word(_) | Text(_) => {}
         }
 
-        deepest = deepest.max(outer.len() + group.depth());
+        deepest = deepest.max(enclosing.len() + current.depth());
         if deepest > DEPTH_MAX {
             return Err(DepthExceeded(offset));
         }

@@ -213,63 +213,89 @@ pub(crate) struct ExtraEntities<'a> {
 }
 
 /// Builds all entities that a request can refer to: the delegation chain, the database, and the
-/// given tables and columns.
+/// given tables, columns, schemas and functions. A table is a pair of schema and name.
 pub(crate) fn build_entities(
-    s: &PolicySubject<'_>,
+    subject: &PolicySubject<'_>,
     tables: &BTreeSet<(&str, &str)>,
     columns: &[ColumnResource],
     others: &ExtraEntities<'_>,
 ) -> Result<Entities, BuildError> {
-    let mut entities = vec![principal_entity(&s.actor.principal)?];
-    let mut seen = HashSet::from([s.actor.principal.id.clone()]);
-    for principal in &s.actor.chain {
-        if seen.insert(principal.id.clone()) {
+    // Each principal gets one entity, even if it occurs in the chain more than once.
+    let actor = subject.actor;
+    let mut entities = vec![principal_entity(&actor.principal)?];
+    let mut seen_principals = HashSet::from([actor.principal.id.clone()]);
+    for principal in &actor.chain {
+        let is_new = seen_principals.insert(principal.id.clone());
+        if is_new {
             entities.push(principal_entity(principal)?);
         }
     }
 
-    entities.push(build_database_entity(s)?);
+    entities.push(build_database_entity(subject)?);
 
+    // A schema is the parent of its tables and functions, so their schemas need entities too.
     let mut schemas: BTreeSet<&str> = tables.iter().map(|(schema, _)| *schema).collect();
     schemas.extend(others.functions.iter().map(|function| function.schema.as_str()));
     schemas.extend(others.schemas.iter().copied());
     for schema in schemas {
-        let id = schema_uid(s, schema)?;
-        let parent = database_uid(s)?;
-        let attributes = vec![("name", cedar_string(schema))];
-        entities.push(build_entity(id, attributes, [parent].into())?);
+        entities.push(schema_entity(subject, schema)?);
     }
 
     for (schema, name) in tables {
-        let parent = schema_uid(s, schema)?;
         let through_view = others.through_views.contains(&(schema, name));
-        let attributes = vec![
-            ("name", cedar_string(name)),
-            ("schema", cedar_string(schema)),
-            ("through_view", RestrictedExpression::new_bool(through_view)),
-            ("tag", cedar_string("")),
-            ("masked", RestrictedExpression::new_bool(false)),
-        ];
-        let id = table_uid(s, schema, name)?;
-        entities.push(build_entity(id, attributes, [parent].into())?);
+        entities.push(table_entity(subject, schema, name, through_view)?);
     }
-
     for function in others.functions {
-        let attributes = vec![
-            ("name", cedar_string(&function.name)),
-            ("schema", cedar_string(&function.schema)),
-            ("trusted", RestrictedExpression::new_bool(function.trusted)),
-        ];
-        let parent = schema_uid(s, &function.schema)?;
-        let id = function_uid(s, function)?;
-        entities.push(build_entity(id, attributes, [parent].into())?);
+        entities.push(function_entity(subject, function)?);
     }
-
-    for resource in columns {
-        entities.push(column_entity(s, resource)?);
+    for column in columns {
+        entities.push(column_entity(subject, column)?);
     }
 
     Entities::from_entities(entities, None).map_err(BuildError::from_error)
+}
+
+/// Builds the entity of a schema, whose parent is the database.
+fn schema_entity(subject: &PolicySubject<'_>, schema: &str) -> Result<Entity, BuildError> {
+    let id = schema_uid(subject, schema)?;
+    let parent = database_uid(subject)?;
+    let attributes = vec![("name", cedar_string(schema))];
+    build_entity(id, attributes, [parent].into())
+}
+
+/// Builds the entity of a table, whose parent is its schema.
+fn table_entity(
+    subject: &PolicySubject<'_>,
+    schema: &str,
+    name: &str,
+    through_view: bool,
+) -> Result<Entity, BuildError> {
+    let parent = schema_uid(subject, schema)?;
+    let attributes = vec![
+        ("name", cedar_string(name)),
+        ("schema", cedar_string(schema)),
+        ("through_view", RestrictedExpression::new_bool(through_view)),
+        // With these two, a rule can test them without testing the resource's type first.
+        ("tag", cedar_string("")),
+        ("masked", RestrictedExpression::new_bool(false)),
+    ];
+    let id = table_uid(subject, schema, name)?;
+    build_entity(id, attributes, [parent].into())
+}
+
+/// Builds the entity of a function, whose parent is its schema.
+fn function_entity(
+    subject: &PolicySubject<'_>,
+    function: &CalledFunction,
+) -> Result<Entity, BuildError> {
+    let attributes = vec![
+        ("name", cedar_string(&function.name)),
+        ("schema", cedar_string(&function.schema)),
+        ("trusted", RestrictedExpression::new_bool(function.trusted)),
+    ];
+    let parent = schema_uid(subject, &function.schema)?;
+    let id = function_uid(subject, function)?;
+    build_entity(id, attributes, [parent].into())
 }
 
 fn column_entity(s: &PolicySubject<'_>, resource: &ColumnResource) -> Result<Entity, BuildError> {
@@ -291,46 +317,81 @@ fn column_entity(s: &PolicySubject<'_>, resource: &ColumnResource) -> Result<Ent
 
 /// Builds the Cedar context of a request. `facts` is empty if there is no statement.
 pub(crate) fn build_context(
-    s: &PolicySubject<'_>,
-    c: &RequestContext,
+    subject: &PolicySubject<'_>,
+    request: &RequestContext,
     facts: &StatementFacts,
     sensitive: &[ColumnSensitivity],
 ) -> Result<Context, BuildError> {
-    let delegated = c.delegated.as_deref();
-    let uses = || facts.reads.iter().chain(&facts.writes);
-    let used = |c: &ColumnRef| {
-        uses()
-            .any(|r| r.schema == c.schema && r.name == c.relation && r.columns.contains(&c.column))
-    };
-    let tags: BTreeSet<&str> =
-        sensitive.iter().filter(|f| used(&f.column)).map(|f| f.tag.as_str()).collect();
+    let delegated = request.delegated.as_deref();
+    let tags_read_earlier = delegated.iter().flat_map(|session| &session.has_read);
 
-    let columns = |r: &RelationUse| {
-        let table = format!("{}.{}", r.schema, r.name);
-        r.columns.iter().map(|c| format!("{table}.{c}")).collect::<Vec<_>>()
-    };
-    let locks_tables = facts.session.contains(&SessionEffect::TableLocks);
-    let unknown = AuthenticationFacts::default();
-    let login = c.authentication.as_deref().unwrap_or(&unknown);
+    // A client that did not use single sign-on has default values for the facts of its login.
+    let default_login = AuthenticationFacts::default();
+    let login = request.authentication.as_deref().unwrap_or(&default_login);
 
-    let mut pairs = vec![
-        ("now", RestrictedExpression::new_long(c.now.seconds())),
-        ("hour", RestrictedExpression::new_long(utc_hour(c.now))),
-        ("weekday", RestrictedExpression::new_long(utc_weekday(c.now))),
-        ("rows_last_hour", saturating_cedar_long(c.usage.rows)),
-        ("bytes_last_hour", saturating_cedar_long(c.usage.bytes)),
-        ("environment", cedar_string(s.database.environment.as_str())),
-        ("protected", RestrictedExpression::new_bool(s.is_protected)),
-        ("database", cedar_string(s.database.name.as_str())),
-        ("engine", cedar_string(s.database.engine.as_str())),
-        ("application", cedar_string(&c.application_name)),
-        ("delegation", delegation_context(s.actor, delegated)?),
-        ("channel", cedar_string(c.channel.as_str())),
-        ("has_read", string_set(delegated.iter().flat_map(|it| &it.has_read).map(Tag::as_str))),
+    let mut attributes = vec![
+        // The time and the principal's recent usage.
+        ("now", RestrictedExpression::new_long(request.now.seconds())),
+        ("hour", RestrictedExpression::new_long(utc_hour(request.now))),
+        ("weekday", RestrictedExpression::new_long(utc_weekday(request.now))),
+        ("rows_last_hour", saturating_cedar_long(request.usage.rows)),
+        ("bytes_last_hour", saturating_cedar_long(request.usage.bytes)),
+        // The target database.
+        ("environment", cedar_string(subject.database.environment.as_str())),
+        ("protected", RestrictedExpression::new_bool(subject.is_protected)),
+        ("database", cedar_string(subject.database.name.as_str())),
+        ("engine", cedar_string(subject.database.engine.as_str())),
+        // The session and its login.
+        ("application", cedar_string(&request.application_name)),
+        ("delegation", delegation_context(subject.actor, delegated)?),
+        ("channel", cedar_string(request.channel.as_str())),
+        ("has_read", string_set(tags_read_earlier.map(Tag::as_str))),
         ("auth_time", RestrictedExpression::new_long(login.auth_time)),
         ("acr", cedar_string(&login.acr)),
         ("amr", string_set(&login.amr)),
-        ("kinds", string_set(facts.kinds.iter().map(|k| k.as_str()))),
+    ];
+    attributes.extend(statement_attributes(facts, sensitive));
+
+    // These attributes are absent where their value is not known.
+    if let Some(address) = request.client_address {
+        attributes.push(("client", RestrictedExpression::new_ip(address.to_string())));
+    }
+    if let Some(rows) = request.rows_expected {
+        attributes.push(("rows_expected", saturating_cedar_long(rows)));
+    }
+    if let Some(rows) = request.rows_undone {
+        attributes.push(("rows_undone", saturating_cedar_long(rows)));
+    }
+
+    let pairs = attributes.into_iter().map(|(name, value)| (name.to_owned(), value));
+    Context::from_pairs(pairs).map_err(BuildError::from_error)
+}
+
+/// Returns the attributes of the Cedar context that describe the statement.
+fn statement_attributes(
+    facts: &StatementFacts,
+    sensitive: &[ColumnSensitivity],
+) -> Vec<(&'static str, RestrictedExpression)> {
+    let mut schemas = BTreeSet::new();
+    let mut columns = Vec::new();
+    for table in facts.reads.iter().chain(&facts.writes) {
+        schemas.insert(table.schema.as_str());
+        for column in &table.columns {
+            columns.push(format!("{}.{}.{column}", table.schema, table.name));
+        }
+    }
+
+    // Only the sensitive columns that the statement uses contribute their tags.
+    let mut tags = BTreeSet::new();
+    for ColumnSensitivity { column, tag } in sensitive {
+        if uses_column(facts, column) {
+            tags.insert(tag.as_str());
+        }
+    }
+
+    let locks_tables = facts.session.contains(&SessionEffect::TableLocks);
+    vec![
+        ("kinds", string_set(facts.kinds.iter().map(|kind| kind.as_str()))),
         ("statements", RestrictedExpression::new_long(i64::from(facts.statements))),
         ("writes", RestrictedExpression::new_bool(facts.has_side_effects())),
         ("permanent_ddl", RestrictedExpression::new_bool(facts.has_permanent_ddl())),
@@ -339,29 +400,28 @@ pub(crate) fn build_context(
         ("countable", RestrictedExpression::new_bool(!facts.rows.is_unmeasurable)),
         ("locks_tables", RestrictedExpression::new_bool(locks_tables)),
         ("probes_index_order", RestrictedExpression::new_bool(facts.rows.probes_index_order)),
-        ("opaque", string_set(facts.opaque.iter().map(|o| o.as_str()))),
-        ("opaqueDetails", string_set(facts.opaque.iter().map(|o| o.detail()))),
+        // The reasons why the statement could not be fully analysed.
+        ("opaque", string_set(facts.opaque.iter().map(|reason| reason.as_str()))),
+        ("opaqueDetails", string_set(facts.opaque.iter().map(|reason| reason.detail()))),
+        // The objects that the statement uses or defines.
         ("functions", string_set(&facts.functions)),
         ("defines", string_set(&facts.defines)),
         ("objects", string_set(&facts.ddl.kinds)),
-        ("schemas", string_set(uses().map(|r| r.schema.as_str()).collect::<BTreeSet<_>>())),
-        ("written", string_set(facts.writes.iter().map(|r| r.name.as_str()))),
-        ("columns", string_set(uses().flat_map(columns))),
+        ("schemas", string_set(schemas)),
+        ("written", string_set(facts.writes.iter().map(|table| table.name.as_str()))),
+        ("columns", string_set(columns)),
         ("tags", string_set(tags)),
-    ];
+    ]
+}
 
-    if let Some(address) = c.client_address {
-        pairs.push(("client", RestrictedExpression::new_ip(address.to_string())));
-    }
-    if let Some(rows) = c.rows_expected {
-        pairs.push(("rows_expected", saturating_cedar_long(rows)));
-    }
-    if let Some(rows) = c.rows_undone {
-        pairs.push(("rows_undone", saturating_cedar_long(rows)));
-    }
-
-    Context::from_pairs(pairs.into_iter().map(|(k, v)| (k.to_owned(), v)))
-        .map_err(BuildError::from_error)
+/// Returns true if the statement reads or writes `column`.
+fn uses_column(facts: &StatementFacts, column: &ColumnRef) -> bool {
+    let has_column = |table: &RelationUse| {
+        table.schema == column.schema
+            && table.name == column.relation
+            && table.columns.contains(&column.column)
+    };
+    facts.reads.iter().chain(&facts.writes).any(has_column)
 }
 
 /// Builds the Cedar context of a request for temporary access.

@@ -54,6 +54,8 @@ impl<'p> PolicyEvaluator<'p> {
         }
     }
 
+    /// Asks Cedar whether the rules in `set` let `principal` perform `action` on `resource`. Fails
+    /// if the request cannot be built.
     fn try_authorize(
         &self,
         set: &PolicySet,
@@ -64,25 +66,30 @@ impl<'p> PolicyEvaluator<'p> {
         let action = entity_uid("Action", action)?;
         let request =
             Request::new(principal.clone(), action, resource.clone(), self.context.clone(), None)
-                .map_err(|e| BuildError(e.to_string()))?;
+                .map_err(BuildError::from_error)?;
 
+        // Cedar evaluates recursively, so the stack must be large enough for the deepest rule.
         let policies = self.policies;
-        let authorize = || self.authorizer.is_authorized(&request, set, &self.entities);
-        let response = depth::with_stack_for_depth(policies.depth, authorize);
+        let response = depth::with_stack_for_depth(policies.depth, || {
+            self.authorizer.is_authorized(&request, set, &self.entities)
+        });
 
-        // C5: Cedar skips a rule that fails to evaluate, a `forbid` too. Any error is a deny here.
+        // C5: Cedar skips a rule that fails to evaluate, even a `forbid`. Any error must deny.
         if let Some(error) = response.diagnostics().errors().next() {
-            let cedar_policy::AuthorizationError::PolicyEvaluationError(inner) = error;
-            let rule = self.policies.rules.get(inner.policy_id()).map(|r| r.id.clone());
-            return Ok(AuthorizationResult::Broken(rule, error.to_string()));
+            let cedar_policy::AuthorizationError::PolicyEvaluationError(failure) = error;
+            let rule_id = policies.rules.get(failure.policy_id()).map(|rule| rule.id.clone());
+            return Ok(AuthorizationResult::Broken(rule_id, error.to_string()));
         }
 
+        // The result lists the rules that determined the decision, in a stable order.
+        let determining_ids = response.diagnostics().reason();
         let mut rules: Vec<&CompiledRule> =
-            response.diagnostics().reason().filter_map(|id| self.policies.rules.get(id)).collect();
+            determining_ids.filter_map(|id| policies.rules.get(id)).collect();
         rules.sort_by(|a, b| a.id.cmp(&b.id));
-        Ok(match response.decision() {
-            Cedar::Allow => AuthorizationResult::Yes(rules),
-            Cedar::Deny => AuthorizationResult::No(rules),
-        })
+
+        match response.decision() {
+            Cedar::Allow => Ok(AuthorizationResult::Yes(rules)),
+            Cedar::Deny => Ok(AuthorizationResult::No(rules)),
+        }
     }
 }

@@ -39,18 +39,24 @@ pub(crate) fn no_permit_denial(
     resource: &str,
     facts: &StatementFacts,
 ) -> PolicyDenial {
+    let has_unknown_schema = facts.ddl.schemas.contains(&None);
     match action {
         "RunOpaque" => opaque_statement_denial(facts),
         "Administer" => {
-            let kinds: Vec<&str> =
-                facts.kinds.iter().filter(|k| is_administrative(**k)).map(|k| k.as_str()).collect();
+            // The message names only the kinds of statement that need this permission.
+            let mut kind_names: Vec<&str> = Vec::new();
+            for kind in &facts.kinds {
+                if is_administrative(*kind) {
+                    kind_names.push(kind.as_str());
+                }
+            }
             builtin_denial(
                 "closed.administer",
-                format!("no policy permits {} through the gateway", kinds.join(", ")),
+                format!("no policy permits {} through the gateway", kind_names.join(", ")),
                 "ask a policy author to permit Action::\"Administer\" for this case",
             )
         }
-        "Define" if facts.ddl.schemas.contains(&None) => builtin_denial(
+        "Define" if has_unknown_schema => builtin_denial(
             "closed.define",
             "no policy permits Define here, and the object's schema could not be determined"
                 .to_owned(),
@@ -61,9 +67,9 @@ pub(crate) fn no_permit_denial(
             "no policy permits this principal to connect to the database".to_owned(),
             "ask an administrator to add the principal to a group",
         ),
-        other => builtin_denial(
-            &format!("closed.{}", other.to_ascii_lowercase()),
-            format!("no policy permits {other} on {resource}"),
+        _ => builtin_denial(
+            &format!("closed.{}", action.to_ascii_lowercase()),
+            format!("no policy permits {action} on {resource}"),
             "ask a policy author to permit it",
         ),
     }

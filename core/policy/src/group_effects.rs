@@ -24,6 +24,17 @@ fn is_shipped(rule: &Policy) -> bool {
     rule.to_json().is_ok_and(|it| SHIPPED_RULES.contains(&it))
 }
 
+/// Returns true if `rule` is the default pack's rule with this ID.
+fn is_shipped_as(rule: &Policy, id: &str) -> bool {
+    rule.annotation("id") == Some(id) && is_shipped(rule)
+}
+
+/// Returns true if an expression in Cedar's JSON format is `principal.groups`.
+fn is_principal_groups(expression: &Value) -> bool {
+    let access = &expression["."];
+    access["attr"] == "groups" && access["left"] == json!({ "Var": "principal" })
+}
+
 /// How joining the group can change the value of an expression.
 #[derive(Debug, Clone, Copy, Default)]
 struct MembershipEffect {
@@ -62,50 +73,65 @@ impl MembershipEffect {
         }
     }
 
-    /// Returns the effect on an expression in Cedar's JSON format.
+    /// Returns how joining `group` can change the value of an expression.
+    ///
+    /// The expression is in Cedar's JSON format, where an object maps an operator to its operands.
     fn for_expression(expression: &Value, group: &str) -> Self {
-        let principal = json!({ "Var": "principal" });
-        let is_groups =
-            |operand: &Value| operand["."]["attr"] == "groups" && operand["."]["left"] == principal;
-        let effect_of = |operand: &Value| Self::for_expression(operand, group);
-        // C9: any other operator can turn a change into its opposite.
-        let opaque_effect_of = |operand: &Value| {
-            let effect = effect_of(operand);
-            effect.union(effect.negated())
-        };
-
-        let fields = match expression {
-            Value::Object(fields) => fields,
-            Value::Array(items) => {
-                return items.iter().map(effect_of).fold(Self::default(), Self::union);
-            }
-            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
-                return Self::default();
-            }
-        };
-
         let mut total = Self::default();
-        for (operator, operands) in fields {
-            let effect = match operator.as_str() {
-                "!" => effect_of(&operands["arg"]).negated(),
-                "&&" | "||" => effect_of(&operands["left"]).union(effect_of(&operands["right"])),
-                "in" => {
-                    let membership = Self::for_membership_test(&operands["right"], group);
-                    membership.union(opaque_effect_of(&operands["left"]))
+        match expression {
+            Value::Object(fields) => {
+                for (operator, operands) in fields {
+                    total = total.union(Self::for_operator(operator, operands, group));
                 }
-                "is" if !operands["in"].is_null() => {
-                    let membership = Self::for_membership_test(&operands["in"], group);
-                    membership.union(opaque_effect_of(&operands["left"]))
+            }
+            Value::Array(items) => {
+                for item in items {
+                    total = total.union(Self::for_expression(item, group));
                 }
-                "contains" | "containsAny" | "containsAll" if is_groups(&operands["left"]) => {
-                    Self::for_membership_test(&operands["right"], group)
-                }
-                "." if operands["attr"] == "groups" => Self::UNKNOWN,
-                _ => opaque_effect_of(operands),
-            };
-            total = total.union(effect);
+            }
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
         }
         total
+    }
+
+    /// Returns how joining `group` can change the result of one Cedar operator. `operands` is in
+    /// Cedar's JSON format.
+    fn for_operator(operator: &str, operands: &Value, group: &str) -> Self {
+        let left = &operands["left"];
+        let right = &operands["right"];
+        match operator {
+            "!" => Self::for_expression(&operands["arg"], group).negated(),
+            "&&" | "||" => {
+                let left_effect = Self::for_expression(left, group);
+                left_effect.union(Self::for_expression(right, group))
+            }
+
+            // `principal in Group::"dba"`
+            "in" => {
+                let membership = Self::for_membership_test(right, group);
+                membership.union(Self::for_opaque_operand(left, group))
+            }
+            // `principal is User in Group::"dba"`
+            "is" if !operands["in"].is_null() => {
+                let membership = Self::for_membership_test(&operands["in"], group);
+                membership.union(Self::for_opaque_operand(left, group))
+            }
+            // `principal.groups.contains("dba")`
+            "contains" | "containsAny" | "containsAll" if is_principal_groups(left) => {
+                Self::for_membership_test(right, group)
+            }
+
+            // Any other use of the `groups` attribute could have either effect.
+            "." if operands["attr"] == "groups" => Self::UNKNOWN,
+            _ => Self::for_opaque_operand(operands, group),
+        }
+    }
+
+    /// Returns the effect through an operator that is not analysed. Such an operator can turn a
+    /// change of its operand into the opposite change (C9).
+    fn for_opaque_operand(operand: &Value, group: &str) -> Self {
+        let effect = Self::for_expression(operand, group);
+        effect.union(effect.negated())
     }
 
     /// Returns the effect on whether a rule matches.
@@ -130,34 +156,37 @@ impl Policies {
     /// Returns false only if joining `group` can add no refusal, mask, hold or limit.
     #[must_use]
     pub fn may_joining_group_restrict(&self, group: &GroupName) -> bool {
-        let is_shipped_as =
-            |rule: &Policy, id| rule.annotation("id") == Some(id) && is_shipped(rule);
-        let restricts = |rule: &Policy| {
-            let MembershipEffect { may_become_true, may_become_false } =
-                MembershipEffect::for_rule(rule, group.as_str());
-            // The groups that `pack.analysts` excludes get more from `pack.people`.
-            let is_replaced_by_more = is_shipped_as(rule, "pack.analysts")
-                && self.set.policies().any(|other| is_shipped_as(other, "pack.people"));
-            let may_become_false = may_become_false && !is_replaced_by_more;
-
-            // A mask or an approval step can replace a stricter one. The default pack's do not.
-            let is_custom = !is_shipped(rule);
-            let has_custom_mask = is_custom && rule.annotation("mask").is_some();
-            let has_custom_terms =
-                is_custom && rule.annotations().any(|(name, _)| !PLAIN_ANNOTATIONS.contains(&name));
-
-            match rule.effect() {
-                Effect::Forbid => may_become_true || (may_become_false && has_custom_mask),
-                Effect::Permit => {
-                    let has_conditions = has_custom_terms || has_restricting_annotation(rule);
-                    may_become_false || (may_become_true && has_conditions)
-                }
-            }
-        };
-
         crate::depth::with_stack_for_depth(self.depth, || {
-            self.set.policies().chain(self.access.policies()).any(restricts)
+            let mut rules = self.set.policies().chain(self.access.policies());
+            rules.any(|rule| self.may_rule_restrict_new_member(rule, group))
         })
+    }
+
+    /// Returns true if, because of `rule`, a principal may lose access by joining `group`.
+    fn may_rule_restrict_new_member(&self, rule: &Policy, group: &GroupName) -> bool {
+        let effect = MembershipEffect::for_rule(rule, group.as_str());
+
+        // The groups that `pack.analysts` excludes get more from `pack.people`.
+        let is_replaced_by_more = is_shipped_as(rule, "pack.analysts")
+            && self.set.policies().any(|other| is_shipped_as(other, "pack.people"));
+        let may_start_matching = effect.may_become_true;
+        let may_stop_matching = effect.may_become_false && !is_replaced_by_more;
+
+        // A mask or an approval step can replace a stricter one. The default pack's do not.
+        let is_custom = !is_shipped(rule);
+        let has_custom_mask = is_custom && rule.annotation("mask").is_some();
+        let has_custom_terms =
+            is_custom && rule.annotations().any(|(name, _)| !PLAIN_ANNOTATIONS.contains(&name));
+
+        match rule.effect() {
+            // A `forbid` restricts if it starts to match, or if its mask stops applying.
+            Effect::Forbid => may_start_matching || (may_stop_matching && has_custom_mask),
+            // A `permit` restricts if it stops matching, or if its conditions start to apply.
+            Effect::Permit => {
+                let has_conditions = has_custom_terms || has_restricting_annotation(rule);
+                may_stop_matching || (may_start_matching && has_conditions)
+            }
+        }
     }
 }
 

@@ -37,16 +37,18 @@ pub(crate) struct RuleHold {
 }
 
 impl RuleHold {
-    /// Parses a rule's terms. They are validated here so that a hold without approvers never reaches
-    /// an edge.
+    /// Parses a rule's approval terms, or returns `None` if the rule does not ask for an approval.
+    ///
+    /// The terms are validated here so that a hold without approvers never reaches an edge.
     pub(crate) fn from_policy(id: &RuleId, policy: &Policy) -> Result<Option<Self>, String> {
-        let has_annotation = |key: &&str| policy.annotation(key).is_some();
+        // Two kinds of rule have approval terms: a `permit` of temporary access, and a `forbid` of
+        // running statements without approval.
         let is_permit = policy.effect() == Effect::Permit;
+        let action = access::approval_action_of_rule(policy);
         let is_access_rule = is_permit && access::is_temporary_access_rule(policy);
-        let holds_statements =
-            !is_permit && access::approval_action_of_rule(policy) == Some("WithoutApproval");
+        let holds_statements = !is_permit && action == Some("WithoutApproval");
         if !is_access_rule && !holds_statements {
-            if let Some(key) = HOLD_ANNOTATIONS.into_iter().find(has_annotation) {
+            if let Some(key) = first_annotation(policy, &HOLD_ANNOTATIONS) {
                 return Err(format!(
                     "@{key} is only valid on `forbid (…, action == Action::\"WithoutApproval\", …)`; \
                      use that form, or remove the annotation"
@@ -55,9 +57,8 @@ impl RuleHold {
             return Ok(None);
         }
 
-        let statement_annotations = ["confirm", "dry_run", "row_margin", "approve_in_slack"];
-        if is_access_rule && let Some(key) = statement_annotations.into_iter().find(has_annotation)
-        {
+        let statement_only_keys = ["confirm", "dry_run", "row_margin", "approve_in_slack"];
+        if is_access_rule && let Some(key) = first_annotation(policy, &statement_only_keys) {
             return Err(format!("@{key} has no effect on a request for access; remove it"));
         }
 
@@ -67,13 +68,13 @@ impl RuleHold {
             Some("off") => Some(false),
             Some(_) => return Err("write @dry_run, or @dry_run(\"off\")".to_owned()),
         };
-
         let terms = parse_hold_terms(id, policy)?;
         let hold = Self { terms, dry_run };
-        if is_access_rule
-            && hold.has_owner_approver()
-            && access::approval_action_of_rule(policy) != Some(access::DEPLOYMENT_ACTION)
-        {
+
+        // Only a database has an owner. A request for access is for a group, unless it is for a
+        // deployment.
+        let is_for_group = is_access_rule && action != Some(access::DEPLOYMENT_ACTION);
+        if is_for_group && hold.has_owner_approver() {
             return Err("a group has no owner; name the approvers' group in @approvers".to_owned());
         }
 
@@ -96,21 +97,24 @@ fn is_owner_placeholder(group: &GroupName) -> bool {
     group.as_str() == OWNER_PLACEHOLDER
 }
 
+/// Parses the annotations that say who approves a held request, and on what terms.
 fn parse_hold_terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {
-    let approvers = parse_groups_annotation(policy, "approvers")?;
-    let later = parse_groups_annotation(policy, "then_approvers")?;
+    let first_approvers = parse_groups_annotation(policy, "approvers")?;
+    let then_approvers = parse_groups_annotation(policy, "then_approvers")?;
     let step_up = parse_flag_annotation(policy, "step_up")?;
     let confirm = parse_flag_annotation(policy, "confirm")?;
 
-    let has = |key: &&str| policy.annotation(key).is_some();
-    let wants_votes = ["approvers", "then_approvers", "quorum"].iter().any(has);
-    if approvers.is_empty() && (wants_votes || !confirm) {
+    // A rule needs approvers, unless it asks only for the requester's own confirmation.
+    let vote_keys = ["approvers", "then_approvers", "quorum"];
+    let wants_votes = first_annotation(policy, &vote_keys).is_some();
+    let is_confirmation_only = confirm && !wants_votes;
+    if first_approvers.is_empty() && !is_confirmation_only {
         return Err(
             "a rule that holds statements must name its approvers; add @approvers(\"GROUP\")"
                 .to_owned(),
         );
     }
-    if later.is_empty() && has(&"then_approvers") {
+    if then_approvers.is_empty() && policy.annotation("then_approvers").is_some() {
         return Err("@then_approvers names no group; write @then_approvers(\"GROUP\")".to_owned());
     }
 
@@ -122,21 +126,18 @@ fn parse_hold_terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {
         );
     }
 
-    let quorum = match policy.annotation("quorum") {
-        None => u32::from(wants_votes),
-        Some(text) => match text.parse::<u32>() {
-            Ok(count) if count > 0 => count,
-            _ => {
-                return Err(format!(
-                    "@quorum(\"{text}\") is not a number of people; write 1 or more"
-                ));
-            }
-        },
+    let first_quorum = match policy.annotation("quorum") {
+        Some(text) => parse_quorum(text)?,
+        None if wants_votes => 1,
+        None => 0,
     };
-    let (earlier_steps, approvers, quorum) = if later.is_empty() {
-        (Vec::new(), approvers, quorum)
+
+    // `@then_approvers` adds a final step, in which one approval is enough.
+    let first_step = ApprovalStep { approvers: first_approvers, quorum: first_quorum };
+    let (earlier_steps, final_step) = if then_approvers.is_empty() {
+        (Vec::new(), first_step)
     } else {
-        (vec![ApprovalStep { approvers, quorum }], later, 1)
+        (vec![first_step], ApprovalStep { approvers: then_approvers, quorum: 1 })
     };
 
     let reason = match policy.annotation("reason") {
@@ -145,22 +146,39 @@ fn parse_hold_terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {
     };
     let expires = parse_duration_annotation(policy, "expires")?.unwrap_or(EXPIRES_DEFAULT);
     let row_margin = policy.annotation("row_margin").map(parse_row_margin).transpose()?;
-    let ticket_pattern = policy.annotation("ticket").map(parse_ticket_pattern).transpose()?;
+    let ticket_patterns = match policy.annotation("ticket") {
+        Some(pattern) => vec![parse_ticket_pattern(pattern)?],
+        None => Vec::new(),
+    };
 
     Ok(HoldTerms {
         expires,
         confirm_each_run: !wants_votes,
+        // `combine_holds` decides this for each statement.
         dry_run: false,
         row_margin,
-        approvers,
-        quorum,
+        approvers: final_step.approvers,
+        quorum: final_step.quorum,
         reason,
         step_up,
         confirm,
         earlier_steps,
-        ticket_patterns: ticket_pattern.into_iter().collect(),
+        ticket_patterns,
         approve_in_slack,
     })
+}
+
+/// Parses the value of `@quorum`.
+fn parse_quorum(text: &str) -> Result<u32, String> {
+    match text.parse::<u32>() {
+        Ok(count) if count > 0 => Ok(count),
+        _ => Err(format!("@quorum(\"{text}\") is not a number of people; write 1 or more")),
+    }
+}
+
+/// Returns the first of `keys` that the rule has as an annotation.
+fn first_annotation(policy: &Policy, keys: &[&'static str]) -> Option<&'static str> {
+    keys.iter().copied().find(|key| policy.annotation(key).is_some())
 }
 
 fn parse_ticket_pattern(pattern: &str) -> Result<String, String> {
@@ -210,45 +228,61 @@ pub(crate) fn parse_duration_annotation(
     })
 }
 
-/// Combines the terms of all rules that hold a statement. The owner is asked first. Returns `None` if
-/// no rule holds it.
+/// Combines the terms of all rules that hold a statement. Returns `None` if no rule holds it.
+///
+/// `owner` is the group that owns the database.
 pub(crate) fn combine_holds(
     mut holds: Vec<RuleHold>,
     owner: &str,
     facts: &StatementFacts,
 ) -> Result<Option<HoldTerms>, Denial> {
+    // The owner is asked first, so the holds that start with the owner are merged first.
     holds.sort_by_key(|hold| !hold.is_owner_first_approver());
     let mut combined: Option<HoldTerms> = None;
-    for RuleHold { terms, dry_run: _ } in &mut holds {
-        let earlier_approvers = terms.earlier_steps.iter_mut().flat_map(|step| &mut step.approvers);
-        let approvers = earlier_approvers.chain(&mut terms.approvers);
-        for group in approvers.filter(|group| is_owner_placeholder(group)) {
-            *group = owner.parse().map_err(|_| Denial {
-                reason: "the statement needs its owner's approval, and the database has no owner"
-                    .to_owned(),
-                next_step: "ask an administrator to set the database's owner to a group".to_owned(),
-            })?;
-        }
-
+    for hold in &mut holds {
+        replace_owner_placeholder(&mut hold.terms, owner)?;
         match &mut combined {
-            Some(combined) => combined.merge(terms),
-            None => combined = Some(terms.clone()),
+            Some(combined) => combined.merge(&hold.terms),
+            None => combined = Some(hold.terms.clone()),
         }
     }
 
+    // UPDATE and DELETE get a dry run by default, and other writes get one if a rule requests it.
+    // One rule that turns it off overrides both.
     let is_turned_off = holds.iter().any(|hold| hold.dry_run == Some(false));
     let is_requested = holds.iter().any(|hold| hold.dry_run == Some(true));
     let is_default = facts.kinds.contains(&StatementKind::Update)
         || facts.kinds.contains(&StatementKind::Delete);
-    let dry_run = !is_turned_off && (is_default || (is_requested && facts.may_write()));
+    let is_wanted = is_default || (is_requested && facts.may_write());
+    let dry_run = is_wanted && !is_turned_off;
 
-    let smaller = |a: RowMargin, b: RowMargin| RowMargin {
-        percent: a.percent.min(b.percent),
-        rows_min: a.rows_min.min(b.rows_min),
-    };
-    let row_margin = holds.iter().filter_map(|hold| hold.terms.row_margin).reduce(smaller);
+    // If several rules set a row margin, the smallest applies.
+    let margins = holds.iter().filter_map(|hold| hold.terms.row_margin);
+    let row_margin = margins.reduce(smaller_margin);
 
     Ok(combined.map(|terms| HoldTerms { dry_run, row_margin, ..terms }))
+}
+
+/// Replaces the placeholder for the database's owner with that group, in every step of `terms`.
+fn replace_owner_placeholder(terms: &mut HoldTerms, owner: &str) -> Result<(), Denial> {
+    let earlier_approvers = terms.earlier_steps.iter_mut().flat_map(|step| &mut step.approvers);
+    let approvers = earlier_approvers.chain(&mut terms.approvers);
+    for group in approvers.filter(|group| is_owner_placeholder(group)) {
+        *group = owner.parse().map_err(|_| Denial {
+            reason: "the statement needs its owner's approval, and the database has no owner"
+                .to_owned(),
+            next_step: "ask an administrator to set the database's owner to a group".to_owned(),
+        })?;
+    }
+    Ok(())
+}
+
+/// Returns a margin that is no larger than either of the two.
+fn smaller_margin(first: RowMargin, second: RowMargin) -> RowMargin {
+    RowMargin {
+        percent: first.percent.min(second.percent),
+        rows_min: first.rows_min.min(second.rows_min),
+    }
 }
 
 /// Parses `@exempt_from`: the ids of the rules whose holds do not apply where this rule matches.

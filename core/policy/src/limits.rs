@@ -37,70 +37,82 @@ struct RuleBudget {
 }
 
 impl RuleLimits {
-    /// Reads a rule's annotations.
+    /// Parses the annotations with which a rule limits the statements that it permits. An error is
+    /// a message for the rule's author.
     pub(crate) fn from_policy(policy: &Policy) -> Result<Self, String> {
-        let Some(first) = LIMIT_ANNOTATIONS.iter().find(|key| policy.annotation(key).is_some())
-        else {
+        let first_key = LIMIT_ANNOTATIONS.iter().find(|key| policy.annotation(key).is_some());
+        let Some(first_key) = first_key else {
             return Ok(Self::default());
         };
 
+        // A limit is refused on a rule where it would have no effect.
         if policy.effect() == Effect::Forbid {
             return Err(format!(
-                "@{first} limits what a rule permits; write it on a `permit`, such as \
+                "@{first_key} limits what a rule permits; write it on a `permit`, such as \
                  `permit (principal, action == Action::\"WithoutApproval\", resource)`"
             ));
         }
         if !applies_to_any_action(policy, |action| action != UNMASKED_ACTION) {
             return Err(format!(
-                "@{first} has no effect on Action::\"{UNMASKED_ACTION}\"; write it on a rule about Connect, \
+                "@{first_key} has no effect on Action::\"{UNMASKED_ACTION}\"; write it on a rule about Connect, \
                  Read, Write, Export or WithoutApproval"
             ));
         }
 
-        let count = |key: &str| {
-            policy.annotation(key).map(|text| parse_positive_number(key, text)).transpose()
-        };
-        let size =
-            |key: &str| policy.annotation(key).map(|text| parse_byte_size(key, text)).transpose();
-
-        let read_only = match policy.annotation("access_mode") {
-            None => false,
-            Some("read_only") if applies_to_action(policy, "Connect") => true,
-            Some("read_only") => {
-                return Err(
-                    "@access_mode applies to a whole session; write it on a rule that permits \
-                            Action::\"Connect\""
-                        .to_owned(),
-                );
-            }
-            Some(other) => {
-                return Err(format!("@access_mode(\"{other}\") is not known; write \"read_only\""));
-            }
-        };
-        let lifts_row_limit = policy.annotation("max_rows_affected") == Some("unlimited");
-        let limits = Limits {
-            rows_max: count("max_rows")?,
-            bytes_max: size("max_bytes")?,
-            rows_affected_max: if lifts_row_limit { None } else { count("max_rows_affected")? },
-            read_only,
+        // These limits apply to each statement.
+        let mut limits = Limits {
+            read_only: Self::parse_read_only(policy)?,
+            rows_max: Self::parse_count(policy, "max_rows")?,
+            bytes_max: Self::parse_size(policy, "max_bytes")?,
             ..Limits::default()
         };
+        let lifts_row_limit = policy.annotation("max_rows_affected") == Some("unlimited");
+        if !lifts_row_limit {
+            limits.rows_affected_max = Self::parse_count(policy, "max_rows_affected")?;
+        }
 
+        // Budgets apply to a principal's total usage over a period.
         let hourly = RuleBudget {
             window: BudgetWindow::Hour,
-            rows_max: count("rows_per_hour")?,
-            bytes_max: size("bytes_per_hour")?,
+            rows_max: Self::parse_count(policy, "rows_per_hour")?,
+            bytes_max: Self::parse_size(policy, "bytes_per_hour")?,
         };
         let daily = RuleBudget {
             window: BudgetWindow::Day,
-            rows_max: count("rows_per_day")?,
-            bytes_max: size("bytes_per_day")?,
+            rows_max: Self::parse_count(policy, "rows_per_day")?,
+            bytes_max: Self::parse_size(policy, "bytes_per_day")?,
         };
-        let is_set = |budget: &RuleBudget| budget.rows_max.is_some() || budget.bytes_max.is_some();
-        let budgets = [hourly, daily].into_iter().filter(is_set).collect();
+        let mut budgets = vec![hourly, daily];
+        budgets.retain(|budget| budget.rows_max.is_some() || budget.bytes_max.is_some());
+        let bits_per_hour = Self::parse_count(policy, "bits_per_hour")?;
 
-        let bits_per_hour = count("bits_per_hour")?;
         Ok(Self { lifts_row_limit, limits, budgets, bits_per_hour })
+    }
+
+    /// Parses `@access_mode`, and returns true if it makes the session read-only.
+    fn parse_read_only(policy: &Policy) -> Result<bool, String> {
+        match policy.annotation("access_mode") {
+            None => Ok(false),
+            Some("read_only") if applies_to_action(policy, "Connect") => Ok(true),
+            Some("read_only") => {
+                Err("@access_mode applies to a whole session; write it on a rule that permits \
+                 Action::\"Connect\""
+                    .to_owned())
+            }
+            Some(other) => {
+                Err(format!("@access_mode(\"{other}\") is not known; write \"read_only\""))
+            }
+        }
+    }
+
+    /// Parses the annotation `key` as a positive number, if the rule has it.
+    fn parse_count(policy: &Policy, key: &str) -> Result<Option<u64>, String> {
+        policy.annotation(key).map(|text| parse_positive_number(key, text)).transpose()
+    }
+
+    /// Parses the annotation `key` as a size in bytes, if the rule has it.
+    fn parse_size(policy: &Policy, key: &str) -> Result<Option<u64>, String> {
+        policy.annotation(key).map(|text| parse_byte_size(key, text)).transpose()
     }
 
     /// Returns true if the rule sets a budget, so that usage must be counted.

@@ -27,56 +27,70 @@ impl Policies {
         self.evaluate_masks(s, c, sensitive).map_err(|error| error.denial)
     }
 
+    /// Decides which of the `sensitive` columns are masked for the actor, and how. Fails if a rule
+    /// cannot be evaluated.
     pub(crate) fn evaluate_masks(
         &self,
-        s: &PolicySubject<'_>,
-        c: &RequestContext,
+        subject: &PolicySubject<'_>,
+        context: &RequestContext,
         sensitive: &[ColumnSensitivity],
     ) -> Result<ColumnMasks, PolicyDenial> {
+        // The session of an approved deployment has no masks.
         let mut masks = ColumnMasks::default();
-        if c.deployment().is_some() {
+        if context.deployment().is_some() {
             return Ok(masks);
         }
 
-        let principals = principal_chain_uids(s).map_err(|e| denial_from_build_error(&e))?;
-        let mut by_tag: BTreeMap<&Tag, Option<MaskDecision>> = BTreeMap::new();
+        let principals =
+            principal_chain_uids(subject).map_err(|error| denial_from_build_error(&error))?;
+        let mut decisions_by_tag: BTreeMap<&Tag, Option<MaskDecision>> = BTreeMap::new();
+
+        // A Cedar entity has one tag, so a column with several tags is in one batch per tag.
         for batch in split_into_unique_column_batches(sensitive) {
-            let candidates = self.columns_to_evaluate(&batch);
-            let tables = candidates
-                .iter()
-                .map(|resource| {
-                    (resource.column.schema.as_str(), resource.column.relation.as_str())
-                })
-                .collect();
-            let entities = build_entities(s, &tables, &candidates, &ExtraEntities::default())
-                .map_err(|e| denial_from_build_error(&e))?;
-            let context = build_context(s, c, &empty_facts(), &[])
-                .map_err(|e| denial_from_build_error(&e))?;
-            let evaluator = PolicyEvaluator {
-                policies: self,
-                set: &self.set,
-                entities,
-                context,
-                authorizer: Authorizer::new(),
-            };
+            let evaluator = self.build_mask_evaluator(subject, context, &batch)?;
 
             for ColumnSensitivity { column, tag } in batch {
                 // If the rules depend only on tags, one decision serves all columns of a tag.
-                let is_decided = self.masks_by_tag && by_tag.contains_key(tag);
+                let is_decided = self.masks_by_tag && decisions_by_tag.contains_key(tag);
                 if !is_decided {
-                    let resource =
-                        column_uid(s, column).map_err(|e| denial_from_build_error(&e))?;
+                    let resource = column_uid(subject, column)
+                        .map_err(|error| denial_from_build_error(&error))?;
                     let decision = decide_column_mask(&evaluator, &principals, &resource)?;
-                    by_tag.insert(tag, decision);
+                    decisions_by_tag.insert(tag, decision);
                 }
 
-                if let Some(Some(mask)) = by_tag.get(tag) {
+                // A decision of `None` leaves the column unmasked.
+                if let Some(Some(mask)) = decisions_by_tag.get(tag) {
                     add_mask(&mut masks, column, tag, mask.clone());
                 }
             }
         }
 
         Ok(masks)
+    }
+
+    /// Builds an evaluator for the columns of one batch, with a context that has no statement.
+    fn build_mask_evaluator(
+        &self,
+        subject: &PolicySubject<'_>,
+        context: &RequestContext,
+        batch: &[&ColumnSensitivity],
+    ) -> Result<PolicyEvaluator<'_>, PolicyDenial> {
+        let columns = self.columns_to_evaluate(batch);
+        let tables = columns
+            .iter()
+            .map(|resource| (resource.column.schema.as_str(), resource.column.relation.as_str()))
+            .collect();
+
+        Ok(PolicyEvaluator {
+            policies: self,
+            set: &self.set,
+            entities: build_entities(subject, &tables, &columns, &ExtraEntities::default())
+                .map_err(|error| denial_from_build_error(&error))?,
+            context: build_context(subject, context, &empty_facts(), &[])
+                .map_err(|error| denial_from_build_error(&error))?,
+            authorizer: Authorizer::new(),
+        })
     }
 
     /// Returns the columns to evaluate: all of them, or the first of each tag if no rule can
@@ -164,29 +178,33 @@ fn decide_column_mask(
     Ok(Some(MaskDecision { kind, may_match, may_compute }))
 }
 
-/// Returns the combination of the masks of all denials, or `None` if no principal is denied.
+/// Returns the mask for a column, combined over all principals that may not see it unmasked.
+/// Returns `None` if every principal may.
 fn combined_mask_kind(
-    asker: &PolicyEvaluator<'_>,
+    evaluator: &PolicyEvaluator<'_>,
     principals: &[(PrincipalId, EntityUid)],
     column: &EntityUid,
 ) -> Result<Option<MaskKind>, PolicyDenial> {
-    let mut strongest: Option<MaskKind> = None;
+    let mut combined: Option<MaskKind> = None;
     for (_, principal) in principals {
-        match asker.authorize(principal, UNMASKED_ACTION, column) {
-            AuthorizationResult::Yes(_) => {}
-            AuthorizationResult::No(rules) => {
-                let kinds = rules.iter().map(|r| r.mask.clone());
-                let kind = kinds.reduce(MaskKind::combine).unwrap_or(MaskKind::Redact);
-                strongest = Some(match strongest {
-                    Some(other) => other.combine(kind),
-                    None => kind,
-                });
-            }
+        let forbidding_rules = match evaluator.authorize(principal, UNMASKED_ACTION, column) {
+            AuthorizationResult::Yes(_) => continue,
+            AuthorizationResult::No(rules) => rules,
             AuthorizationResult::Broken(rule, error) => {
                 return Err(evaluation_error_denial(rule, &error));
             }
-        }
+        };
+
+        // Each `forbid` has a mask. If the denial is only for lack of a `permit`, there is no such
+        // rule and the column is redacted.
+        let rule_masks = forbidding_rules.iter().map(|rule| rule.mask.clone());
+        let mask = rule_masks.reduce(MaskKind::combine).unwrap_or(MaskKind::Redact);
+
+        combined = match combined {
+            Some(earlier_mask) => Some(earlier_mask.combine(mask)),
+            None => Some(mask),
+        };
     }
 
-    Ok(strongest)
+    Ok(combined)
 }

@@ -41,7 +41,8 @@ pub struct PolicyReference {
     pub location: String,
 }
 
-/// Returns the names in a file, in order. Names that a rule computes or tests indirectly are not found.
+/// Returns the names of groups, tables, tags and other objects in a policy file, in order. Names
+/// that a rule computes or tests indirectly are not found.
 #[must_use]
 pub fn find_references(file: &PolicyFile) -> Vec<PolicyReference> {
     let (offsets, tokens): (Vec<usize>, Vec<CedarToken<'_>>) =
@@ -49,23 +50,23 @@ pub fn find_references(file: &PolicyFile) -> Vec<PolicyReference> {
     let mut references = Vec::new();
 
     for (index, offset) in offsets.into_iter().enumerate() {
-        let (before, rest) = tokens.split_at(index);
-        let [Text(content), after @ ..] = rest else { continue };
-        let mut add = |kind, name: String| {
-            let (line, column) = line_and_column(&file.text, offset);
-            let location = format!("{}:{line}:{column}", file.name);
-            references.push(PolicyReference { kind, name, location });
-        };
-
+        // Every name is a string literal. The tokens around it show what it refers to.
+        let (before, remaining) = tokens.split_at(index);
+        let [Text(content), after @ ..] = remaining else { continue };
         let name = unescape(content);
+
         match before {
-            [.., Word(kind @ ("User" | "Service" | "Agent")), Sign("::")] => {
-                add(ReferenceKind::Principal, format!("{}:{name}", kind.to_lowercase()));
+            // `User::"dana"` refers to the principal `user:dana`.
+            [.., Word(entity_type @ ("User" | "Service" | "Agent")), Sign("::")] => {
+                let principal = format!("{}:{name}", entity_type.to_lowercase());
+                references.push(reference_at(file, offset, ReferenceKind::Principal, principal));
             }
+            // `@approvers("dba, security")` lists groups. The placeholder for the owner is not one.
             [.., Sign("@"), Word("approvers" | "then_approvers"), Sign("(")] => {
                 for group in name.split(',').map(str::trim) {
                     if !group.is_empty() && group != crate::holds::OWNER_PLACEHOLDER {
-                        add(ReferenceKind::Group, group.to_owned());
+                        let group = group.to_owned();
+                        references.push(reference_at(file, offset, ReferenceKind::Group, group));
                     }
                 }
             }
@@ -73,7 +74,7 @@ pub fn find_references(file: &PolicyFile) -> Vec<PolicyReference> {
                 if !name.is_empty()
                     && let Some(kind) = infer_reference_kind(before, after)
                 {
-                    add(kind, name);
+                    references.push(reference_at(file, offset, kind, name));
                 }
             }
         }
@@ -82,71 +83,94 @@ pub fn find_references(file: &PolicyFile) -> Vec<PolicyReference> {
     references
 }
 
-/// Returns the kind of name that a string between these tokens is.
+/// Returns a reference that is located at a byte offset of `file`.
+fn reference_at(
+    file: &PolicyFile,
+    offset: usize,
+    kind: ReferenceKind,
+    name: String,
+) -> PolicyReference {
+    let (line, column) = line_and_column(&file.text, offset);
+    let location = format!("{}:{line}:{column}", file.name);
+    PolicyReference { kind, name, location }
+}
+
+/// Returns the kind of object that a string literal names, given the tokens before and after it.
 fn infer_reference_kind(
     before: &[CedarToken<'_>],
     after: &[CedarToken<'_>],
 ) -> Option<ReferenceKind> {
-    use ReferenceKind as K;
-    let of_attribute = |attribute: &str| match attribute {
-        "tag" | "tags" | "has_read" => Some(K::Tag),
-        "groups" => Some(K::Group),
-        "columns" => Some(K::ColumnOfAnyDatabase),
-        "database" => Some(K::Database),
-        _ => None,
-    };
-
     match (before, after) {
+        // `resource == Group::"oncall"`
         ([.., Word("resource"), Sign("==") | Word("in"), Word("Group"), Sign("::")], _) => {
-            Some(K::RequestableGroup)
+            Some(ReferenceKind::RequestableGroup)
         }
-        ([.., Word(entity), Sign("::")], _) => {
-            let kinds = [
-                ("Group", K::Group),
-                ("Environment", K::Environment),
-                ("Database", K::Database),
-                ("Schema", K::Schema),
-                ("Table", K::Table),
-                ("Column", K::Column),
-                ("Function", K::Function),
-            ];
-            kinds.into_iter().find(|(name, _)| name == entity).map(|(_, kind)| kind)
-        }
-        ([.., Word("tag"), Word("like")], _) => Some(K::TagPattern),
+        // `Table::"shop/public/orders"`
+        ([.., Word(entity_type), Sign("::")], _) => kind_of_entity_type(entity_type),
+        // `resource.tag like "pii.*"`
+        ([.., Word("tag"), Word("like")], _) => Some(ReferenceKind::TagPattern),
+        // `context.database == "shop"`, with the operands in either order
         ([.., Word(attribute), Sign("==" | "!=")], _)
         | (_, [Sign("==" | "!="), Word(_), Sign("."), Word(attribute), ..]) => {
-            of_attribute(attribute)
+            kind_of_attribute(attribute)
         }
-        _ => attribute_of_set_method(before, after).and_then(of_attribute),
+        // `principal.groups.contains("dba")`
+        _ => attribute_of_set_method(before, after).and_then(kind_of_attribute),
     }
 }
 
-/// Returns the strings in the rules that read one of these context attributes, without annotations and
-/// entity names. Returns `None` if no rule reads one.
+/// Returns the kind of object that an entity of this Cedar type is.
+fn kind_of_entity_type(entity_type: &str) -> Option<ReferenceKind> {
+    match entity_type {
+        "Group" => Some(ReferenceKind::Group),
+        "Environment" => Some(ReferenceKind::Environment),
+        "Database" => Some(ReferenceKind::Database),
+        "Schema" => Some(ReferenceKind::Schema),
+        "Table" => Some(ReferenceKind::Table),
+        "Column" => Some(ReferenceKind::Column),
+        "Function" => Some(ReferenceKind::Function),
+        _ => None,
+    }
+}
+
+/// Returns the kind of object that the values of an attribute name.
+fn kind_of_attribute(attribute: &str) -> Option<ReferenceKind> {
+    match attribute {
+        "tag" | "tags" | "has_read" => Some(ReferenceKind::Tag),
+        "groups" => Some(ReferenceKind::Group),
+        "columns" => Some(ReferenceKind::ColumnOfAnyDatabase),
+        "database" => Some(ReferenceKind::Database),
+        _ => None,
+    }
+}
+
+/// Returns the string literals in the rules that read one of these context attributes, without
+/// annotations and entity names. Returns `None` if no rule reads one.
 #[must_use]
 pub fn strings_in_rules_with_attributes(
     files: &[PolicyFile],
     attributes: &[&str],
 ) -> Option<Vec<String>> {
-    let mut found: Option<Vec<String>> = None;
+    let mut strings = Vec::new();
+    let mut has_matching_rule = false;
+
     for file in files {
         let tokens: Vec<CedarToken<'_>> =
             tokenize(&file.text).into_iter().map(|(_, token)| token).collect();
-        for annotated_rule in tokens.split(|token| *token == Sign(";")) {
-            // The annotations come before the effect.
-            let is_effect =
-                |pair: &[CedarToken<'_>]| matches!(pair, [Word("permit" | "forbid"), Sign("(")]);
-            let rule_start = annotated_rule.windows(2).position(is_effect).unwrap_or(0);
-            let rule = &annotated_rule[rule_start..];
 
+        for annotated_rule in tokens.split(|token| *token == Sign(";")) {
+            let rule = without_annotations(annotated_rule);
+
+            // An attribute can be written as a word or as a string, as in `context["acr"]`.
             let reads_attribute = rule
                 .iter()
                 .any(|token| matches!(token, Word(name) | Text(name) if attributes.contains(name)));
             if !reads_attribute {
                 continue;
             }
+            has_matching_rule = true;
 
-            let strings = found.get_or_insert_default();
+            // A string after `::` is the name of an entity.
             for pair in rule.windows(2) {
                 if let [previous, Text(content)] = pair
                     && *previous != Sign("::")
@@ -157,7 +181,15 @@ pub fn strings_in_rules_with_attributes(
         }
     }
 
-    found
+    has_matching_rule.then_some(strings)
+}
+
+/// Returns the tokens of a rule from its effect on. The annotations come before the effect.
+fn without_annotations<'r, 't>(rule: &'r [CedarToken<'t>]) -> &'r [CedarToken<'t>] {
+    let is_effect =
+        |pair: &[CedarToken<'_>]| matches!(pair, [Word("permit" | "forbid"), Sign("(")]);
+    let effect_index = rule.windows(2).position(is_effect).unwrap_or(0);
+    &rule[effect_index..]
 }
 
 /// Returns the attribute that a set method compares with the string between these tokens.

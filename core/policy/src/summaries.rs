@@ -29,43 +29,50 @@ impl Policies {
     /// Lists the rules, ordered by id. `files` are those that the set was compiled from.
     #[must_use]
     pub fn rule_summaries(&self, files: &[PolicyFile]) -> Vec<RuleSummary> {
-        let is_statement_action =
-            |action: &str| !MASK_ACTIONS.contains(&action) && action != "Connect";
-        let summarize = |policy: &Policy| {
-            let rule = self.rules.get(policy.id())?;
-            let is_hold = rule.hold.is_some();
-            let effect = match policy.effect() {
-                _ if is_hold => "hold",
-                Effect::Permit => "permit",
-                Effect::Forbid => "forbid",
-            };
-            let is_recorded = applies_to_any_action(policy, is_statement_action)
-                && (is_hold || !access::is_temporary_access_rule(policy));
-
-            let source = rule.source.trim();
-            let file = files.iter().find(|file| file.text.contains(source));
-            let mut description = rule.reason.clone();
-            if description.is_none()
-                && let Some(file) = file
-                && let Some((text_before, _)) = file.text.split_once(source)
-            {
-                description = Some(last_comment(text_before));
-            }
-
-            Some(RuleSummary {
-                description: description.unwrap_or_default(),
-                text: source.to_owned(),
-                file: file.map(|file| file.name.clone()).unwrap_or_default(),
-                id: rule.id.clone(),
-                effect,
-                is_recorded,
-            })
-        };
-
         let policies = self.set.policies().chain(self.access.policies());
-        let mut summaries: Vec<RuleSummary> = policies.filter_map(summarize).collect();
+        let mut summaries: Vec<RuleSummary> =
+            policies.filter_map(|policy| self.summarize_rule(policy, files)).collect();
         summaries.sort_by(|a, b| a.id.cmp(&b.id));
         summaries
+    }
+
+    /// Describes one rule for a list. Returns `None` if `policy` is not a rule of this set.
+    fn summarize_rule(&self, policy: &Policy, files: &[PolicyFile]) -> Option<RuleSummary> {
+        let rule = self.rules.get(policy.id())?;
+        let is_hold = rule.hold.is_some();
+        let effect = match policy.effect() {
+            _ if is_hold => "hold",
+            Effect::Permit => "permit",
+            Effect::Forbid => "forbid",
+        };
+
+        // Audit records never name a rule that is only about masks or connections. They name a
+        // rule about temporary access only if it asks for an approval.
+        let has_recorded_action = applies_to_any_action(policy, |action| {
+            !MASK_ACTIONS.contains(&action) && action != "Connect"
+        });
+        let is_access_rule = access::is_temporary_access_rule(policy);
+        let is_recorded = has_recorded_action && (is_hold || !is_access_rule);
+
+        // A rule without `@reason` is described by the comment that precedes it in its file.
+        let source = rule.source.trim();
+        let file = files.iter().find(|file| file.text.contains(source));
+        let mut description = rule.reason.clone();
+        if description.is_none()
+            && let Some(file) = file
+            && let Some((text_before, _)) = file.text.split_once(source)
+        {
+            description = Some(last_comment(text_before));
+        }
+
+        Some(RuleSummary {
+            description: description.unwrap_or_default(),
+            text: source.to_owned(),
+            file: file.map(|file| file.name.clone()).unwrap_or_default(),
+            id: rule.id.clone(),
+            effect,
+            is_recorded,
+        })
     }
 }
 

@@ -11,40 +11,49 @@ pub(crate) enum CedarToken<'t> {
     Sign(&'t str),
 }
 
-/// Returns the tokens of `text`, each with its byte offset.
+/// Returns the tokens of Cedar source, each with its byte offset. Comments and white space are
+/// skipped.
 pub(crate) fn tokenize(text: &str) -> Vec<(usize, CedarToken<'_>)> {
-    let is_word = |c: char| c.is_alphanumeric() || c == '_';
-    let long_signs = ["::", "==", "!=", "<=", ">=", "&&", "||"];
     let mut tokens = Vec::new();
-    let mut rest = text.trim_start();
+    let mut remaining = text.trim_start();
 
-    while let Some(first) = rest.chars().next() {
-        let offset = text.len() - rest.len();
-        let length = match first {
-            '/' if rest.starts_with("//") => rest.find(['\n', '\r']).unwrap_or(rest.len()),
-            '"' => string_literal_length(rest),
-            _ if is_word(first) => rest.find(|c| !is_word(c)).unwrap_or(rest.len()),
-            _ if long_signs.iter().any(|sign| rest.starts_with(sign)) => 2,
-            _ => first.len_utf8(),
-        };
+    while let Some(first_char) = remaining.chars().next() {
+        let offset = text.len() - remaining.len();
+        let (lexeme, after) = remaining.split_at(lexeme_length(remaining, first_char));
+        remaining = after.trim_start();
 
-        let (source, after) = rest.split_at(length);
-        rest = after.trim_start();
-        if source.starts_with("//") {
+        if lexeme.starts_with("//") {
             continue;
         }
 
-        let token = if let Some(content) = source.strip_prefix('"') {
+        let token = if let Some(content) = lexeme.strip_prefix('"') {
+            // An unterminated string has no closing quote.
             CedarToken::Text(content.strip_suffix('"').unwrap_or(content))
-        } else if is_word(first) {
-            CedarToken::Word(source)
+        } else if is_word_char(first_char) {
+            CedarToken::Word(lexeme)
         } else {
-            CedarToken::Sign(source)
+            CedarToken::Sign(lexeme)
         };
         tokens.push((offset, token));
     }
 
     tokens
+}
+
+/// Returns the length in bytes of the token or comment with which `text` starts.
+fn lexeme_length(text: &str, first_char: char) -> usize {
+    let two_character_signs = ["::", "==", "!=", "<=", ">=", "&&", "||"];
+    match first_char {
+        '/' if text.starts_with("//") => text.find(['\n', '\r']).unwrap_or(text.len()),
+        '"' => string_literal_length(text),
+        _ if is_word_char(first_char) => text.find(|c| !is_word_char(c)).unwrap_or(text.len()),
+        _ if two_character_signs.iter().any(|sign| text.starts_with(sign)) => 2,
+        _ => first_char.len_utf8(),
+    }
+}
+
+fn is_word_char(character: char) -> bool {
+    character.is_alphanumeric() || character == '_'
 }
 
 /// Returns the length of the string literal at the start of `text`, with its quotes.

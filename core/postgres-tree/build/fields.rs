@@ -54,18 +54,22 @@ pub(crate) struct ParserSchema {
     pub(crate) enums: Vec<(String, Vec<(String, String)>)>,
 }
 
+/// Reads the description of all parse tree nodes from the libpg_query sources in `library`.
 pub(crate) fn read_schema(library: &Path) -> ParserSchema {
-    let file = |name: &str| {
+    let read_file = |name: &str| {
         let path = library.join(name);
-        fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
+        fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
     };
 
-    let messages = parse_proto_messages(&file("protobuf/pg_query.proto"));
-    let mut nodes = parse_node_specs(&file("src/include/pg_query_outfuncs_defs.c"));
+    let messages = parse_proto_messages(&read_file("protobuf/pg_query.proto"));
+    let mut nodes = parse_node_specs(&read_file("src/include/pg_query_outfuncs_defs.c"));
+
+    // The C code leaves some fields of a message empty. The generated code must still set them.
     for node in &mut nodes {
-        let known = messages.get(&node.message).expect("each node has a message");
-        for (name, _) in known {
-            if node.fields.iter().all(|f| &f.name != name) {
+        let message_fields = messages.get(&node.message).expect("each node has a message");
+        for (name, _) in message_fields {
+            let is_written_by_c = node.fields.iter().any(|field| &field.name == name);
+            if !is_written_by_c {
                 let name = name.clone();
                 node.fields.push(FieldSpec { c_name: name.clone(), name, kind: FieldKind::Empty });
             }
@@ -75,8 +79,8 @@ pub(crate) fn read_schema(library: &Path) -> ParserSchema {
     ParserSchema {
         nodes,
         messages,
-        arms: parse_tag_arms(&file("src/include/pg_query_outfuncs_conds.c")),
-        enums: parse_enums(&file("src/include/pg_query_enum_defs.c")),
+        arms: parse_tag_arms(&read_file("src/include/pg_query_outfuncs_conds.c")),
+        enums: parse_enums(&read_file("src/include/pg_query_enum_defs.c")),
     }
 }
 
@@ -128,31 +132,41 @@ fn parse_node_specs(source: &str) -> Vec<NodeSpec> {
     all
 }
 
+/// Parses a line of libpg_query's C code that writes one field with a `WRITE_…_FIELD` macro.
 fn parse_field(line: &str) -> FieldSpec {
     let (macro_name, _) = line.split_once('(').expect("a macro has arguments");
     let arguments = parse_macro_arguments(line);
-    let argument = |at: usize| (*arguments.get(at).expect("an argument")).to_owned();
+    let argument = |index: usize| (*arguments.get(index).expect("an argument")).to_owned();
 
-    // The message comes first, then what sort of thing it is, then three names of the field.
-    let (name, kind) = match macro_name {
-        "WRITE_INT_FIELD" => (1, FieldKind::Plain("i32")),
-        "WRITE_UINT_FIELD" => (1, FieldKind::Plain("u32")),
-        "WRITE_UINT64_FIELD" => (1, FieldKind::Plain("u64")),
-        "WRITE_LONG_FIELD" => (1, FieldKind::Plain("i64")),
-        "WRITE_FLOAT_FIELD" => (1, FieldKind::Plain("f64")),
-        "WRITE_BOOL_FIELD" => (1, FieldKind::Plain("bool")),
-        "WRITE_CHAR_FIELD" => (1, FieldKind::Char),
-        "WRITE_STRING_FIELD" => (1, FieldKind::Text),
-        "WRITE_LIST_FIELD" => (1, FieldKind::List),
-        "WRITE_NODE_PTR_FIELD" => (1, FieldKind::Node),
-        "WRITE_ENUM_FIELD" => (2, FieldKind::Enum(argument(1))),
-        "WRITE_SPECIFIC_NODE_PTR_FIELD" => (3, FieldKind::Pointer(argument(1))),
-        "WRITE_SPECIFIC_NODE_FIELD" => (3, FieldKind::Inline(argument(1))),
-        "WRITE_BITMAPSET_FIELD" | "WRITE_NODE_FIELD" => (1, FieldKind::Unsupported),
+    // The first argument is the message. The field's type follows it, if the macro takes one.
+    let type_index = 1;
+    let kind = match macro_name {
+        "WRITE_INT_FIELD" => FieldKind::Plain("i32"),
+        "WRITE_UINT_FIELD" => FieldKind::Plain("u32"),
+        "WRITE_UINT64_FIELD" => FieldKind::Plain("u64"),
+        "WRITE_LONG_FIELD" => FieldKind::Plain("i64"),
+        "WRITE_FLOAT_FIELD" => FieldKind::Plain("f64"),
+        "WRITE_BOOL_FIELD" => FieldKind::Plain("bool"),
+        "WRITE_CHAR_FIELD" => FieldKind::Char,
+        "WRITE_STRING_FIELD" => FieldKind::Text,
+        "WRITE_LIST_FIELD" => FieldKind::List,
+        "WRITE_NODE_PTR_FIELD" => FieldKind::Node,
+        "WRITE_ENUM_FIELD" => FieldKind::Enum(argument(type_index)),
+        "WRITE_SPECIFIC_NODE_PTR_FIELD" => FieldKind::Pointer(argument(type_index)),
+        "WRITE_SPECIFIC_NODE_FIELD" => FieldKind::Inline(argument(type_index)),
+        "WRITE_BITMAPSET_FIELD" | "WRITE_NODE_FIELD" => FieldKind::Unsupported,
         other => panic!("{other}: unknown field type in libpg_query's sources"),
     };
+    let type_argument_count = match kind {
+        FieldKind::Enum(_) => 1,
+        FieldKind::Pointer(_) | FieldKind::Inline(_) => 2,
+        _ => 0,
+    };
 
-    FieldSpec { name: argument(name), c_name: argument(name + 2), kind }
+    // Three names of the field come last: in the protobuf message, in JSON, and in the C struct.
+    let name_index = type_index + type_argument_count;
+    let c_name_index = name_index + 2;
+    FieldSpec { name: argument(name_index), c_name: argument(c_name_index), kind }
 }
 
 /// `case T_X: OUT_NODE(Message, …, field); break;`

@@ -53,26 +53,26 @@ fn write_enum_converter(out: &mut String, name: &str, values: &[(String, String)
     let _ = writeln!(out, "        _ => return Err(Odd(\"{name}\")),\n    }})\n}}\n");
 }
 
+/// Appends to `out` the source of a function that converts a C node to its protobuf message.
 fn write_node_converter(out: &mut String, node: &NodeSpec) {
+    let function = converter_name(&node.message);
+    let c_type = &node.c_type;
     let message = node.message.to_upper_camel_case();
+    let _ =
+        writeln!(out, "unsafe fn {function}(node: &c::{c_type}) -> Result<pb::{message}, Odd> {{");
+
+    // No raw parse tree has an unsupported field, so the converter of such a node always fails.
     let has_unsupported_field =
         node.fields.iter().any(|field| matches!(field.kind, FieldKind::Unsupported));
-    let _ = writeln!(
-        out,
-        "unsafe fn {}(node: &c::{}) -> Result<pb::{message}, Odd> {{",
-        converter_name(&node.message),
-        node.c_type
-    );
-
     if has_unsupported_field {
         let _ = writeln!(out, "    let _ = node;\n    Err(Odd(\"{}\"))\n}}\n", node.message);
         return;
     }
 
-    let _ = writeln!(
-        out,
-        "    let _ = node;\n    let _level = Level::enter()?;\n    // SAFETY: as promised to this function."
-    );
+    // The body counts one level of nesting, and then converts each field.
+    let _ = writeln!(out, "    let _ = node;");
+    let _ = writeln!(out, "    let _level = Level::enter()?;");
+    let _ = writeln!(out, "    // SAFETY: as promised to this function.");
     let _ = writeln!(out, "    Ok(unsafe {{ pb::{message} {{");
     for field in &node.fields {
         let name = escape_keyword(&field.name, "r#");

@@ -12,8 +12,8 @@ use crate::names::search_path::NameContext;
 use crate::resolve::dependencies::find_dependencies;
 use crate::routines::trigger_writes::writes_of_all_triggers;
 
-/// Returns the name of each partial or multicolumn index of a table that orders rows by a masked column, with that column.
-/// A column that is masked only until it is classified does not count.
+/// Returns the name of each partial or multicolumn index of a table that orders rows by a masked
+/// column, together with that column.
 #[must_use]
 pub fn indexes_ordered_by_masks<'c>(
     catalog: &'c Catalog,
@@ -21,29 +21,37 @@ pub fn indexes_ordered_by_masks<'c>(
     table: &'c Relation,
 ) -> Vec<(&'c str, &'c Column)> {
     let all_indexes = catalog.implicit_code().ordering_indexes.iter();
-    let mut indexes = all_indexes.filter(|index| index.relation == table.oid).peekable();
-    if indexes.peek().is_none() {
+    let indexes: Vec<_> = all_indexes.filter(|index| index.relation == table.oid).collect();
+    if indexes.is_empty() {
         return Vec::new();
     }
 
-    let column_masks = mask::effective_column_masks(catalog, masks, table, false);
+    // A column that is masked only until it is classified does not count.
+    let excludes_children = false;
+    let column_masks = mask::effective_column_masks(catalog, masks, table, excludes_children);
     let is_masked = |column: &Column| {
         column_masks.get(&column.name).is_some_and(|mask| mask.tag.as_str() != UNCLASSIFIED)
     };
 
-    let mut found = Vec::new();
+    let mut masked_keys = Vec::new();
     for index in indexes {
-        for column in table.columns.iter().filter(|column| index.columns.contains(&column.number)) {
+        for column in &table.columns {
+            if !index.columns.contains(&column.number) {
+                continue;
+            }
+            // A generated column counts as masked if it is computed from a masked column.
             if is_masked(column) || generation_sources(catalog, table, column).any(is_masked) {
-                found.push((index.name.as_str(), column));
+                masked_keys.push((index.name.as_str(), column));
             }
         }
     }
-    found
+    masked_keys
 }
 
-/// Returns true if a statement stores a value in a column of [`indexes_ordered_by_masks`]. The position of its row in
-/// that index then shows how other rows' values compare with the stored one. So can its position in a materialized view.
+/// Returns true if a statement stores a value in a column of [`indexes_ordered_by_masks`].
+///
+/// The position of its row in that index then shows how other rows' masked values compare with the
+/// stored one. So can its position in a materialized view.
 #[must_use]
 pub fn probes_index_order(
     catalog: &Catalog,
@@ -52,41 +60,48 @@ pub fn probes_index_order(
     facts: &StatementFacts,
 ) -> bool {
     use StatementKind as K;
-    let stores_values =
-        [K::Insert, K::Update, K::Merge, K::CopyIn].iter().any(|kind| facts.kinds.contains(kind));
+    let has_any_kind = |kinds: &[K]| kinds.iter().any(|kind| facts.kinds.contains(kind));
+
+    // A probe needs a stored value, a mask, and an index or view that orders rows.
+    let stores_values = has_any_kind(&[K::Insert, K::Update, K::Merge, K::CopyIn]);
     if !stores_values || masks.is_empty() {
         return false;
     }
-    if catalog.implicit_code().ordering_indexes.is_empty()
-        && materialized_views(catalog).next().is_none()
-    {
+    let has_ordering_index = !catalog.implicit_code().ordering_indexes.is_empty();
+    if !has_ordering_index && materialized_views(catalog).next().is_none() {
         return false;
     }
 
+    // A trigger can copy the assigned value into another table, now or at a later change of the
+    // row. A foreign key can copy it if existing rows are updated.
     let mut writes: Vec<_> = facts.writes.iter().cloned().collect();
     let assigns_masked_column =
         writes.iter().any(|write| names_masked_column(catalog, masks, write));
-    // A trigger can copy the assigned value into another table, now or at a later change of the row.
     if assigns_masked_column {
         for write in &facts.writes {
             writes.extend(writes_of_all_triggers(write.oid, catalog, names));
         }
     }
-    if facts.kinds.iter().any(|kind| matches!(kind, K::Update | K::Merge)) || facts.rows.upserts {
+    let updates_rows = has_any_kind(&[K::Update, K::Merge]) || facts.rows.upserts;
+    if updates_rows {
         add_cascaded_updates(catalog, &mut writes);
     }
 
+    // Check each written table together with its partitions, parents and children.
+    let excludes_children = false;
     for write in &writes {
         let Some(target) = catalog.relation_by_oid(write.oid) else { continue };
-        for table in relatives_sharing_rows(catalog, target, false) {
+        for table in relatives_sharing_rows(catalog, target, excludes_children) {
             if reaches_materialized_view(catalog, names, masks, table, write) {
                 return true;
             }
 
             for (_, column) in indexes_ordered_by_masks(catalog, masks, table) {
-                let is_stored = is_determined_by_write(catalog, table, column, write)
-                    || (assigns_masked_column && is_named_by_trigger(catalog, table, column));
-                if is_stored {
+                if is_determined_by_write(catalog, table, column, write) {
+                    return true;
+                }
+                // A trigger may also fill the indexed column from the assigned one.
+                if assigns_masked_column && is_named_by_trigger(catalog, table, column) {
                     return true;
                 }
             }
@@ -99,8 +114,8 @@ fn materialized_views(catalog: &Catalog) -> impl Iterator<Item = &Relation> {
     catalog.relations().iter().filter(|it| it.kind == RelationKind::MaterializedView)
 }
 
-/// Returns true if a write determines a masked column that a materialized view may read. The view's query and its
-/// indexes work on the real values.
+/// Returns true if a write determines a masked column that a materialized view may read. The view's
+/// query and its indexes work on the real values.
 fn reaches_materialized_view(
     catalog: &Catalog,
     names: &NameContext,
@@ -108,33 +123,47 @@ fn reaches_materialized_view(
     table: &Relation,
     write: &RelationUse,
 ) -> bool {
-    let masked = mask::effective_column_masks(catalog, masks, table, false);
-    let is_masked = |column: &Column| {
-        masked.get(&column.name).is_some_and(|it| it.tag.as_str() != UNCLASSIFIED)
-    };
-    let written: Vec<&Column> = table
-        .columns
-        .iter()
-        .filter(|it| is_masked(it) && is_determined_by_write(catalog, table, it, write))
-        .collect();
-    if written.is_empty() {
+    let excludes_children = false;
+    let column_masks = mask::effective_column_masks(catalog, masks, table, excludes_children);
+
+    let mut written_columns = Vec::new();
+    for column in &table.columns {
+        let Some(column_mask) = column_masks.get(&column.name) else { continue };
+        // A column that is masked only until it is classified does not count.
+        let is_classified = column_mask.tag.as_str() != UNCLASSIFIED;
+        if is_classified && is_determined_by_write(catalog, table, column, write) {
+            written_columns.push(column);
+        }
+    }
+    if written_columns.is_empty() {
         return false;
     }
 
-    materialized_views(catalog).any(|view| {
-        let Some(definition) = view.definition.as_deref() else { return true };
-        let reached = find_dependencies(&[definition], &StatementFacts::default(), catalog, names);
-        if !reached.relations.contains_key(&table.oid) {
-            return false;
-        }
+    materialized_views(catalog)
+        .any(|view| view_may_read_columns(catalog, names, view, table, &written_columns))
+}
 
-        let analysis = crate::analyze(definition, catalog, names);
-        let facts = analysis.facts();
-        let mut reads = facts.reads.iter().filter(|it| it.oid == table.oid);
-        // A function can read any column.
-        facts.may_run_user_code()
-            || reads.any(|read| written.iter().any(|it| read.columns.contains(&it.name)))
-    })
+/// Returns true if the query of `view` may read one of the `columns` of `table`.
+fn view_may_read_columns(
+    catalog: &Catalog,
+    names: &NameContext,
+    view: &Relation,
+    table: &Relation,
+    columns: &[&Column],
+) -> bool {
+    // A view whose definition is unknown may read anything.
+    let Some(definition) = view.definition.as_deref() else { return true };
+    let reached = find_dependencies(&[definition], &StatementFacts::default(), catalog, names);
+    if !reached.relations.contains_key(&table.oid) {
+        return false;
+    }
+
+    let analysis = crate::analyze(definition, catalog, names);
+    let facts = analysis.facts();
+    let mut reads = facts.reads.iter().filter(|read| read.oid == table.oid);
+    // A function can read any column.
+    facts.may_run_user_code()
+        || reads.any(|read| columns.iter().any(|column| read.columns.contains(&column.name)))
 }
 
 fn names_masked_column(catalog: &Catalog, masks: &ColumnMasks, write: &RelationUse) -> bool {
@@ -144,38 +173,45 @@ fn names_masked_column(catalog: &Catalog, masks: &ColumnMasks, write: &RelationU
     })
 }
 
-/// Adds the columns into which foreign keys can copy the assigned values.
+/// Adds to `writes` the columns into which foreign keys can copy the assigned values.
 fn add_cascaded_updates(catalog: &Catalog, writes: &mut Vec<RelationUse>) {
-    let mut next = 0;
-    while let Some(write) = writes.get(next).cloned() {
-        next += 1;
+    // A cascaded update can cascade again, so the loop also visits the writes that it appends.
+    let mut next_index = 0;
+    while let Some(write) = writes.get(next_index).cloned() {
+        next_index += 1;
         let Some(parent) = catalog.relation_by_oid(write.oid) else { continue };
 
-        let is_assigned = |number: &i16| {
-            let mut columns = parent.columns.iter();
-            columns.any(|column| column.number == *number && write.columns.contains(&column.name))
-        };
-
         for key in catalog.constraints(parent.oid) {
-            let acts_on_change = key.has_action && key.referenced == parent.oid;
-            if !acts_on_change || !key.referenced_columns.iter().any(is_assigned) {
+            // A foreign key acts only if it has an action and a referenced column is assigned.
+            let acts_on_parent = key.has_action && key.referenced == parent.oid;
+            if !acts_on_parent || !assigns_any_column(&write, parent, &key.referenced_columns) {
                 continue;
             }
             let Some(child) = catalog.relation_by_oid(key.relation) else { continue };
 
-            let key_columns =
-                child.columns.iter().filter(|column| key.columns.contains(&column.number));
-            let cascaded = RelationUse {
-                oid: child.oid,
-                schema: child.schema.clone(),
-                name: child.name.clone(),
-                columns: key_columns.map(|column| column.name.clone()).collect(),
-                through_view: true,
-            };
+            let cascaded = indirect_write(child, &key.columns);
             if !writes.contains(&cascaded) {
                 writes.push(cascaded);
             }
         }
+    }
+}
+
+/// Returns true if `write` assigns a column of `table` that has one of these `numbers`.
+fn assigns_any_column(write: &RelationUse, table: &Relation, numbers: &[i16]) -> bool {
+    let mut columns = table.columns.iter();
+    columns.any(|column| numbers.contains(&column.number) && write.columns.contains(&column.name))
+}
+
+/// Returns a write to the columns with these `numbers`, in a table that no statement names.
+fn indirect_write(table: &Relation, numbers: &[i16]) -> RelationUse {
+    let columns = table.columns.iter().filter(|column| numbers.contains(&column.number));
+    RelationUse {
+        oid: table.oid,
+        schema: table.schema.clone(),
+        name: table.name.clone(),
+        columns: columns.map(|column| column.name.clone()).collect(),
+        through_view: true,
     }
 }
 

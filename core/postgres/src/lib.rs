@@ -163,32 +163,41 @@ pub struct RewriteOutcome {
 /// [`StatementFacts::opaque`].
 #[must_use]
 pub fn analyze(text: &str, catalog: &Catalog, names: &NameContext) -> Analysis {
+    // A bulk INSERT can have megabytes of rows, but a few of them determine the facts.
     if names.standard_conforming_strings
-        && let Some(short) = sql_text::bulk_values::dedup_values_rows_by_shape(text)
+        && let Some(shortened) = sql_text::bulk_values::dedup_values_rows_by_shape(text)
     {
-        return Analysis { is_shortened: true, ..analyze(&short, catalog, names) };
+        return Analysis { is_shortened: true, ..analyze(&shortened, catalog, names) };
     }
+
+    // Some statements of known tools would be refused, so equivalent SQL takes their place.
     if let Some(replacement) = sql_text::tool_statements::replacement_of(text) {
         return Analysis { is_replaced: true, ..analyze(replacement, catalog, names) };
     }
 
-    let analysis = parse::with_enough_stack(text, 0, || collect_facts(text, catalog, names));
-    analysis.unwrap_or_else(|why| {
-        let facts = StatementFacts {
-            kinds: [StatementKind::Unknown].into(),
-            statements: 1,
-            opaque: [why].into(),
-            session: [
-                SessionEffect::Names,
-                SessionEffect::Definitions,
-                SessionEffect::TransactionEnd,
-                SessionEffect::Undo,
-            ]
-            .into(),
-            ..StatementFacts::default()
-        };
-        Analysis { text: text.to_owned(), facts, ..Analysis::default() }
-    })
+    let extra_depth = 0;
+    let analysis =
+        parse::with_enough_stack(text, extra_depth, || collect_facts(text, catalog, names));
+    analysis.unwrap_or_else(|reason| opaque_analysis(text, reason))
+}
+
+/// Returns the result for a query string that cannot be analysed. Such a string is assumed to
+/// change names and definitions, and to end or undo the transaction.
+fn opaque_analysis(text: &str, reason: OpaqueReason) -> Analysis {
+    let session_effects = [
+        SessionEffect::Names,
+        SessionEffect::Definitions,
+        SessionEffect::TransactionEnd,
+        SessionEffect::Undo,
+    ];
+    let facts = StatementFacts {
+        kinds: [StatementKind::Unknown].into(),
+        statements: 1,
+        opaque: [reason].into(),
+        session: session_effects.into(),
+        ..StatementFacts::default()
+    };
+    Analysis { text: text.to_owned(), facts, ..Analysis::default() }
 }
 
 /// Analyses `text`. Returns `None` if the definitions of its views do not fit on this stack.
@@ -197,27 +206,31 @@ fn collect_facts(
     catalog: &Catalog,
     names: &NameContext,
 ) -> Result<Option<Analysis>, OpaqueReason> {
+    // With this setting off, the server and our parser may disagree on where a string ends.
     if !names.standard_conforming_strings && text.contains('\\') {
-        let why = "the statement contains a backslash while standard_conforming_strings is off"
-            .to_owned();
-        return Err(OpaqueReason::Session(why));
+        let why = "the statement contains a backslash while standard_conforming_strings is off";
+        return Err(OpaqueReason::Session(why.to_owned()));
     }
 
-    let mut tree = syntax_tree::parse::parse(text)?;
+    let mut tree = parse::parse(text)?;
     let mut walk = Analyzer::new(catalog, names, None);
     let counted_writes =
         statements::guardrails::record_facts(&tree, catalog, names, &mut walk.collector.facts);
     let destroys_existing = analyze_statements(&mut walk, &mut tree);
+
+    // Whether the DDL is only temporary can be decided only after the last statement.
     if !destroys_existing {
         ddl::new_relations::mark_ddl_as_temporary(&mut walk.collector);
     }
     ddl::temporary_relations::reconcile_temp_schema_facts(&walk.script, &mut walk.collector);
 
+    // DDL on a relation also changes the meaning of the stored code that names it.
     let changed_names = &walk.script.changed_names;
     let rebound_code =
         routines::named_relations::find_code_referencing_relations(catalog, changed_names);
     walk.collector.facts.ddl.code.extend(rebound_code);
 
+    // Find the places in `text` at which schema names must be inserted.
     let pending_qualifiers = std::mem::take(&mut walk.resolver.qualifiers);
     let qualifiers = match pending_qualifiers.into_offsets(text, &tree) {
         Ok(qualifiers) => qualifiers,
@@ -227,21 +240,28 @@ fn collect_facts(
         }
     };
 
+    // Report the calls that the walk did not reach, and the writes that no command tag counts.
     routines::skipped_calls::mark_opaque_if_call_skipped(&walk.code, tree, &mut walk.collector);
-    walk.collector.facts.uncounted_changes |= walk.collector.extents.write_count() > counted_writes;
+    let has_uncounted_writes = walk.collector.extents.write_count() > counted_writes;
+    walk.collector.facts.uncounted_changes |= has_uncounted_writes;
+
     if walk.resolver.too_deep {
         return Ok(None);
     }
 
     let mut rare_sql = std::mem::take(&mut walk.collector.rare_sql);
     let facts = &walk.collector.facts;
-    let unlisted = facts.settings.iter().filter(|name| is_unlisted_setting(name, catalog));
-    rare_sql.extend(unlisted.cloned().map(RareSql::UnlistedSetting));
+    for setting in &facts.settings {
+        if is_unlisted_setting(setting, catalog) {
+            rare_sql.insert(RareSql::UnlistedSetting(setting.clone()));
+        }
+    }
 
-    let needs_splitting = facts.statements > 1
-        && (facts.session.contains(&SessionEffect::Definitions)
-            || !facts.prepares.is_empty()
-            || walk.collector.uses_stale_name);
+    // If a statement can change what a later one means, each must be decided separately.
+    let affects_later_statements = facts.session.contains(&SessionEffect::Definitions)
+        || !facts.prepares.is_empty()
+        || walk.collector.uses_stale_name;
+    let needs_splitting = facts.statements > 1 && affects_later_statements;
     if needs_splitting {
         walk.collector.mark_opaque(OpaqueReason::UnknownNode(UNSPLIT_QUERY_STRING.to_owned()));
     }
@@ -265,32 +285,40 @@ fn collect_facts(
     }))
 }
 
-/// Analyses every statement of a query string in order. Returns true if one alters or drops an object that
-/// is not temporary.
+/// Analyses every statement of a query string in order. Returns true if one alters or drops an
+/// object that is not temporary.
 fn analyze_statements(walk: &mut Analyzer<'_>, tree: &mut pb::ParseResult) -> bool {
     let mut destroys_existing = false;
     for raw in &mut tree.stmts {
         let Some(statement) = raw.stmt.as_deref_mut() else { continue };
         walk.collector.facts.statements = walk.collector.facts.statements.saturating_add(1);
+
+        // These are taken first, because the analysis can change the tree and the known names.
         let keeps_code =
             statement.node.as_ref().is_some_and(routines::function_bodies::changes_no_routines);
         let is_on_temporary = ddl::new_relations::targets_only_temporary(statement, &walk.resolver);
         let alterations_before = walk.collector.extents.alterations;
 
         walk.analyze_statement(statement);
-        destroys_existing |=
-            !is_on_temporary && walk.collector.extents.alterations > alterations_before;
+
+        let alters_object = walk.collector.extents.alterations > alterations_before;
+        destroys_existing |= alters_object && !is_on_temporary;
         walk.script.code_changed |= !keeps_code;
+
+        // Both flags describe one statement, so they are reset for the next.
         let ran_code = std::mem::take(&mut walk.code.ran_code);
-        if std::mem::take(&mut walk.script.names_changing) {
+        let changes_names = std::mem::take(&mut walk.script.names_changing);
+        if changes_names {
             if ran_code {
                 let why = "a statement that changes name resolution also calls user-defined code";
                 walk.collector.mark_opaque(OpaqueReason::Session(why.to_owned()));
             }
             walk.script.names_changed = true;
+            // The cached function bodies were analysed under the old name resolution.
             walk.code.bodies.clear();
         }
     }
+
     walk.record_implicit_code();
     if walk.collector.facts.statements == 0 {
         walk.collector.facts.kinds.insert(StatementKind::Empty);
@@ -553,6 +581,8 @@ impl Analysis {
         }
     }
 
+    /// Rewrites the query string to read `masks` in place of the masked columns. With
+    /// `keeps_estimates`, an EXPLAIN of such a read may still show the planner's estimates.
     fn rewrite_with_masks(
         &self,
         catalog: &Catalog,
@@ -564,18 +594,20 @@ impl Analysis {
             self.reads_masked_columns(catalog, masks) || self.explains_prepared_statement(masks);
         let options_may_leak = side_channels::options_may_leak(catalog, masks, &self.facts);
         let must_rewrite = reads_masks || options_may_leak;
+
+        // E7: naming a masked relation is enough, because the analysis may have missed a column.
         let uses_matview = !masks.is_empty() && self.uses_matview_and_user_functions(catalog);
-        // E7: the relations decide whether to rewrite, because the analysis may have missed a column.
         let names_masked = self.names_masked_relation(catalog, masks);
-        if !names_masked && !must_rewrite && !uses_matview && !self.reads_bound_setting {
+        let may_need_rewrite = names_masked || uses_matview || self.reads_bound_setting;
+        if !must_rewrite && !may_need_rewrite {
             return Ok(RewriteOutcome::default());
         }
 
         // Policy decides on untrusted functions. Any other opaque part could hide a masked read.
-        let may_hide_read =
-            |reason: &&OpaqueReason| !matches!(reason, OpaqueReason::UntrustedFunction(_));
-        if let Some(reason) = self.facts.opaque.iter().find(may_hide_read) {
-            return Err(reason.clone());
+        for reason in &self.facts.opaque {
+            if !matches!(reason, OpaqueReason::UntrustedFunction(_)) {
+                return Err(reason.clone());
+            }
         }
 
         let text = resolve::qualify::insert_qualifiers(&self.text, &self.qualifiers);
@@ -587,21 +619,25 @@ impl Analysis {
                 Vec::new()
             };
 
+            // An analyzer that has masks rewrites the tree in place.
             let mut walk = Analyzer::new(catalog, names, Some(masks));
             walk.rewriter.known_reads = Some(&self.facts.reads);
             walk.rewriter.named_columns = NamedColumns::find(&mut tree);
             analyze_statements(&mut walk, &mut tree);
             if walk.resolver.too_deep {
+                // `with_enough_stack` then retries on a large stack.
                 return Ok(None);
             }
 
             // Policy saw only the original facts, so the rewrite must add no opaque part.
-            let added = walk.collector.facts.opaque.difference(&self.facts.opaque).next();
-            if let Some(reason) = walk.rewriter.refusal.as_ref().or(added) {
+            let new_opaque = walk.collector.facts.opaque.difference(&self.facts.opaque).next();
+            if let Some(reason) = walk.rewriter.refusal.as_ref().or(new_opaque) {
                 return Err(reason.clone());
             }
-            if !walk.collector.masked_definitions.is_empty() {
-                let masked_definitions = std::mem::take(&mut walk.collector.masked_definitions);
+
+            // Policy must decide each definition over masked columns before the SQL may run.
+            let masked_definitions = std::mem::take(&mut walk.collector.masked_definitions);
+            if !masked_definitions.is_empty() {
                 let outcome = RewriteOutcome { masked_definitions, ..RewriteOutcome::default() };
                 return Ok(Some(outcome));
             }
@@ -609,6 +645,7 @@ impl Analysis {
             if !must_rewrite && !walk.rewriter.is_changed {
                 return Ok(Some(RewriteOutcome::default()));
             }
+            // A shortened INSERT lacks some of its rows, so its rewrite must not run.
             if self.is_shortened {
                 return Err(OpaqueReason::Limit(TOO_LONG_TO_REWRITE.to_owned()));
             }
@@ -623,6 +660,7 @@ impl Analysis {
             let write_backs = std::mem::take(&mut walk.rewriter.write_backs);
             let is_precaution = !must_rewrite && !writes_masked_columns(masks, &self.facts);
 
+            // Splicing keeps the client's text, so printing the whole tree is only the fallback.
             let splices = std::mem::take(&mut walk.rewriter.splices);
             let spliced = mask_sql::splice::apply(&text, splices, &tree);
             let sql = if let Some(sql) = spliced { sql } else { parse::print(tree)? };

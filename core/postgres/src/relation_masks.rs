@@ -39,36 +39,44 @@ pub fn relations_sharing_rows<'a>(
     names::scope::relatives_sharing_rows(catalog, relation, false)
 }
 
-/// Returns the columns of a table or materialized view that a role may read without seeing masked data, with the system columns
-/// that the rewrite passes through.
+/// Returns the columns of a table or materialized view that a role may read without seeing masked
+/// data, with the system columns that the rewrite passes through.
 #[must_use]
 pub fn readable_columns(
     catalog: &Catalog,
     masks: &ColumnMasks,
     relation: &Relation,
 ) -> Vec<String> {
-    let is_closed = || {
-        let names = NameContext::default();
-        let walk = Analyzer::new(catalog, &names, None);
-        walk.resolver.view_exposes_masked(relation, masks, &walk.code)
-            && walk.resolver.must_refuse_matview(relation, masks, &walk.code)
-    };
-    if relation.definition.is_some()
-        && syntax_tree::parse::on_large_stack(is_closed).unwrap_or(true)
-    {
+    let is_view = relation.definition.is_some();
+    if is_view && is_unreadable_view(catalog, masks, relation) {
         return Vec::new();
     }
-    let masked = relation_masks(catalog, masks, relation);
-    let open =
-        relation.columns.iter().map(|c| c.name.as_str()).filter(|c| !masked.contains_key(*c));
-    let mut names: Vec<String> = open.map(str::to_owned).collect();
 
-    if mask_sql::mask::may_show_system_columns(relation) {
-        names.extend(masking::system_columns::EXPOSED_SYSTEM_COLUMNS.map(str::to_owned));
-        // These count the changes of a row, which may have been to a masked value.
-        if masked.is_empty() {
-            names.extend(["xmax", "cmin", "cmax"].map(str::to_owned));
+    let masked = relation_masks(catalog, masks, relation);
+    let mut readable = Vec::new();
+    for column in &relation.columns {
+        if !masked.contains_key(&column.name) {
+            readable.push(column.name.clone());
         }
     }
-    names
+
+    if mask_sql::mask::may_show_system_columns(relation) {
+        readable.extend(masking::system_columns::EXPOSED_SYSTEM_COLUMNS.map(str::to_owned));
+        // These count the changes of a row, which may have been to a masked value.
+        if masked.is_empty() {
+            readable.extend(["xmax", "cmin", "cmax"].map(str::to_owned));
+        }
+    }
+    readable
+}
+
+/// Returns true if every read of a materialized view must be refused, or if that cannot be checked.
+fn is_unreadable_view(catalog: &Catalog, masks: &ColumnMasks, view: &Relation) -> bool {
+    let verdict = syntax_tree::parse::on_large_stack(|| {
+        let names = NameContext::default();
+        let walk = Analyzer::new(catalog, &names, None);
+        walk.resolver.view_exposes_masked(view, masks, &walk.code)
+            && walk.resolver.must_refuse_matview(view, masks, &walk.code)
+    });
+    verdict.unwrap_or(true)
 }

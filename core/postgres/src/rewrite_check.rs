@@ -106,6 +106,7 @@ impl<'a> RewriteCheck<'a> {
                 || resolver.must_refuse_matview(view, self.masks, code))
     }
 
+    /// Checks that `sql` has a reason for each of its reads of a masked column.
     fn check_reads(
         &self,
         sql: &str,
@@ -113,14 +114,16 @@ impl<'a> RewriteCheck<'a> {
         walk: &mut Analyzer<'_>,
     ) -> Result<CheckedRewrite, RewriteFault> {
         let mut finder = MaskFinder { sql, tokens: None, found: BTreeMap::new() };
-        let mut masks_by_source = BTreeMap::new();
+        let mut mask_cache = BTreeMap::new();
         let mut checked = CheckedRewrite::default();
 
         for read in &references.reads {
             let Some(relation) = self.catalog.relation_by_oid(read.oid) else { continue };
+
+            // A view that is written also has the masks of its base columns.
             let is_view_target = read.is_target && relation.kind == RelationKind::View;
-            let source = (read.oid, read.only, is_view_target);
-            let masks = masks_by_source.entry(source).or_insert_with(|| {
+            let cache_key = (read.oid, read.only, is_view_target);
+            let masks = mask_cache.entry(cache_key).or_insert_with(|| {
                 if is_view_target {
                     walk.write_target_masks(relation)
                 } else {
@@ -129,12 +132,18 @@ impl<'a> RewriteCheck<'a> {
             });
 
             for column in &read.columns {
-                let Some((column, mask)) = masks.get_key_value(column) else { continue };
+                let Some(mask) = masks.get(column) else { continue };
                 let masked = MaskedColumn { relation, name: column, mask };
-                let is_allowed = read.reference.as_ref().is_some_and(|reference| {
-                    self.is_guard_or_match(references, read, masked)
-                        || finder.is_inside_mask(reference, masked)
-                });
+
+                // A masked column may be read to keep its value, for a permitted `Match`, or to
+                // compute its mask. A join or COPY reads without a reference, and has no reason.
+                let is_allowed = match &read.reference {
+                    Some(reference) => {
+                        self.is_guard_or_match(references, read, masked)
+                            || finder.is_inside_mask(reference, masked)
+                    }
+                    None => false,
+                };
                 if !is_allowed {
                     let problem = format!("is read without the mask of {column}");
                     return Err(mismatch(relation, &problem));
@@ -204,35 +213,39 @@ impl MaskFinder<'_> {
         true
     }
 
+    /// Returns the byte range of the mask expression that contains `reference`, if there is one.
     fn find_mask(
         &mut self,
         reference: &WrittenReference,
         masked: MaskedColumn<'_>,
     ) -> Option<Range<i32>> {
+        // Build the column's mask, and print it as the rewrite would.
         let column = masked.relation.column(masked.name)?;
         let column_sql = quote_reference(&reference.parts);
         let expression = computed_mask_sql(column, masked.mask, &column_sql)?;
         let tree = parse::parse(&format!("SELECT {expression}")).ok()?;
         let printed = writ_postgres_tree::print(&tree).ok()?;
         let printed_tokens = pg_query::scan_tokens(&printed).ok()?;
+
         // The first token is the SELECT that was added above.
-        let expected: Vec<Option<&str>> =
+        let mask_words: Vec<Option<&str>> =
             printed_tokens.iter().skip(1).map(|token| token_text(&printed, token)).collect();
 
+        // Locate the reference among the tokens of the SQL, which is scanned on first use.
         let sql = self.sql;
         let tokens =
             self.tokens.get_or_insert_with(|| pg_query::scan_tokens(sql).unwrap_or_default());
-        let position =
+        let reference_index =
             tokens.binary_search_by_key(&reference.location, |token| token.start).ok()?;
 
-        // The reference may be any token of the mask.
-        let earliest_start = (position + 1).saturating_sub(expected.len());
-        for start in earliest_start..=position {
-            let Some(candidate) = tokens.get(start..start + expected.len()) else { continue };
-            let words = candidate.iter().map(|token| token_text(sql, token));
-            if words.eq(expected.iter().copied()) {
-                let first = candidate.first()?;
-                let last = candidate.last()?;
+        // The reference may be any token of the mask, so try each window that contains it.
+        let earliest_start = (reference_index + 1).saturating_sub(mask_words.len());
+        for start in earliest_start..=reference_index {
+            let Some(window) = tokens.get(start..start + mask_words.len()) else { continue };
+            let words = window.iter().map(|token| token_text(sql, token));
+            if words.eq(mask_words.iter().copied()) {
+                let first = window.first()?;
+                let last = window.last()?;
                 return Some(first.start..last.end);
             }
         }

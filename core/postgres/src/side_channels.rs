@@ -133,21 +133,29 @@ pub fn show_server_activity(masks: &mut ColumnMasks) {
 
 /// Returns masks under which an EXPLAIN may keep its estimates, or `None` if it must lose them.
 ///
-/// The returned masks are constants that do not refer to their columns, so the planner never consults the statistics of a
-/// masked value. They apply only if they give the statement the same results as its own masks, apart from NULL.
+/// The returned masks are constants that do not refer to their columns, so the planner never
+/// consults the statistics of a masked value. They apply only if they give the statement the same
+/// results as its own masks, apart from NULL.
 pub(crate) fn masks_for_estimates(
     masks: &ColumnMasks,
     facts: &StatementFacts,
 ) -> Option<ColumnMasks> {
+    // Estimates are shown only for a single read, and to a principal that may see statistics.
     let explains_one_read = facts.statements == 1
         && facts.kinds.contains(&StatementKind::Explain)
         && facts.executes.is_empty()
         && facts.writes.is_empty()
         && !facts.may_write();
-    if !masks.shows_activity_stats() || !explains_one_read || masks.may_match_any_column() {
+    if !explains_one_read || !masks.shows_activity_stats() {
         return None;
     }
 
+    // The returned masks permit no matching, so they could give other results.
+    if masks.may_match_any_column() {
+        return None;
+    }
+
+    // Every masked column that the statement reads must already have a constant mask.
     for read in &facts.reads {
         let Some(relation_masks) = masks.masks_of_relation(&read.schema, &read.name) else {
             continue;
@@ -162,9 +170,9 @@ pub(crate) fn masks_for_estimates(
         }
     }
 
-    let mut constants = masks.clone();
-    constants.restrict_to_limited_role();
-    Some(constants)
+    let mut constant_masks = masks.clone();
+    constant_masks.restrict_to_limited_role();
+    Some(constant_masks)
 }
 
 /// Returns a reason for each function in `facts` that reports server activity.
@@ -208,33 +216,45 @@ pub(crate) fn options_may_leak(
         && (!facts.executes.is_empty() || used.any(|used| hidden(used.oid)))
 }
 
-/// With `work`, removes the options that make PostgreSQL report its activity, except BUFFERS if `masks` show statistics. With `costs`, also
-/// turns off the planner's estimates in EXPLAIN. Returns true if the only statement thus loses its estimates.
+/// Removes the options of EXPLAIN and of maintenance commands that could reveal masked values.
+///
+/// `hides_activity` removes the options that make PostgreSQL report its activity, except BUFFERS
+/// if `masks` show statistics. `hides_costs` turns off the planner's estimates in EXPLAIN.
+/// Returns true if the query string is one statement, and that statement loses its estimates.
 pub(crate) fn strip_leaking_options(
     tree: &mut pb::ParseResult,
     masks: &ColumnMasks,
-    work: bool,
-    costs: bool,
+    hides_activity: bool,
+    hides_costs: bool,
 ) -> bool {
     let is_only_statement = tree.stmts.len() == 1;
     let mut lost_costs = false;
 
-    for statement in &mut tree.stmts {
-        match statement.stmt.as_deref_mut().and_then(|node| node.node.as_mut()) {
+    for raw_statement in &mut tree.stmts {
+        let Some(statement) = raw_statement.stmt.as_deref_mut() else { continue };
+        match statement.node.as_mut() {
             Some(NodeEnum::ExplainStmt(explain)) => {
-                if work {
+                if hides_activity {
                     remove_activity_options(&mut explain.options, masks);
                 }
-                if costs {
-                    lost_costs = is_only_statement && !explain.options.iter().any(turns_costs_off);
-                    // How many rows and bytes the planner expects comes from statistics of the values behind the masks.
+                // The planner's estimates come from statistics of the values behind the masks.
+                if hides_costs {
+                    let were_costs_off = explain.options.iter().any(turns_costs_off);
+                    lost_costs = is_only_statement && !were_costs_off;
                     explain.options.retain(|option| option_name(option) != "costs");
                     explain.options.push(build_disabled_option("costs"));
                 }
             }
-            Some(NodeEnum::VacuumStmt(vacuum)) if work => remove_verbose(&mut vacuum.options),
-            Some(NodeEnum::ClusterStmt(cluster)) if work => remove_verbose(&mut cluster.params),
-            Some(NodeEnum::ReindexStmt(reindex)) if work => remove_verbose(&mut reindex.params),
+            // Maintenance commands report their activity under VERBOSE.
+            Some(NodeEnum::VacuumStmt(vacuum)) if hides_activity => {
+                remove_verbose(&mut vacuum.options)
+            }
+            Some(NodeEnum::ClusterStmt(cluster)) if hides_activity => {
+                remove_verbose(&mut cluster.params)
+            }
+            Some(NodeEnum::ReindexStmt(reindex)) if hides_activity => {
+                remove_verbose(&mut reindex.params)
+            }
             _ => {}
         }
     }

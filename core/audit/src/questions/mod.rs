@@ -79,32 +79,39 @@ impl QuestionParameter {
         given.map_or(self.default, |(_, value)| *value)
     }
 
-    /// Converts `value` to an SQL expression.
+    /// Converts `value` to an SQL expression. Fails if it is not of this parameter's kind.
     fn value_to_sql(&self, value: &str) -> Result<String, QuestionError> {
-        let wrong = |expected| {
-            let name = self.name;
-            let value = value.to_owned();
-            Err(QuestionError::Value { name, value, expected })
-        };
+        let invalid =
+            |expected| QuestionError::Value { name: self.name, value: value.to_owned(), expected };
 
         match self.kind {
             ParameterKind::Text => Ok(quote_literal(value)),
+            // A name without a prefix such as `agent:` refers to a user.
             ParameterKind::Person if value.contains(':') => Ok(quote_literal(value)),
             ParameterKind::Person => Ok(quote_literal(&format!("user:{value}"))),
             ParameterKind::Number if value.parse::<u32>().is_ok() => Ok(value.to_owned()),
-            ParameterKind::Number => wrong("a number"),
-            ParameterKind::Time => match (age_to_interval(value), starts_with_iso_date(value)) {
-                (Some(length), _) => Ok(format!("now() - INTERVAL '{length}'")),
-                // The lake cannot parse a time without seconds.
-                (None, true) if value.len() == 16 && value.get(13..14) == Some(":") => {
-                    Ok(quote_literal(&format!("{value}:00")))
-                }
-                (None, true) => Ok(quote_literal(value)),
-                (None, false) => {
-                    wrong("a date such as 2026-07-01, or an age such as 12h, 30d or 6months")
-                }
-            },
+            ParameterKind::Number => Err(invalid("a number")),
+            ParameterKind::Time => Self::time_to_sql(value).ok_or_else(|| {
+                invalid("a date such as 2026-07-01, or an age such as 12h, 30d or 6months")
+            }),
         }
+    }
+
+    /// Converts an age or a date to an SQL expression. Returns `None` if `value` is neither.
+    fn time_to_sql(value: &str) -> Option<String> {
+        if let Some(interval) = age_to_interval(value) {
+            return Some(format!("now() - INTERVAL '{interval}'"));
+        }
+        if !starts_with_iso_date(value) {
+            return None;
+        }
+
+        // The lake cannot parse a time without seconds, such as `2026-07-01 12:30`.
+        let lacks_seconds = value.len() == 16 && value.get(13..14) == Some(":");
+        if lacks_seconds {
+            return Some(quote_literal(&format!("{value}:00")));
+        }
+        Some(quote_literal(value))
     }
 }
 
@@ -166,24 +173,25 @@ pub fn find(which: &str) -> Result<&'static AuditQuestion, QuestionError> {
 impl AuditQuestion {
     /// Returns the question's SQL for these `(parameter name, value)` pairs.
     pub fn render_sql(&self, values: &[(&str, &str)]) -> Result<String, QuestionError> {
+        // Reject a value for a parameter that the question does not have.
         let question = self.name;
         let parameter_names: Vec<&str> =
             self.parameters.iter().map(|parameter| parameter.name).collect();
         for &(name, _) in values {
             if !parameter_names.contains(&name) {
-                let valid_names = parameter_names.join(", ");
                 return Err(QuestionError::Parameter {
                     question,
                     name: name.to_owned(),
-                    valid_names,
+                    valid_names: parameter_names.join(", "),
                 });
             }
         }
 
-        let values = &self.split_qualified_table(values)[..];
+        // Convert each value to an SQL expression. An empty value counts as absent.
+        let split_values = self.split_qualified_table(values);
         let mut expressions = BTreeMap::new();
         for parameter in self.parameters {
-            let value = parameter.value_or_default(values);
+            let value = parameter.value_or_default(&split_values);
             if !value.is_empty() {
                 let expression = parameter.value_to_sql(value)?;
                 expressions.insert(parameter.name, expression);
@@ -192,12 +200,13 @@ impl AuditQuestion {
             }
         }
 
-        let lines: Vec<String> = self
-            .sql
-            .trim()
-            .lines()
-            .filter_map(|line| fill_placeholders(line, &expressions))
-            .collect();
+        // A line of the SQL is dropped if it refers to an optional parameter that has no value.
+        let mut lines = Vec::new();
+        for line in self.sql.trim().lines() {
+            if let Some(filled_line) = fill_placeholders(line, &expressions) {
+                lines.push(filled_line);
+            }
+        }
         Ok(lines.join("\n"))
     }
 

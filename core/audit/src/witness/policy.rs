@@ -132,40 +132,54 @@ impl WitnessPolicy {
         Ok(())
     }
 
+    /// Adds one line of a policy file, split into words. The error is a message for its author.
     fn add_line(&mut self, words: &[&str]) -> Result<(), String> {
         match words {
+            // Blank lines and comments are ignored.
             [] => {}
             [first, ..] if first.starts_with('#') => {}
+
             ["log", key] | ["log", key, _] => {
-                let key = VerifierKey::parse_log(key).map_err(|it| it.to_string())?;
+                let key = VerifierKey::parse_log(key).map_err(|error| error.to_string())?;
                 self.logs.push(self.check_new_key(key)?);
             }
-            ["witness", name, key, url @ ..] if url.len() <= 1 => {
-                if url.iter().any(|it| !it.starts_with("https://") && !it.starts_with("http://")) {
-                    return Err("a witness's URL starts with https:// or http://".to_owned());
-                }
-
-                let key = VerifierKey::parse_witness(key).map_err(|it| it.to_string())?;
-                let submission_url =
-                    url.first().map(|it| format!("{}/add-checkpoint", it.trim_end_matches('/')));
-                self.witnesses.push(Witness {
-                    name: self.check_new_name(name)?,
-                    key: self.check_new_key(key)?,
-                    submission_url,
-                });
-            }
+            ["witness", name, key] => self.add_witness(name, key, None)?,
+            ["witness", name, key, url] => self.add_witness(name, key, Some(*url))?,
             ["group", name, threshold, members @ ..] => self.add_group(name, threshold, members)?,
+
             ["quorum", "none"] => {
-                return Err(
-                    "`quorum none` would check nothing; name a witness or a group".to_owned()
-                );
+                let message = "`quorum none` would check nothing; name a witness or a group";
+                return Err(message.to_owned());
             }
+            // A policy has only one quorum, so a second such line is an error.
             ["quorum", name] if self.quorum.is_empty() => self.quorum = self.check_defined(name)?,
+
             _ => {
-                return Err("expected `log KEY`, `witness NAME KEY URL`, `group NAME THRESHOLD MEMBERS` or one `quorum NAME`".to_owned());
+                let message = "expected `log KEY`, `witness NAME KEY URL`, \
+                               `group NAME THRESHOLD MEMBERS` or one `quorum NAME`";
+                return Err(message.to_owned());
             }
         }
 
+        Ok(())
+    }
+
+    /// Adds the witness of a `witness NAME KEY URL` line, in which the URL is optional.
+    fn add_witness(&mut self, name: &str, key: &str, url: Option<&str>) -> Result<(), String> {
+        if let Some(url) = url
+            && !url.starts_with("https://")
+            && !url.starts_with("http://")
+        {
+            return Err("a witness's URL starts with https:// or http://".to_owned());
+        }
+
+        let key = VerifierKey::parse_witness(key).map_err(|error| error.to_string())?;
+        let submission_url = url.map(|url| format!("{}/add-checkpoint", url.trim_end_matches('/')));
+        self.witnesses.push(Witness {
+            name: self.check_new_name(name)?,
+            key: self.check_new_key(key)?,
+            submission_url,
+        });
         Ok(())
     }
 }

@@ -85,27 +85,35 @@ impl ConsistencyProver {
         let mut proof = Vec::new();
         let mut missing = Vec::new();
 
-        // The path from the root to the old tree's end passes each of its subtrees, largest first.
-        let mut old_subtrees = old.subtrees().map(|(_, _, hash)| hash);
+        // Descend from the new root to the old tree's end. `start..end` is the current range of
+        // leaves. The path passes each subtree of the old tree, largest first.
+        let mut old_subtree_hashes = old.subtrees().map(|(_, _, hash)| hash);
+        let old_size = old.size();
         let mut start = 0;
         let mut end = new_size;
-        while 0 < old.size() && old.size() < end {
+        while 0 < old_size && old_size < end {
             let middle = start + left_subtree_size(end - start);
-            if old.size() <= middle {
+            if old_size <= middle {
+                // The right half has only new leaves. Its hash is filled in as they are added.
                 proof.push(None);
                 missing.push(end - middle);
                 end = middle;
             } else {
-                proof.push(old_subtrees.next());
+                // The left half is a subtree of the old tree, so its hash is known.
+                proof.push(old_subtree_hashes.next());
                 start = middle;
             }
         }
 
-        if start > 0 {
-            proof.extend(old_subtrees.next().map(Some));
+        // The proof also needs the hash of the remaining range, unless that is the whole old tree.
+        if start > 0
+            && let Some(hash) = old_subtree_hashes.next()
+        {
+            proof.push(Some(hash));
         }
-        proof.reverse();
 
+        // A proof lists its hashes from the bottom upward.
+        proof.reverse();
         Self { proof, missing, subtree: MerkleFrontier::default() }
     }
 

@@ -122,27 +122,62 @@ impl<'p> WitnessTestimony<'p> {
         failed.map(|(name, reply)| format!("witness {name} {}", reply.describe_failure())).collect()
     }
 
-    /// Returns the largest tree that a quorum has cosigned, and the problems. `roots` has the roots of the verified records by tree
-    /// size. Retention has deleted the first `removed` records, so smaller trees have no root.
+    /// Returns the largest tree that a quorum has cosigned, and the problems that were found.
+    ///
+    /// `roots` has the roots of the verified records by tree size. Retention has deleted the first
+    /// `removed` records, so smaller trees have no root.
     #[must_use]
     pub fn judge(
         &self,
         roots: &BTreeMap<u64, MerkleHash>,
         removed: u64,
     ) -> (Option<CosignedTree>, Vec<WitnessFinding>) {
-        let witnesses = self.policy.witnesses();
-        let is_cosigned = |note: &&CheckpointNote| {
-            note.size >= removed
-                && witnesses.iter().any(|witness| note.cosigned_at(&witness.key).is_some())
-        };
-        let cosigned_notes = self.notes.iter().filter(is_cosigned);
-        let (matching, conflicting): (Vec<_>, Vec<_>) =
-            cosigned_notes.partition(|note| roots.get(&note.size) == Some(&note.root));
+        // Every cosigned note that can still be checked must match the records.
+        let (matching, conflicting): (Vec<_>, Vec<_>) = self
+            .notes
+            .iter()
+            .filter(|note| note.size >= removed && self.is_cosigned(note))
+            .partition(|note| roots.get(&note.size) == Some(&note.root));
 
         let mut findings = Vec::new();
         if let Some(size) = conflicting.iter().map(|note| note.size).min() {
             findings.push(WitnessFinding::OtherRecords(size));
         }
+        findings.extend(self.findings_from_replies());
+
+        // A missing quorum is reported only if there is no more specific finding.
+        let Some(size) = self.largest_size_with_quorum(&matching) else {
+            if findings.is_empty() {
+                findings.push(WitnessFinding::NoQuorum);
+            }
+            return (None, findings);
+        };
+
+        // If the witnesses were asked, a quorum must confirm the size to exclude a rollback.
+        let has_confirmed =
+            |witness: &Witness| self.replies.get(witness.name.as_str()) == Some(&None);
+        let is_confirmed = self.replies.is_empty() || self.policy.is_quorum(has_confirmed);
+        if findings.is_empty() && !is_confirmed {
+            findings.push(WitnessFinding::NotConfirmed);
+        }
+
+        let mut witnesses = Vec::new();
+        for witness in self.policy.witnesses() {
+            if let Some(signed_at) = Self::first_cosigned_at(&matching, witness, size) {
+                witnesses.push((witness.name.clone(), signed_at));
+            }
+        }
+        (Some(CosignedTree { size, witnesses }), findings)
+    }
+
+    /// Returns true if any witness of the policy has cosigned `note`.
+    fn is_cosigned(&self, note: &CheckpointNote) -> bool {
+        self.policy.witnesses().iter().any(|witness| note.cosigned_at(&witness.key).is_some())
+    }
+
+    /// Returns a finding for each witness that reported a tree which the lake does not have.
+    fn findings_from_replies(&self) -> Vec<WitnessFinding> {
+        let mut findings = Vec::new();
         for (name, reply) in &self.replies {
             let Some(reply) = reply else { continue };
             let witness = (*name).to_owned();
@@ -157,33 +192,26 @@ impl<'p> WitnessTestimony<'p> {
                 | WitnessReply::Failed(_) => {}
             }
         }
+        findings
+    }
 
-        // A cosignature of a larger tree also covers the smaller ones.
-        let cosigned_at = |witness: &Witness, size: u64| {
-            let covering_notes = matching.iter().filter(|note| note.size >= size);
-            covering_notes.filter_map(|note| note.cosigned_at(&witness.key)).min()
+    /// Returns the largest size among `notes` that the cosignatures of a quorum cover.
+    fn largest_size_with_quorum(&self, notes: &[&CheckpointNote]) -> Option<u64> {
+        let has_quorum = |size: &u64| {
+            self.policy
+                .is_quorum(|witness| Self::first_cosigned_at(notes, witness, *size).is_some())
         };
-        let has_quorum =
-            |size: &u64| self.policy.is_quorum(|witness| cosigned_at(witness, *size).is_some());
-        let Some(size) = matching.iter().map(|note| note.size).filter(has_quorum).max() else {
-            if findings.is_empty() {
-                findings.push(WitnessFinding::NoQuorum);
-            }
-            return (None, findings);
-        };
+        notes.iter().map(|note| note.size).filter(has_quorum).max()
+    }
 
-        let is_confirmed = self.replies.is_empty()
-            || self
-                .policy
-                .is_quorum(|witness| self.replies.get(witness.name.as_str()) == Some(&None));
-        if findings.is_empty() && !is_confirmed {
-            findings.push(WitnessFinding::NotConfirmed);
-        }
-
-        let cosigners = witnesses.iter().filter_map(|witness| {
-            let signed_at = cosigned_at(witness, size)?;
-            Some((witness.name.clone(), signed_at))
-        });
-        (Some(CosignedTree { size, witnesses: cosigners.collect() }), findings)
+    /// Returns when `witness` first cosigned one of `notes` with at least `size` records. A
+    /// cosignature of a larger tree also covers the smaller ones.
+    fn first_cosigned_at(
+        notes: &[&CheckpointNote],
+        witness: &Witness,
+        size: u64,
+    ) -> Option<Timestamp> {
+        let covering_notes = notes.iter().filter(|note| note.size >= size);
+        covering_notes.filter_map(|note| note.cosigned_at(&witness.key)).min()
     }
 }

@@ -90,34 +90,12 @@ pub(crate) fn is_known_name(word: &str) -> bool {
 /// family name. A single known name counts only if it is the whole text.
 #[must_use]
 pub fn find_person_names(text: &str) -> Vec<Range<usize>> {
-    let is_name_char = |c: char| c.is_alphabetic() || matches!(c, '\'' | '-' | '’');
-    let mut runs: Vec<Vec<Range<usize>>> = Vec::new();
-    let mut at = 0;
-    while let Some(offset) = text.get(at..).and_then(|rest| rest.find(is_name_char)) {
-        let start = at + offset;
-        let rest = text.get(start..).unwrap_or_default();
-        let end = start + rest.find(|c| !is_name_char(c)).unwrap_or(rest.len());
-        at = end;
-        if !rest.starts_with(char::is_uppercase) {
-            continue;
-        }
-
-        let word = start..end;
-        if let Some(run) = runs.last_mut()
-            && let Some(previous) = run.last()
-            && text.get(previous.end..start) == Some(" ")
-        {
-            run.push(word);
-        } else {
-            runs.push(vec![word]);
-        }
-    }
-
     let mut names = Vec::new();
-    for run in runs {
+    for run in capitalized_word_runs(text) {
         let (Some(first), Some(last)) = (run.first(), run.last()) else { continue };
         let first_word = text.get(first.clone()).unwrap_or_default();
         let last_word = text.get(last.clone()).unwrap_or_default();
+
         let is_name = if run.len() == 1 {
             first_word == text.trim() && is_known_name(first_word)
         } else {
@@ -128,6 +106,38 @@ pub fn find_person_names(text: &str) -> Vec<Range<usize>> {
         }
     }
     names
+}
+
+/// Returns the runs of consecutive capitalized words in `text`, with the byte range of each word.
+fn capitalized_word_runs(text: &str) -> Vec<Vec<Range<usize>>> {
+    let is_name_char = |c: char| c.is_alphabetic() || matches!(c, '\'' | '-' | '’');
+
+    let mut runs: Vec<Vec<Range<usize>>> = Vec::new();
+    let mut position = 0;
+    while let Some(unread) = text.get(position..)
+        && let Some(gap) = unread.find(is_name_char)
+    {
+        // Find the end of the next word, and skip the word unless it is capitalized.
+        let start = position + gap;
+        let from_word = text.get(start..).unwrap_or_default();
+        let length = from_word.find(|c| !is_name_char(c)).unwrap_or(from_word.len());
+        position = start + length;
+        if !from_word.starts_with(char::is_uppercase) {
+            continue;
+        }
+
+        // The word continues the last run if exactly one space separates them.
+        let word = start..position;
+        if let Some(run) = runs.last_mut()
+            && let Some(previous) = run.last()
+            && text.get(previous.end..start) == Some(" ")
+        {
+            run.push(word);
+        } else {
+            runs.push(vec![word]);
+        }
+    }
+    runs
 }
 
 /// Returns true if `value` has the form of a full name: two to five capitalized words, titles or

@@ -26,44 +26,58 @@ const DISTINCT_PREFIXES_MIN: usize = 10;
 const PREFIX_DIGITS: usize = 5;
 
 /// Returns the percentage of `values` that are phone numbers, or `None` if the evidence is
-/// insufficient. Values that `clear` does not accept must be valid in one and the same country.
-pub(crate) fn national_phone_percent(values: &[&str], clear: fn(&str) -> bool) -> Option<usize> {
+/// insufficient. Values that `is_clear_phone` rejects must be valid in one and the same country.
+pub(crate) fn national_phone_percent(
+    values: &[&str],
+    is_clear_phone: fn(&str) -> bool,
+) -> Option<usize> {
     let sample: Vec<&str> = values.iter().copied().take(VALUES_MAX).collect();
-    let (candidates, clear_phones): (Vec<&str>, Vec<&str>) =
-        sample.iter().partition(|value| !clear(value));
+    let (clear_phones, candidates): (Vec<&str>, Vec<&str>) =
+        sample.iter().partition(|value| is_clear_phone(value));
 
-    let distinct: BTreeSet<&str> = candidates.iter().copied().collect();
-    let prefixes: BTreeSet<String> = candidates
-        .iter()
-        .map(|value| extract_digits(value).take(PREFIX_DIGITS).collect())
-        .collect();
-    let has_variety = distinct.len() >= VALUES_MIN && prefixes.len() >= DISTINCT_PREFIXES_MIN;
-    if !has_variety || !candidates.iter().all(|value| could_be_phone(value)) {
+    if !has_variety(&candidates) || !candidates.iter().all(|value| could_be_phone(value)) {
         return None;
     }
 
+    let valid_percent = best_percent_in_one_country(&candidates)?;
+    Some((valid_percent * candidates.len() + 100 * clear_phones.len()) / sample.len())
+}
+
+/// Returns true if `values` differ enough not to be sequential numbers, such as order numbers.
+fn has_variety(values: &[&str]) -> bool {
+    let distinct: BTreeSet<&str> = values.iter().copied().collect();
+    let prefixes: BTreeSet<String> =
+        values.iter().map(|value| extract_digits(value).take(PREFIX_DIGITS).collect()).collect();
+    distinct.len() >= VALUES_MIN && prefixes.len() >= DISTINCT_PREFIXES_MIN
+}
+
+/// Returns the highest percentage of `candidates` that one country's numbering plan accepts, or
+/// `None` if no plan accepts enough of them.
+fn best_percent_in_one_country(candidates: &[&str]) -> Option<usize> {
     // Scrambled numbers show how many would be valid by chance.
     let scrambled: Vec<String> = candidates.iter().map(|value| scramble_digits(value)).collect();
-    let scrambled: Vec<&str> = scrambled.iter().map(String::as_str).collect();
+    let controls: Vec<&str> = scrambled.iter().map(String::as_str).collect();
 
     let first_candidates = candidates.get(..PREFILTER_VALUES)?;
     let mut best_percent: Option<usize> = None;
     for plan in DATABASE.iter() {
+        // A few values are enough to rule out most countries.
         if percent_valid_in_numbering_plan(plan, first_candidates) < PREFILTER_PERCENT_MIN {
             continue;
         }
-        let valid_percent = percent_valid_in_numbering_plan(plan, &candidates);
+
+        let valid_percent = percent_valid_in_numbering_plan(plan, candidates);
         if valid_percent < VALID_PERCENT_MIN {
             continue;
         }
-        let chance_percent = percent_valid_in_numbering_plan(plan, &scrambled);
+
+        // A plan that also accepts the scrambled numbers is not evidence.
+        let chance_percent = percent_valid_in_numbering_plan(plan, &controls);
         if chance_percent + MARGIN_OVER_CHANCE_MIN <= valid_percent {
             best_percent = best_percent.max(Some(valid_percent));
         }
     }
-
-    let best_percent = best_percent?;
-    Some((best_percent * candidates.len() + 100 * clear_phones.len()) / sample.len())
+    best_percent
 }
 
 /// Returns true if `text` could be a national phone number. This is a cheap filter before the
@@ -98,31 +112,29 @@ fn percent_valid_in_numbering_plan(plan: &Metadata, values: &[&str]) -> usize {
 /// Returns true if `text` is a mobile or fixed-line number in national format, or a mobile number
 /// with its country code.
 fn is_valid_in_numbering_plan(plan: &Metadata, text: &str) -> bool {
-    let dialled: String = extract_digits(text).collect();
-    let abroad = dialled.strip_prefix(&plan.country_code().to_string());
     let descriptors = plan.descriptors();
-    if abroad.is_some_and(|number| matches_phone_type_pattern(descriptors.mobile(), number)) {
+    let is_mobile = |number: &str| matches_phone_type_pattern(descriptors.mobile(), number);
+    let is_fixed_line = |number: &str| matches_phone_type_pattern(descriptors.fixed_line(), number);
+
+    let digits: String = extract_digits(text).collect();
+    let country_code = plan.country_code().to_string();
+    if let Some(number) = digits.strip_prefix(&country_code)
+        && is_mobile(number)
+    {
         return true;
     }
 
-    match plan.national_prefix() {
-        Some("0") => match dialled.strip_prefix('0') {
-            Some(number) => {
-                matches_phone_type_pattern(descriptors.mobile(), number)
-                    || matches_phone_type_pattern(descriptors.fixed_line(), number)
-            }
-            // Mobile numbers may omit the zero. Shorter ones are too easily confused with Unix
-            // timestamps and the like.
-            None => {
-                dialled.len() >= UNPREFIXED_DIGITS_MIN
-                    && matches_phone_type_pattern(descriptors.mobile(), &dialled)
-            }
-        },
-        _ => {
-            matches_phone_type_pattern(descriptors.mobile(), &dialled)
-                || matches_phone_type_pattern(descriptors.fixed_line(), &dialled)
-        }
+    // In many countries, a national number is written with a leading zero.
+    if plan.national_prefix() != Some("0") {
+        return is_mobile(&digits) || is_fixed_line(&digits);
     }
+    if let Some(number) = digits.strip_prefix('0') {
+        return is_mobile(number) || is_fixed_line(number);
+    }
+
+    // Long mobile numbers may omit the zero. Shorter ones are too easily confused with Unix
+    // timestamps and the like.
+    digits.len() >= UNPREFIXED_DIGITS_MIN && is_mobile(&digits)
 }
 
 fn matches_phone_type_pattern(sort: Option<&Descriptor>, number: &str) -> bool {

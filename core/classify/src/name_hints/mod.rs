@@ -404,32 +404,41 @@ fn join_words_without_accents<W: AsRef<str>>(words: &[W]) -> String {
 
 /// Returns the category that a column name suggests.
 pub(crate) fn suggested_category(name: &str) -> Option<DataCategory> {
+    static MATCHER: LazyLock<PhraseMatcher> = LazyLock::new(|| {
+        let phrases = [&PHRASES[..], &secrets::PHRASES, &NUMBER_PHRASES].concat();
+        PhraseMatcher::new(phrases, |_| true)
+    });
+
+    // A trailing number, as in `address_2`, does not count as the last word.
     let words = split_words(name);
-    let last = words.iter().rfind(|w| w.parse::<u32>().is_err())?;
-    if words.iter().any(|w| NON_PERSONAL_QUALIFIERS.contains(&w.as_str())) {
+    let last_word = words.iter().rfind(|word| word.parse::<u32>().is_err())?;
+
+    // A qualifier can make the value non-personal, as in `gift_card`.
+    if words.iter().any(|word| NON_PERSONAL_QUALIFIERS.contains(&word.as_str())) {
         return None;
     }
 
-    static KNOWN: LazyLock<PhraseMatcher> = LazyLock::new(|| {
-        PhraseMatcher::new([&PHRASES[..], &secrets::PHRASES, &NUMBER_PHRASES].concat(), |_| true)
-    });
-
-    // With accents removed, these words for pay would read as `lon` (longitude).
-    let pay = |word: &String| matches!(word.as_str(), "løn" | "lön");
-    let words: Vec<&str> = words.iter().map(|w| if pay(w) { "lohn" } else { w }).collect();
-    let joined = join_words_without_accents(&words);
+    let mut normalized_words = Vec::new();
+    for word in &words {
+        match word.as_str() {
+            // With accents removed, these words for pay would read as `lon` (longitude).
+            "løn" | "lön" => normalized_words.push("lohn"),
+            other => normalized_words.push(other),
+        }
+    }
+    let joined = join_words_without_accents(&normalized_words);
 
     // The longest phrase wins: `ip_address` is not a postal address.
-    let here = KNOWN.longest_match(&joined);
-    let (phrase, kind) = here
-        .into_iter()
-        .chain(translations::match_column_name(&joined))
-        .max_by_key(|(phrase, _)| phrase.len())?;
+    let matches = [MATCHER.longest_match(&joined), translations::match_column_name(&joined)];
+    let (phrase, kind) = matches.into_iter().flatten().max_by_key(|(phrase, _)| phrase.len())?;
 
-    // `tax_id` holds the value itself, but `address_id` only refers to an address.
-    let says_about = METADATA_SUFFIXES.contains(&last.as_str())
-        && phrase.rsplit('_').next().is_some_and(|end| end != last);
-    (!says_about).then_some(kind)
+    // A suffix such as `id` marks metadata, unless it is part of the phrase. `tax_id` holds the
+    // value itself, but `address_id` only refers to an address.
+    let phrase_has_suffix = phrase.rsplit('_').next() == Some(last_word.as_str());
+    if METADATA_SUFFIXES.contains(&last_word.as_str()) && !phrase_has_suffix {
+        return None;
+    }
+    Some(kind)
 }
 
 /// Returns true if the table name suggests payroll data.
@@ -450,76 +459,35 @@ pub(crate) fn suggests_free_text(name: &str) -> bool {
     split_words(name).last().is_some_and(|w| FREE_TEXT_SUFFIXES.contains(&w.as_str()))
 }
 
+/// Words for places, companies and things, which have names but are not people.
+const NAMED_THINGS: &str = "city town country state region company organization organisation \
+    brand product vendor supplier manufacturer lieferant hersteller fournisseur proveedor \
+    fornecedor fornitore leverancier hotel team airport";
+
 /// Returns true if the name suggests that the column holds names of places, companies or things.
 pub(crate) fn suggests_non_person(name: &str) -> bool {
-    const THINGS: [&str; 23] = [
-        "city",
-        "town",
-        "country",
-        "state",
-        "region",
-        "company",
-        "organization",
-        "organisation",
-        "brand",
-        "product",
-        "vendor",
-        "supplier",
-        "manufacturer",
-        "lieferant",
-        "hersteller",
-        "fournisseur",
-        "proveedor",
-        "fornecedor",
-        "fornitore",
-        "leverancier",
-        "hotel",
-        "team",
-        "airport",
-    ];
-
-    split_words(name).iter().any(|w| THINGS.contains(&w.as_str()))
+    has_listed_word(&split_words(name), NAMED_THINGS)
 }
+
+/// English words in the name of a table of people.
+const PEOPLE_TABLES: &str = "\
+    user users customer customers person persons people patient patients employee \
+    employees member members contact contacts client clients subscriber subscribers \
+    student students guest guests staff applicants leads";
+
+/// Words of other languages in the name of a table of people.
+const TRANSLATED_PEOPLE_TABLES: &str = "\
+    adherents adherent utilisateurs salaries patients clientes usuarios empleados socios \
+    alumnos pacientes funcionarios clienti utenti dipendenti soci kunden kunde \
+    mitarbeiter benutzer personen patienten mitglieder klanten medewerkers leden kunder \
+    anstallda brukere asiakkaat klienci pracownicy uzytkownicy zakaznici ugyfelek \
+    musteriler calisanlar pelanggan karyawan khach_hang сотрудники клиенты пользователи \
+    пациенты клієнти πελατες 客户 用户 员工 顧客 会員 社員 患者 고객 회원 직원 ลูกค้า العملاء לקוחות";
 
 /// Returns true if the table name suggests that its rows are people.
 pub(crate) fn suggests_people_table(table: &str) -> bool {
-    const ABROAD: &str = " adherents adherent utilisateurs salaries patients clientes usuarios empleados socios alumnos pacientes \
-        funcionarios clienti utenti dipendenti soci kunden kunde mitarbeiter benutzer personen patienten mitglieder klanten \
-        medewerkers leden kunder anstallda brukere asiakkaat klienci pracownicy uzytkownicy zakaznici ugyfelek musteriler \
-        calisanlar pelanggan karyawan khach_hang сотрудники клиенты пользователи пациенты клієнти πελατες 客户 用户 员工 顧客 会員 \
-        社員 患者 고객 회원 직원 ลูกค้า العملاء לקוחות ";
-    const PEOPLE: [&str; 26] = [
-        "user",
-        "users",
-        "customer",
-        "customers",
-        "person",
-        "persons",
-        "people",
-        "patient",
-        "patients",
-        "employee",
-        "employees",
-        "member",
-        "members",
-        "contact",
-        "contacts",
-        "client",
-        "clients",
-        "subscriber",
-        "subscribers",
-        "student",
-        "students",
-        "guest",
-        "guests",
-        "staff",
-        "applicants",
-        "leads",
-    ];
-
-    split_words(table)
-        .iter()
-        .any(|w| PEOPLE.contains(&w.as_str()) || ABROAD.contains(&format!(" {w} ")))
+    let words = split_words(table);
+    has_listed_word(&words, PEOPLE_TABLES) || has_listed_word(&words, TRANSLATED_PEOPLE_TABLES)
 }
 
 #[cfg(test)]

@@ -227,16 +227,10 @@ fn is_in_spaced_script(phrase: &str) -> bool {
 /// Returns the phrase that matches a column name, and its category. `joined` has the form
 /// `_first_second_`, without accents.
 pub(crate) fn match_column_name(joined: &str) -> Option<(&'static str, DataCategory)> {
-    static MATCHER: LazyLock<PhraseMatcher> = LazyLock::new(|| {
-        let mut phrases = Vec::new();
-        for (kind, phrase_list) in PHRASES_BY_CATEGORY.iter() {
-            phrases.extend(phrase_list.split_whitespace().map(|phrase| (phrase, *kind)));
-        }
-        // Of two phrases of the same length, the later one counts.
-        phrases.reverse();
-        PhraseMatcher::new(phrases, is_in_spaced_script)
-    });
+    static MATCHER: LazyLock<PhraseMatcher> = LazyLock::new(build_phrase_matcher);
 
+    // A name can contain a phrase, equal a short word, or have the ending of a compound word. The
+    // longest match wins.
     let phrase_match = MATCHER.longest_match(joined).into_iter();
     let whole_name_matches = WHOLE_NAME_WORDS.iter().copied().filter(|(word, _)| *word == joined);
     let trimmed = joined.trim_end_matches('_');
@@ -245,17 +239,33 @@ pub(crate) fn match_column_name(joined: &str) -> Option<(&'static str, DataCateg
     let candidates = phrase_match.chain(whole_name_matches).chain(ending_matches);
     let (phrase, kind) = candidates.max_by_key(|(phrase, _)| phrase.len())?;
 
-    let name_contains = |word: &str| {
+    // Products and companies also have names.
+    if kind == DataCategory::Name && has_non_person_word(joined) {
+        return None;
+    }
+    Some((phrase, kind))
+}
+
+/// Builds the matcher for [`PHRASES_BY_CATEGORY`].
+fn build_phrase_matcher() -> PhraseMatcher {
+    let mut phrases = Vec::new();
+    for (kind, phrase_list) in PHRASES_BY_CATEGORY.iter() {
+        phrases.extend(phrase_list.split_whitespace().map(|phrase| (phrase, *kind)));
+    }
+    // Of two phrases of the same length, the later one counts.
+    phrases.reverse();
+    PhraseMatcher::new(phrases, is_in_spaced_script)
+}
+
+/// Returns true if the column name `joined` has a word for a product or a company.
+fn has_non_person_word(joined: &str) -> bool {
+    NON_PERSON_WORDS.split_whitespace().any(|word| {
         if is_in_spaced_script(word) {
             joined.contains(&format!("_{word}_"))
         } else {
             joined.contains(word)
         }
-    };
-    if kind == DataCategory::Name && NON_PERSON_WORDS.split_whitespace().any(name_contains) {
-        return None;
-    }
-    Some((phrase, kind))
+    })
 }
 
 #[cfg(test)]

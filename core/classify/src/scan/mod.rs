@@ -254,38 +254,44 @@ impl ScanMatches<'_> {
         }
     }
 
+    /// Runs the detectors for the byte at offset `at`. Returns the first match, or the offset at
+    /// which scanning resumes.
     fn match_at_trigger_byte(&self, at: usize) -> ScanStep {
-        let byte = self.text.get(at).copied().unwrap_or(0);
-        let found = match trigger_for_byte(byte) {
+        let text = self.text;
+        let byte = text.get(at).copied().unwrap_or(0);
+
+        // A match can start before its trigger byte, but it must not overlap the previous match.
+        let floor = self.previous_end;
+        let detected = match trigger_for_byte(byte) {
+            // A run of digits is examined, or skipped, as a whole.
             TriggerByte::Digit => {
-                let run = number::digit_run_length(self.text, at);
-                if number::can_digit_run_start_match(self.text, at, run) {
-                    return number::match_at_digits(self.text, at, run, self.previous_end);
+                let length = number::digit_run_length(text, at);
+                if number::can_digit_run_start_match(text, at, length) {
+                    return number::match_at_digits(text, at, length, floor);
                 }
-                return ScanStep::On(at + run);
+                return ScanStep::On(at + length);
             }
-            TriggerByte::At => secret::match_url_password(self.text, at, self.previous_end)
-                .or_else(|| mail::match_email(self.text, at, self.previous_end)),
-            TriggerByte::Dollar => secret::match_password_hash(self.text, at),
-            TriggerByte::Colon => network::match_mac_or_ipv6(self.text, at, self.previous_end)
-                .or_else(|| secret::match_assigned_secret(self.text, at)),
+            TriggerByte::At => secret::match_url_password(text, at, floor)
+                .or_else(|| mail::match_email(text, at, floor)),
+            TriggerByte::Dollar => secret::match_password_hash(text, at),
+            TriggerByte::Colon => network::match_mac_or_ipv6(text, at, floor)
+                .or_else(|| secret::match_assigned_secret(text, at)),
             TriggerByte::Equals => {
-                secret::match_token(self.text, at, self.previous_end, &tokens::EQUALS_SIGN_FORMATS)
-                    .or_else(|| secret::match_assigned_secret(self.text, at))
+                secret::match_token(text, at, floor, &tokens::EQUALS_SIGN_FORMATS)
+                    .or_else(|| secret::match_assigned_secret(text, at))
             }
-            TriggerByte::Dash => network::match_dashed_mac(self.text, at, self.previous_end)
-                .or_else(|| secret::match_secret_at_dash(self.text, at, self.previous_end)),
-            TriggerByte::Dot => {
-                secret::match_token(self.text, at, self.previous_end, &tokens::DOT_FORMATS)
-            }
-            TriggerByte::Underscore => {
-                secret::match_secret_at_underscore(self.text, at, self.previous_end)
-            }
-            TriggerByte::Plus => number::match_international_phone(self.text, at),
+            TriggerByte::Dash => network::match_dashed_mac(text, at, floor)
+                .or_else(|| secret::match_secret_at_dash(text, at, floor)),
+            TriggerByte::Dot => secret::match_token(text, at, floor, &tokens::DOT_FORMATS),
+            TriggerByte::Underscore => secret::match_secret_at_underscore(text, at, floor),
+            TriggerByte::Plus => number::match_international_phone(text, at),
             TriggerByte::Nothing => None,
         };
 
-        found.map_or(ScanStep::On(at + 1), |(kind, range)| ScanStep::Found(kind, range))
+        match detected {
+            Some((kind, range)) => ScanStep::Found(kind, range),
+            None => ScanStep::On(at + 1),
+        }
     }
 
     fn match_at_secret_prefix(&self, start: usize, number: usize) -> ScanStep {

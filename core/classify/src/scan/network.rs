@@ -13,25 +13,17 @@ const IPV6_BYTES_MIN: usize = 8;
 /// The length of a MAC address: six pairs of digits and their separators.
 const MAC_BYTES: usize = 17;
 
-/// Matches a MAC or IPv6 address around the `:` at `at`.
-pub(super) fn match_mac_or_ipv6(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
-    let is_hex_or_colon = |b: Option<&u8>| b.is_some_and(|b| b.is_ascii_hexdigit() || *b == b':');
-    if !is_hex_or_colon(text.get(at + 1)) || at == 0 || !is_hex_or_colon(text.get(at - 1)) {
+/// Matches a MAC or IPv6 address around the `:` at offset `colon`. The match does not start before
+/// the offset `floor`.
+pub(super) fn match_mac_or_ipv6(text: &[u8], colon: usize, floor: usize) -> DetectorMatch {
+    // Inside an address, a colon has a hexadecimal digit or another colon on each side.
+    let is_hex_or_colon = |byte: u8| byte.is_ascii_hexdigit() || byte == b':';
+    if !is_hex_or_colon(*text.get(colon + 1)?) || !is_hex_or_colon(byte_before(text, colon)?) {
         return None;
     }
 
-    let is_address_byte = |b: &u8| b.is_ascii_hexdigit() || matches!(b, b':' | b'.');
-    let earliest_start = floor.max(at.saturating_sub(IPV6_BYTES_MAX));
-    let before = text.get(earliest_start..at)?;
-    let length_before =
-        before.iter().rev().position(|b| !is_address_byte(b)).unwrap_or(before.len());
-    let start = at - length_before;
-
-    let rest = text.get(start..)?;
-    let rest = rest.get(..IPV6_BYTES_MAX).unwrap_or(rest);
-    let run_length = rest.iter().position(|b| !is_address_byte(b)).unwrap_or(rest.len());
-    let trailing_dots = rest.get(..run_length)?.iter().rev().take_while(|b| **b == b'.').count();
-    let end = start + run_length - trailing_dots;
+    // The address must not be part of a longer word.
+    let (start, end) = address_bounds(text, colon, floor)?;
     if is_word_byte(byte_before(text, start)) || is_word_byte(text.get(end).copied()) {
         return None;
     }
@@ -40,8 +32,9 @@ pub(super) fn match_mac_or_ipv6(text: &[u8], at: usize, floor: usize) -> Detecto
         return Some(mac);
     }
 
+    // A code path such as `a::b` is also valid IPv6, so an address must be long and have a digit.
     let candidate = text.get(start..end)?;
-    let colon_count = candidate.iter().filter(|b| **b == b':').count();
+    let colon_count = candidate.iter().filter(|byte| **byte == b':').count();
     let is_ipv6 = std::str::from_utf8(candidate).ok()?.parse::<Ipv6Addr>().is_ok();
     let is_distinctive =
         candidate.len() >= IPV6_BYTES_MIN && candidate.iter().any(u8::is_ascii_digit);
@@ -49,6 +42,23 @@ pub(super) fn match_mac_or_ipv6(text: &[u8], at: usize, floor: usize) -> Detecto
         return None;
     }
     Some((DataCategory::Ip, start..end))
+}
+
+/// Returns the start and the end of the run of hexadecimal digits, colons and dots around `colon`.
+fn address_bounds(text: &[u8], colon: usize, floor: usize) -> Option<(usize, usize)> {
+    let is_address_byte = |byte: &&u8| byte.is_ascii_hexdigit() || matches!(**byte, b':' | b'.');
+
+    let earliest_start = floor.max(colon.saturating_sub(IPV6_BYTES_MAX));
+    let before = text.get(earliest_start..colon)?;
+    let start = colon - before.iter().rev().take_while(is_address_byte).count();
+
+    let from_start = text.get(start..)?;
+    let length = from_start.iter().take(IPV6_BYTES_MAX).take_while(is_address_byte).count();
+
+    // Trailing dots belong to the sentence.
+    let run = from_start.get(..length)?;
+    let trailing_dots = run.iter().rev().take_while(|byte| **byte == b'.').count();
+    Some((start, start + length - trailing_dots))
 }
 
 /// Matches a MAC address whose first `-` is at `at`.

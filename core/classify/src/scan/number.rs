@@ -76,30 +76,37 @@ pub(super) fn can_digit_run_start_match(text: &[u8], at: usize, length: usize) -
     }
 }
 
-/// Matches a value that starts with the `length` digits at `at`. If there is none, scanning resumes
-/// after the digits.
-pub(super) fn match_at_digits(text: &[u8], at: usize, length: usize, floor: usize) -> ScanStep {
-    let end = at + length;
-    let hit = match (length, text.get(end)) {
-        _ if byte_before(text, at).is_some_and(|b| b.is_ascii_alphabetic()) => {
-            match_letter_prefixed_id(text, at, length, floor)
-        }
+/// Matches a value that starts with the `length` digits at offset `start`. If there is none,
+/// scanning resumes after the digits. A prefix of letters may extend back to the offset `floor`.
+pub(super) fn match_at_digits(text: &[u8], start: usize, length: usize, floor: usize) -> ScanStep {
+    let end = start + length;
+    let follows_letter = byte_before(text, start).is_some_and(|byte| byte.is_ascii_alphabetic());
+
+    // The number of digits and the byte after them select the detectors.
+    let detected = match (length, text.get(end)) {
+        _ if follows_letter => match_letter_prefixed_id(text, start, length, floor),
+
+        // Many long numbers pass the card checksum by chance, so a keyword is also required.
         (13..=DIGIT_RUN_MAX, _) => {
-            let card = match_card(text, at, end);
-            if card.is_some() && secret::has_card_keyword_before(text, at) { card } else { None }
+            let card = match_card(text, start, end);
+            if card.is_some() && secret::has_card_keyword_before(text, start) { card } else { None }
         }
-        // Most runs end here: short, and nothing that joins them to the next.
+
+        // A short run may be the first group of a longer number.
         (3..=7, Some(b'-' | b' ' | b'.' | b')' | b'+' | b'/' | b'A'..=b'F'))
-        | (1..=2, Some(b'.')) => match_grouped_number(text, at, length)
-            .or_else(|| match_national_phone(text, at, length)),
-        (1..=2, _) => match_national_phone(text, at, length),
-        (8, Some(b'A'..=b'Z' | b'-')) => match_spanish_dni(text, at),
-        (7, Some(b'A'..=b'W')) => match_national_id(text, at),
-        (8..=12, _) => match_phone_by_keyword(text, at, end),
+        | (1..=2, Some(b'.')) => match_grouped_number(text, start, length)
+            .or_else(|| match_national_phone(text, start, length)),
+        (1..=2, _) => match_national_phone(text, start, length),
+
+        // Some identity numbers end with a check letter.
+        (8, Some(b'A'..=b'Z' | b'-')) => match_spanish_dni(text, start),
+        (7, Some(b'A'..=b'W')) => match_national_id(text, start),
+
+        (8..=12, _) => match_phone_by_keyword(text, start, end),
         _ => None,
     };
 
-    match hit {
+    match detected {
         Some((kind, range)) => ScanStep::Found(kind, range),
         None => ScanStep::On(end),
     }
@@ -125,43 +132,57 @@ fn match_ssn(text: &[u8], at: usize) -> DetectorMatch {
         .then_some((DataCategory::NationalId, at..end))
 }
 
-fn match_american_phone(text: &[u8], at: usize) -> DetectorMatch {
-    let first_digit = text.get(at).copied()?;
-    let has_bracket = byte_before(text, at) == Some(b'(');
-
-    let end = if has_bracket {
-        // `(415) 555-2671`
-        if text.get(at + 3) != Some(&b')') {
-            return None;
-        }
-        let gap = byte_run_length(text, at + 3, b") ").min(2);
-        match_digit_groups(text, at + 3 + gap, &[3, 4], |_, separator| {
-            matches!(separator, b'-' | b'.' | b' ')
-        })?
-    } else {
-        let first_separator = text.get(at + 3).copied()?;
-        let end = match_digit_groups(text, at, &[3, 3, 4], |index, separator| {
-            separator == first_separator || (index == 1 && separator == b'-')
-        })?;
-        // Three groups with spaces are as likely something else.
-        let is_punctuated =
-            matches!(first_separator, b'-' | b'.') || text.get(at + 7) == Some(&b'-');
-        if !is_punctuated {
-            return None;
-        }
-        end
-    };
-
-    let is_area_code_valid = matches!(first_digit, b'2'..=b'9');
-    let has_clean_start =
-        has_bracket || is_standalone_token(text, at, end) || byte_before(text, at) == Some(b'-');
-    let has_clean_end = !is_word_byte(text.get(end).copied()) && text.get(end) != Some(&b'-');
-    if !is_area_code_valid || !has_clean_start || !has_clean_end {
+/// Matches a North American phone number whose three-digit area code is at offset `area_code`.
+fn match_american_phone(text: &[u8], area_code: usize) -> DetectorMatch {
+    // An area code never starts with 0 or 1.
+    if !matches!(text.get(area_code), Some(b'2'..=b'9')) {
         return None;
     }
 
-    let start = if has_bracket { at - 1 } else { at };
+    let has_bracket = byte_before(text, area_code) == Some(b'(');
+    let (start, end) = if has_bracket {
+        (area_code - 1, end_of_bracketed_phone(text, area_code)?)
+    } else {
+        (area_code, end_of_punctuated_phone(text, area_code)?)
+    };
+
+    // The number must not be part of a longer token. A hyphen may precede it, as in `1-415-…`.
+    let has_clean_start = has_bracket
+        || is_standalone_token(text, area_code, end)
+        || byte_before(text, area_code) == Some(b'-');
+    let next_byte = text.get(end).copied();
+    let has_clean_end = !is_word_byte(next_byte) && next_byte != Some(b'-');
+    if !has_clean_start || !has_clean_end {
+        return None;
+    }
+
     Some((DataCategory::Phone, start..end))
+}
+
+/// Returns the end offset of a number of the form `(415) 555-2671`.
+fn end_of_bracketed_phone(text: &[u8], area_code: usize) -> Option<usize> {
+    let bracket = area_code + 3;
+    if text.get(bracket) != Some(&b')') {
+        return None;
+    }
+
+    let gap = byte_run_length(text, bracket, b") ").min(2);
+    match_digit_groups(text, bracket + gap, &[3, 4], |_, separator| {
+        matches!(separator, b'-' | b'.' | b' ')
+    })
+}
+
+/// Returns the end offset of a number of the form `415-555-2671`, `415.555.2671` or `415 555-2671`.
+fn end_of_punctuated_phone(text: &[u8], area_code: usize) -> Option<usize> {
+    let first_separator = text.get(area_code + 3).copied()?;
+    let end = match_digit_groups(text, area_code, &[3, 3, 4], |index, separator| {
+        separator == first_separator || (index == 1 && separator == b'-')
+    })?;
+
+    // Three groups with spaces are as likely something else.
+    let second_separator = text.get(area_code + 7).copied();
+    let is_punctuated = matches!(first_separator, b'-' | b'.') || second_separator == Some(b'-');
+    is_punctuated.then_some(end)
 }
 
 /// Returns the number of consecutive bytes at `at` that are in `of`.
@@ -175,39 +196,54 @@ const PHONE_WORDS: [&str; 9] =
 /// The maximum distance between the keyword and the number, in bytes.
 const PHONE_WORD_DISTANCE: usize = 14;
 
-/// Matches a grouped phone number without a `+`, whose first group has `length` digits. It needs
-/// either a keyword or a distinctive format.
-fn match_national_phone(text: &[u8], at: usize, length: usize) -> DetectorMatch {
-    let (end, digits) = scan_separated_digits(text, at);
-    if !(9..=17).contains(&digits) || !is_standalone_token(text, at, end) {
+/// Matches a grouped phone number without a `+`, whose first group has `length` digits and is at
+/// offset `start`. It needs either a keyword or a distinctive format.
+fn match_national_phone(text: &[u8], start: usize, length: usize) -> DetectorMatch {
+    let (end, digit_count) = scan_separated_digits(text, start);
+    if !(9..=17).contains(&digit_count) || !is_standalone_token(text, start, end) {
         return None;
     }
 
-    let is_grouped =
-        |lengths: &[usize]| match_digit_groups(text, at, lengths, |_, _| true).is_some();
-    let is_pairs = digits == 10 && is_grouped(&[2; 5]);
-    if !is_pairs && (is_grouped(&[4, 2, 2]) || is_grouped(&[2, 2, 4])) {
-        return None; // a date
+    // Reject a date, such as `2026-07-01` or `01.07.2026`. Five pairs of digits are not a date.
+    let has_groups =
+        |lengths: &[usize]| match_digit_groups(text, start, lengths, |_, _| true).is_some();
+    let is_five_pairs = digit_count == 10 && has_groups(&[2; 5]);
+    let is_date = !is_five_pairs && (has_groups(&[4, 2, 2]) || has_groups(&[2, 2, 4]));
+    if is_date {
+        return None;
     }
 
-    // Part and lot numbers have hyphens.
-    let is_spaced = matches!(text.get(at + length), Some(b' ' | b'/' | b')'));
-    let is_continued =
-        at.checked_sub(2).and_then(|at| text.get(at)).is_some_and(u8::is_ascii_digit);
-    let has_form = !is_continued
-        && match text.get(at..)? {
-            [b'0', b'0', b'1'..=b'9', ..] => is_spaced && digits >= 11,
-            [b'0', b')', ..] => digits <= 12,
-            [b'0', b'1'..=b'9', ..] => {
-                is_pairs || (is_spaced && length >= 3 && matches!(digits, 10 | 11))
-            }
-            _ => false,
-        };
+    // A hyphen after the first group is not distinctive, because part and lot numbers have one.
+    let is_spaced = matches!(text.get(start + length), Some(b' ' | b'/' | b')'));
+    let has_phone_format = match text.get(start..)? {
+        // These digits continue an earlier number.
+        _ if follows_digit_group(text, start) => false,
+        // The international prefix, as in `0049 30 123456`.
+        [b'0', b'0', b'1'..=b'9', ..] => is_spaced && digit_count >= 11,
+        // A national prefix in brackets, as in `(0)30 123456`.
+        [b'0', b')', ..] => digit_count <= 12,
+        // A national prefix, as in `01 23 45 67 89` or `030 1234567`.
+        [b'0', b'1'..=b'9', ..] => {
+            is_five_pairs || (is_spaced && length >= 3 && matches!(digit_count, 10 | 11))
+        }
+        _ => false,
+    };
 
-    let is_named =
-        || digits <= 13 && has_keyword_before(text, at, PHONE_WORD_DISTANCE, &PHONE_WORDS);
-    let start = at - usize::from(byte_before(text, at) == Some(b'('));
-    (has_form || is_named()).then_some((DataCategory::Phone, start..end))
+    let is_phone = has_phone_format
+        || (digit_count <= 13
+            && has_keyword_before(text, start, PHONE_WORD_DISTANCE, &PHONE_WORDS));
+    if !is_phone {
+        return None;
+    }
+
+    // An opening bracket is part of the number.
+    let match_start = if byte_before(text, start) == Some(b'(') { start - 1 } else { start };
+    Some((DataCategory::Phone, match_start..end))
+}
+
+/// Returns true if only one byte separates `start` from an earlier digit.
+fn follows_digit_group(text: &[u8], start: usize) -> bool {
+    start.checked_sub(2).and_then(|offset| text.get(offset)).is_some_and(u8::is_ascii_digit)
 }
 
 fn match_phone_by_keyword(text: &[u8], at: usize, end: usize) -> DetectorMatch {

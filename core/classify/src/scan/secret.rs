@@ -185,35 +185,47 @@ pub(super) fn match_url_password(text: &[u8], at: usize, floor: usize) -> Detect
     (scheme && at - start >= 3).then_some((DataCategory::Key, start..at))
 }
 
-/// Matches a password or key that is assigned by the `:` or `=` at `at`.
-pub(super) fn match_assigned_secret(text: &[u8], at: usize) -> DetectorMatch {
-    let mut name_end = at;
-    while byte_before(text, name_end).is_some_and(|b| matches!(b, b' ' | b'"' | b'\'' | b'-'))
-        && at - name_end < 3
+/// Matches a password or key that is assigned by the `:` or `=` at offset `operator`.
+pub(super) fn match_assigned_secret(text: &[u8], operator: usize) -> DetectorMatch {
+    const BYTES_AFTER_NAME_MAX: usize = 3;
+    const SPACES_BEFORE_VALUE_MAX: usize = 4;
+
+    // Step back over the quotes and spaces after the name, as in `"password" : …`.
+    let mut name_end = operator;
+    while matches!(byte_before(text, name_end), Some(b' ' | b'"' | b'\'' | b'-'))
+        && operator - name_end < BYTES_AFTER_NAME_MAX
     {
         name_end -= 1;
     }
-    if !byte_before(text, name_end).is_some_and(|b| b.is_ascii_alphabetic()) {
+
+    // Every keyword ends with a letter, so that cheap test comes first.
+    if !byte_before(text, name_end)?.is_ascii_alphabetic() {
+        return None;
+    }
+    if !SECRET_KEYWORDS.iter().any(|keyword| keyword_ends_at(text, name_end, keyword)) {
         return None;
     }
 
-    let named = SECRET_KEYWORDS.iter().any(|name| {
-        name_end.checked_sub(name.len()).is_some_and(|start| {
-            text.get(start..name_end).is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()))
-                && (name.len() > 4 || !is_word_byte(byte_before(text, start)))
-        })
-    });
-    if !named {
+    // Skip the rest of an operator such as `:=` or `=>`, and the spaces after it.
+    let extra_signs = byte_run_length(text, operator + 1, |byte| matches!(byte, b'=' | b'>'));
+    let operator_end = operator + 1 + extra_signs;
+    let spaces = byte_run_length(text, operator_end, |byte| matches!(byte, b' ' | b'\t'));
+    if spaces > SPACES_BEFORE_VALUE_MAX {
         return None;
     }
 
-    let after = at + 1 + byte_run_length(text, at + 1, |b| matches!(b, b'=' | b'>'));
-    let spaces = byte_run_length(text, after, |b| matches!(b, b' ' | b'\t'));
-    if spaces > 4 {
-        return None;
-    }
+    let value = likely_password_range(text, operator_end + spaces)?;
+    Some((DataCategory::Key, value))
+}
 
-    likely_password_range(text, after + spaces).map(|range| (DataCategory::Key, range))
+/// Returns true if `keyword` ends at the offset `end`, ignoring case.
+fn keyword_ends_at(text: &[u8], end: usize, keyword: &str) -> bool {
+    let Some(start) = end.checked_sub(keyword.len()) else { return false };
+    let Some(word) = text.get(start..end) else { return false };
+
+    // A short keyword must be a whole word, so that `pass` does not match `bypass`.
+    word.eq_ignore_ascii_case(keyword.as_bytes())
+        && (keyword.len() > 4 || !is_word_byte(byte_before(text, start)))
 }
 
 /// Returns the range of the word at `start` if it resembles a password rather than an ordinary

@@ -92,15 +92,14 @@ impl PolicyHistory {
     ) {
         use DecisionInputEvent as E;
         match change {
+            // These events record the versions of the policy, and who approved each.
+            E::ApprovalVoted { id, vote } => self.voters.entry(id).or_default().push(vote.approver),
+            E::ApprovalUsed { id } => {
+                let voters = self.voters.remove(&id);
+                self.last_used = voters.map(|voters| ((at_micros, actor), voters));
+            }
             E::PoliciesApplied { files } => {
-                let approved_by = match self.last_used.take() {
-                    Some(((used_at, used_by), voters))
-                        if used_at == at_micros && used_by == actor =>
-                    {
-                        voters
-                    }
-                    _ => Vec::new(),
-                };
+                let approved_by = self.take_approvers(at_micros, &actor);
                 self.versions.push(PolicyVersion {
                     epoch,
                     applied_at: at_micros,
@@ -109,13 +108,11 @@ impl PolicyHistory {
                     files,
                 });
             }
-            E::ApprovalVoted { id, vote } => self.voters.entry(id).or_default().push(vote.approver),
-            E::ApprovalUsed { id } => {
-                let voters = self.voters.remove(&id);
-                self.last_used = voters.map(|voters| ((at_micros, actor), voters));
-            }
+
+            // Each of these events records a new state of a principal, starting at `epoch`.
             E::PrincipalAdded { principal } => {
-                self.principals.insert(principal.id.clone(), [(epoch, principal)].into());
+                let id = principal.id.clone();
+                self.principals.insert(id, BTreeMap::from([(epoch, principal)]));
             }
             E::PrincipalGroupsSet { id, groups } => {
                 self.update_principal(&id, epoch, |principal| principal.groups = groups);
@@ -130,10 +127,22 @@ impl PolicyHistory {
             }
             E::AccessGranted { id, request, group, until } => {
                 self.update_principal(&id, epoch, |principal| {
+                    // A new grant also discards the memberships that have expired.
                     principal.temporary.retain(|membership| membership.until.0 > at_micros);
                     principal.temporary.push(TemporaryMembership { request, group, until });
                 });
             }
+        }
+    }
+
+    /// Takes the approvers of the change that `actor` made at this time. A command that uses an
+    /// approval logs that use first, with the same time and actor.
+    fn take_approvers(&mut self, at_micros: i64, actor: &str) -> Vec<PrincipalId> {
+        match self.last_used.take() {
+            Some(((used_at, used_by), voters)) if used_at == at_micros && used_by == actor => {
+                voters
+            }
+            _ => Vec::new(),
         }
     }
 

@@ -192,20 +192,21 @@ impl UnrecordedInputs {
         }
     }
 
-    /// Returns the contexts that differ from `known` only in inputs that are not recorded.
+    /// Returns `recorded` and the contexts that differ from it only in inputs that the audit log
+    /// does not record. Each unknown input multiplies the number of contexts.
     #[must_use]
     pub fn possible_contexts(
         &self,
-        known: RequestContext,
-        who: PrincipalKind,
+        recorded: RequestContext,
+        principal_kind: PrincipalKind,
         facts: &StatementFacts,
     ) -> Vec<RequestContext> {
         let has_console_name =
-            known.application_name == writ_model::channel::CONSOLE_APPLICATION_NAME;
-        let is_delegated = known.delegated.is_some();
-        let mut contexts = vec![known];
+            recorded.application_name == writ_model::channel::CONSOLE_APPLICATION_NAME;
+        let is_delegated = recorded.delegated.is_some();
+        let mut contexts = vec![recorded];
 
-        // Any client can use that name.
+        // Any client can use the console's name, so the console is only a possible channel.
         if has_console_name {
             let is_export = facts.kinds.contains(&writ_model::StatementKind::CopyOut);
             let channel =
@@ -215,6 +216,7 @@ impl UnrecordedInputs {
             });
         }
 
+        // An agent's channel is unknown, and so are the tags that it had read before.
         if is_delegated {
             let channels = [SessionChannel::Query, SessionChannel::ProposeChange];
             add_context_variants(&mut contexts, &channels, |context, channel| {
@@ -228,14 +230,16 @@ impl UnrecordedInputs {
             });
         }
 
-        if who != PrincipalKind::Service {
+        // The methods of a login are unknown. Try a fresh login with those that the rules mention.
+        if principal_kind != PrincipalKind::Service {
             add_context_variants(&mut contexts, &self.logins, |context, login| {
-                let login =
-                    AuthenticationFacts { auth_time: context.now.seconds(), ..login.clone() };
-                context.authentication = Some(Arc::new(login));
+                let auth_time = context.now.seconds();
+                let fresh_login = AuthenticationFacts { auth_time, ..login.clone() };
+                context.authentication = Some(Arc::new(fresh_login));
             });
         }
 
+        // The principal's recent usage may have exceeded the thresholds in the rules.
         if self.reads_usage {
             let high_usage =
                 Usage { rows: COUNT_ABOVE_THRESHOLDS, bytes: COUNT_ABOVE_THRESHOLDS, bits: 0 };
@@ -244,6 +248,7 @@ impl UnrecordedInputs {
             });
         }
 
+        // The number of rows in a rolled-back write may also have exceeded them.
         if !facts.writes.is_empty() {
             add_context_variants(&mut contexts, &[COUNT_ABOVE_THRESHOLDS], |context, rows| {
                 context.rows_undone = Some(*rows);
@@ -279,7 +284,8 @@ impl ReplayedDecision {
 }
 
 impl RecordedDecision<'_> {
-    /// Returns the changes that the proposed policy makes to this statement. The set is empty if there are none.
+    /// Returns the changes that the proposed policy makes to this statement, which may be none.
+    /// `inputs` lists the sets of inputs that the recorded decision may have had.
     pub fn replay(
         &self,
         policies: ReplayPolicies<'_>,
@@ -287,29 +293,35 @@ impl RecordedDecision<'_> {
     ) -> Result<DecisionChanges, ReplayObstacle> {
         let mut agreed_changes: Option<DecisionChanges> = None;
         for ReplayInputs { past_actor, current_actor, proposed_actor, context } in inputs {
+            // Skip the inputs that do not reproduce the recorded decision.
             let past = self.decide(policies.recorded, past_actor, context);
             if !self.agrees_with_policy_decision(&past.decision) {
                 continue;
             }
 
-            let is_unchanged_since =
+            // The past decision can be reused if neither the policy nor the actor has changed.
+            let is_unchanged =
                 std::ptr::eq(policies.recorded, policies.current) && past_actor == current_actor;
-            let before = if is_unchanged_since {
+            let before = if is_unchanged {
                 past
             } else {
                 self.decide(policies.current, current_actor, context)
             };
             let after = self.decide(policies.proposed, proposed_actor, context);
 
+            // If masks made the statement opaque, its facts are not valid under other masks.
             if self.is_opaque_due_to_masks() && before.masks != after.masks {
                 return Err(ReplayObstacle::DependsOnMasks);
             }
-            let may_fail = self
+
+            // The facts do not show whether the statement matches or computes on a masked column.
+            // If it loses the right to do so, it cannot be reported as unchanged.
+            let loses_mask_use = self
                 .sensitive
                 .iter()
                 .any(|sensitive| loses_use_of_mask(&before.masks, &after.masks, &sensitive.column));
             let changes = self.diff_decisions(policies, before, after);
-            if may_fail && changes.is_empty() {
+            if loses_mask_use && changes.is_empty() {
                 return Err(ReplayObstacle::DependsOnMasks);
             }
 
@@ -388,13 +400,14 @@ impl RecordedDecision<'_> {
         })
     }
 
+    /// Returns the differences between two decisions on this statement, each with its cause.
     fn diff_decisions(
         &self,
         policies: ReplayPolicies<'_>,
         mut before: ReplayedDecision,
         mut after: ReplayedDecision,
     ) -> DecisionChanges {
-        use DecisionChange as C;
+        // A template is approved in advance, so its statement runs even if policy holds it.
         for ReplayedDecision { decision, .. } in [&mut before, &mut after] {
             if self.is_template_run() && matches!(decision.verdict, Verdict::Hold(_)) {
                 decision.verdict = Verdict::Allow;
@@ -403,71 +416,89 @@ impl RecordedDecision<'_> {
 
         let old = &before.decision;
         let new = &after.decision;
-        let kinds = match (&old.verdict, &new.verdict) {
-            (Verdict::Deny(_), Verdict::Deny(_)) => vec![],
-            (_, Verdict::Deny(_)) => vec![C::Refused],
-            (Verdict::Deny(_), Verdict::Hold(_)) => vec![C::Approvable],
-            (Verdict::Allow, Verdict::Hold(_)) => vec![C::Held],
-            (Verdict::Allow, Verdict::Allow) => compare_strictness(
-                &old.limits,
-                &new.limits,
-                are_limits_at_least_as_strict,
-                [C::LooserLimits, C::TighterLimits],
-            ),
-            (Verdict::Hold(old), Verdict::Hold(new)) => compare_strictness(
-                old,
-                new,
-                is_hold_at_least_as_strict,
-                [C::EasierApproval, C::HarderApproval],
-            ),
-            (_, Verdict::Allow) => vec![C::Allowed],
-        };
+        let mut changes = DecisionChanges::new();
+        for change in Self::verdict_changes(old, new) {
+            let cause = match change {
+                DecisionChange::LooserLimits | DecisionChange::TighterLimits => {
+                    differing_limit_rules(policies, old, new)
+                }
+                // `differing_rules` takes the stricter decision first.
+                _ if change.widens_access() => differing_rules(old, new),
+                _ => differing_rules(new, old),
+            };
+            changes.insert((change, cause));
+        }
 
-        let with_cause = |kind: C| match kind {
-            C::LooserLimits | C::TighterLimits => (kind, differing_limit_rules(policies, old, new)),
-            _ if kind.widens_access() => (kind, differing_rules(old, new)),
-            _ => (kind, differing_rules(new, old)),
-        };
-        let mut changes: DecisionChanges = kinds.into_iter().map(with_cause).collect();
-
-        let connects = |it: &Decision| !matches!(it.verdict, Verdict::Deny(_));
-        if connects(old) && connects(new) {
+        // Masks and session settings matter only if the statement can run in both cases.
+        let is_refused = |decision: &Decision| matches!(decision.verdict, Verdict::Deny(_));
+        if !is_refused(old) && !is_refused(new) {
             changes.extend(self.mask_changes(&before.masks, &after.masks));
-
-            let is_lower =
-                |one: &[u64; 5], other: &[u64; 5]| one.iter().zip(other).all(|(a, b)| a <= b);
-            let limits = compare_strictness(
-                &before.session_limits,
-                &after.session_limits,
-                is_lower,
-                [C::LooserLimits, C::TighterLimits],
-            );
-            changes.extend(limits.into_iter().map(|kind| (kind, "session limits".to_owned())));
-
-            let activity = compare_strictness(
-                &before.visible_activity,
-                &after.visible_activity,
-                usize::le,
-                [C::Unmasked, C::Masked],
-            );
-            changes.extend(activity.into_iter().map(|kind| (kind, "server activity".to_owned())));
-
-            let other_role = (before.role != after.role).then(|| after.role.unwrap_or_default());
-            changes.extend(other_role.map(|role| (C::OtherRole, role)));
+            changes.extend(Self::session_changes(&before, &after));
         }
 
         changes
     }
 
-    fn mask_changes(&self, before: &ColumnMasks, after: &ColumnMasks) -> DecisionChanges {
-        // An absent mask hides nothing.
-        let hides_all_of = |one: &Option<MaskKind>, other: &Option<MaskKind>| match (one, other) {
-            (Some(one), Some(other)) => {
-                one.clone().combine(other.clone()) == *one || *one == MaskKind::Redact
+    /// Returns the change of the verdict. If the verdict is the same, returns the change of its
+    /// limits or of its terms of approval.
+    fn verdict_changes(old: &Decision, new: &Decision) -> Vec<DecisionChange> {
+        use DecisionChange as C;
+        match (&old.verdict, &new.verdict) {
+            (Verdict::Deny(_), Verdict::Deny(_)) => vec![],
+            (_, Verdict::Deny(_)) => vec![C::Refused],
+            (Verdict::Deny(_), Verdict::Hold(_)) => vec![C::Approvable],
+            (Verdict::Allow, Verdict::Hold(_)) => vec![C::Held],
+            (Verdict::Allow, Verdict::Allow) => {
+                let directions = [C::LooserLimits, C::TighterLimits];
+                compare_strictness(
+                    &old.limits,
+                    &new.limits,
+                    are_limits_at_least_as_strict,
+                    directions,
+                )
             }
-            (_, other) => other.is_none(),
-        };
+            (Verdict::Hold(old_terms), Verdict::Hold(new_terms)) => {
+                let directions = [C::EasierApproval, C::HarderApproval];
+                compare_strictness(old_terms, new_terms, is_hold_at_least_as_strict, directions)
+            }
+            (_, Verdict::Allow) => vec![C::Allowed],
+        }
+    }
 
+    /// Returns the changes to the session's time limits, visible server activity and database role.
+    fn session_changes(before: &ReplayedDecision, after: &ReplayedDecision) -> DecisionChanges {
+        let mut changes = DecisionChanges::new();
+
+        // One set of time limits is as strict as another if none of its limits is higher.
+        let is_as_strict = |limits: &[u64; 5], others: &[u64; 5]| {
+            limits.iter().zip(others).all(|(limit, other)| limit <= other)
+        };
+        let limit_changes = compare_strictness(
+            &before.session_limits,
+            &after.session_limits,
+            is_as_strict,
+            [DecisionChange::LooserLimits, DecisionChange::TighterLimits],
+        );
+        for change in limit_changes {
+            changes.insert((change, "session limits".to_owned()));
+        }
+
+        // Seeing more kinds of server activity counts as unmasking.
+        if after.visible_activity > before.visible_activity {
+            changes.insert((DecisionChange::Unmasked, "server activity".to_owned()));
+        }
+        if after.visible_activity < before.visible_activity {
+            changes.insert((DecisionChange::Masked, "server activity".to_owned()));
+        }
+
+        if before.role != after.role {
+            changes.insert((DecisionChange::OtherRole, after.role.clone().unwrap_or_default()));
+        }
+        changes
+    }
+
+    /// Returns a change for each column that the statement reads and whose mask differs.
+    fn mask_changes(&self, before: &ColumnMasks, after: &ColumnMasks) -> DecisionChanges {
         let mut changes = DecisionChanges::new();
         for table in &self.facts.reads {
             for name in &table.columns {
@@ -479,18 +510,30 @@ impl RecordedDecision<'_> {
                 let old_mask = mask_kind_of_column(before, &column);
                 let new_mask = mask_kind_of_column(after, &column);
 
-                let directions = [DecisionChange::Unmasked, DecisionChange::Masked];
-                let mut kinds = compare_strictness(&old_mask, &new_mask, hides_all_of, directions);
+                // A change that reveals anything new counts as unmasking, whatever else it hides.
+                if !Self::hides_all_of(new_mask.as_ref(), old_mask.as_ref()) {
+                    changes.insert((DecisionChange::Unmasked, column.to_string()));
+                } else if !Self::hides_all_of(old_mask.as_ref(), new_mask.as_ref()) {
+                    changes.insert((DecisionChange::Masked, column.to_string()));
+                }
+
+                // The right to match a masked column's real values also reveals more of them.
                 let gains_matching =
                     after.may_match_real_values(&column) && !before.may_match_real_values(&column);
                 if gains_matching && old_mask.is_some() {
-                    kinds.push(DecisionChange::Unmasked);
+                    changes.insert((DecisionChange::Unmasked, column.to_string()));
                 }
-                changes.extend(kinds.into_iter().map(|kind| (kind, column.to_string())));
             }
         }
 
         changes
+    }
+
+    /// Returns true if `mask` hides everything that `other` hides. An absent mask hides nothing.
+    fn hides_all_of(mask: Option<&MaskKind>, other: Option<&MaskKind>) -> bool {
+        let Some(other) = other else { return true };
+        let Some(mask) = mask else { return false };
+        *mask == MaskKind::Redact || mask.clone().combine(other.clone()) == *mask
     }
 }
 
@@ -517,32 +560,40 @@ fn compare_strictness<T>(
     }
 }
 
-/// Returns true if `one` allows nothing that `other` does not.
-fn are_limits_at_least_as_strict(one: &Limits, other: &Limits) -> bool {
-    let is_lower = |own: Option<u64>, theirs: Option<u64>| {
-        own.unwrap_or(u64::MAX) <= theirs.unwrap_or(u64::MAX)
-    };
-    let has_budget = |theirs: &writ_model::Budget| {
-        let mut own = one
-            .budgets
-            .iter()
-            .filter(|it| (&it.principal, it.span) == (&theirs.principal, theirs.span));
-        own.any(|it| {
-            is_lower(it.rows_max, theirs.rows_max) && is_lower(it.bytes_max, theirs.bytes_max)
+/// Returns true if `limits` allow nothing that `other` does not.
+fn are_limits_at_least_as_strict(limits: &Limits, other: &Limits) -> bool {
+    let has_caps = is_cap_as_strict(limits.rows_max, other.rows_max)
+        && is_cap_as_strict(limits.bytes_max, other.bytes_max)
+        && is_cap_as_strict(limits.rows_affected_max, other.rows_affected_max);
+    let keeps_read_only = limits.read_only || !other.read_only;
+
+    // Every budget of `other` needs a counterpart that is at least as strict.
+    let has_budgets = other.budgets.iter().all(|other_budget| {
+        limits.budgets.iter().any(|budget| is_budget_as_strict(budget, other_budget))
+    });
+
+    // Without a rule, a low default caps the revealed bits. An explicit cap may therefore be
+    // looser than none, and needs a counterpart in `other` that is at least as high.
+    let has_leak_limits = limits.bits.iter().all(|cap| {
+        other.bits.iter().any(|other_cap| {
+            cap.principal == other_cap.principal && cap.bits_max <= other_cap.bits_max
         })
-    };
+    });
 
-    // Without a rule, a low default applies to guesses. Any new value may therefore be higher.
-    let has_bits = |own: &writ_model::LeakLimit| {
-        other.bits.iter().any(|it| it.principal == own.principal && own.bits_max <= it.bits_max)
-    };
+    has_caps && keeps_read_only && has_budgets && has_leak_limits
+}
 
-    is_lower(one.rows_max, other.rows_max)
-        && is_lower(one.bytes_max, other.bytes_max)
-        && is_lower(one.rows_affected_max, other.rows_affected_max)
-        && one.read_only >= other.read_only
-        && other.budgets.iter().all(has_budget)
-        && one.bits.iter().all(has_bits)
+/// Returns true if `budget` is for the same principal and window as `other`, and allows no more.
+fn is_budget_as_strict(budget: &writ_model::Budget, other: &writ_model::Budget) -> bool {
+    budget.principal == other.principal
+        && budget.span == other.span
+        && is_cap_as_strict(budget.rows_max, other.rows_max)
+        && is_cap_as_strict(budget.bytes_max, other.bytes_max)
+}
+
+/// Returns true if `cap` is not higher than `other`. `None` means that there is no cap.
+fn is_cap_as_strict(cap: Option<u64>, other: Option<u64>) -> bool {
+    cap.unwrap_or(u64::MAX) <= other.unwrap_or(u64::MAX)
 }
 
 /// Returns true if an approval under `one` also satisfies `other`.

@@ -153,7 +153,9 @@ pub struct TrafficReplayer {
 }
 
 impl TrafficReplayer {
-    /// Prepares the replay of the statements from `since` on, optionally under a proposed policy with these files.
+    /// Prepares the replay of the statements from `since` on. `proposed` has the source files and
+    /// the compiled form of a proposed policy, if there is one.
+    ///
     /// Returns `None` if the policy in force does not compile.
     #[must_use]
     pub fn new(
@@ -163,30 +165,43 @@ impl TrafficReplayer {
         proposed: Option<(&[PolicyFile], Arc<Policies>)>,
         server_activity: ServerActivityLookup,
     ) -> Option<Self> {
-        // An edge can lag behind, so the version before the one in force at the start counts too.
-        let first =
-            history.versions.partition_point(|it| it.applied_at <= since.0).saturating_sub(2);
-        let past = || history.versions.iter().map(|it| &it.files).enumerate().skip(first);
-        let all: Vec<PolicyFile> = past()
-            .flat_map(|(_, files)| files.clone())
-            .chain(proposed.iter().flat_map(|(files, _)| files.to_vec()))
-            .chain(writ_policy::default_pack())
-            .collect();
+        // Start with the version before the one in force at `since`, because an edge can lag.
+        let earlier_count =
+            history.versions.partition_point(|version| version.applied_at <= since.0);
+        let first_number = earlier_count.saturating_sub(2);
 
-        let context_columns =
-            CONTEXT_ATTRIBUTE_COLUMNS.into_iter().filter_map(|(names, column)| {
-                strings_in_rules_with_attributes(&all, names).map(|_| column)
-            });
-
-        let compile = |files| Policies::compile(&with_default_pack(files)).ok().map(Arc::new);
-        let versions: BTreeMap<_, _> =
-            past().filter_map(|(number, files)| Some((number, compile(files)?))).collect();
+        // Compile the versions of the period. One that no longer compiles is left out.
+        let mut versions = BTreeMap::new();
+        let mut all_files: Vec<PolicyFile> = Vec::new();
+        for (number, version) in history.versions.iter().enumerate().skip(first_number) {
+            all_files.extend_from_slice(&version.files);
+            if let Ok(policies) = Policies::compile(&with_default_pack(&version.files)) {
+                versions.insert(number, Arc::new(policies));
+            }
+        }
         let current = Arc::clone(versions.get(&history.current_version())?);
 
+        let proposed_policies = match proposed {
+            Some((files, policies)) => {
+                all_files.extend_from_slice(files);
+                policies
+            }
+            None => Arc::clone(&current),
+        };
+        all_files.extend(writ_policy::default_pack());
+
+        // The lake needs to tell statements apart only by the attributes that some rule reads.
+        let mut context_columns = Vec::new();
+        for (attributes, column) in CONTEXT_ATTRIBUTE_COLUMNS {
+            if strings_in_rules_with_attributes(&all_files, attributes).is_some() {
+                context_columns.push(column);
+            }
+        }
+
         Some(Self {
-            proposed: proposed.map_or_else(|| Arc::clone(&current), |(_, it)| it),
-            context_columns: context_columns.collect(),
-            unrecorded: UnrecordedInputs::new(&all),
+            proposed: proposed_policies,
+            context_columns,
+            unrecorded: UnrecordedInputs::new(&all_files),
             results: BTreeMap::new(),
             history,
             versions,
@@ -214,40 +229,60 @@ impl TrafficReplayer {
         &self.history
     }
 
-    /// Returns a group's actor as it was at `at`, as it is now, and as it would be after `removal`.
+    /// Returns the actor of `statements` as it was at the time `at`, as it is now, and as it would
+    /// be after `removal`. Returns `None` if the history lacks one of its principals.
     fn actors(
         &self,
-        group: &StatementGroup,
+        statements: &StatementGroup,
         at: Timestamp,
         removal: Option<GroupRemoval<'_>>,
     ) -> Option<[Actor; 3]> {
+        const LATEST_EPOCH: u64 = u64::MAX;
+
+        let past_chain = self.principal_chain(statements, statements.epoch)?;
+
+        // The groups that the member has already left are missing both before and after.
+        let mut current_chain = self.principal_chain(statements, LATEST_EPOCH)?;
+        let mut proposed_chain = current_chain.clone();
+        if let Some(GroupRemoval { member, group, already_left }) = removal {
+            for principal in current_chain.iter_mut().chain(&mut proposed_chain) {
+                if principal.id == *member {
+                    principal.groups.retain(|name| !already_left.contains(name));
+                }
+            }
+            for principal in &mut proposed_chain {
+                if principal.id == *member {
+                    principal.groups.remove(group);
+                }
+            }
+        }
+
+        let to_actor = |chain: Vec<Principal>| {
+            let mut principals = chain.into_iter();
+            let principal = principals.next()?;
+            Some(Actor { principal, chain: principals.collect() }.with_groups_at(at))
+        };
+        Some([to_actor(past_chain)?, to_actor(current_chain)?, to_actor(proposed_chain)?])
+    }
+
+    /// Returns the principal that sent `statements`, followed by those that it acted for. Each is
+    /// as it was then, except that it has the permanent groups of `groups_epoch`.
+    fn principal_chain(
+        &self,
+        statements: &StatementGroup,
+        groups_epoch: u64,
+    ) -> Option<Vec<Principal>> {
         let ids: Vec<PrincipalId> =
-            group.chain().map(|id| id.parse().ok()).collect::<Option<_>>()?;
+            statements.chain().map(|id| id.parse().ok()).collect::<Option<_>>()?;
 
-        let actor = |groups_of: u64, has_left: &dyn Fn(&PrincipalId, &GroupName) -> bool| {
-            let member = |(place, id)| {
-                let then = self.history.principal_at_epoch(id, group.epoch)?.clone();
-                let mut groups = self.history.principal_at_epoch(id, groups_of)?.groups.clone();
-                groups.retain(|it| !has_left(id, it));
-                Some(Principal { groups, on_behalf_of: ids.get(place + 1_usize).cloned(), ..then })
-            };
-            let mut chain =
-                ids.iter().enumerate().map(member).collect::<Option<Vec<_>>>()?.into_iter();
-            Some(Actor { principal: chain.next()?, chain: chain.collect() }.with_groups_at(at))
-        };
-
-        let left_before = |id: &PrincipalId, name: &GroupName| {
-            removal.is_some_and(|it| it.member == id && it.already_left.contains(name))
-        };
-        let left_after = |id: &PrincipalId, name: &GroupName| {
-            left_before(id, name) || removal.is_some_and(|it| (it.member, it.group) == (id, name))
-        };
-
-        Some([
-            actor(group.epoch, &|_, _| false)?,
-            actor(u64::MAX, &left_before)?,
-            actor(u64::MAX, &left_after)?,
-        ])
+        let mut chain = Vec::new();
+        for (index, id) in ids.iter().enumerate() {
+            let past = self.history.principal_at_epoch(id, statements.epoch)?;
+            let groups = self.history.principal_at_epoch(id, groups_epoch)?.groups.clone();
+            let on_behalf_of = ids.get(index + 1).cloned();
+            chain.push(Principal { groups, on_behalf_of, ..past.clone() });
+        }
+        Some(chain)
     }
 
     /// Returns the database's entry as it is now. One that was removed has no owner and no tags. Its engine is not
@@ -284,24 +319,16 @@ impl TrafficReplayer {
         let (facts, sensitive) = traffic.facts_for_group(group).ok_or(ReplayObstacle::NoFacts)?;
         let version = self.history.version_at_epoch(group.epoch);
         let recorded = self.versions.get(&version).ok_or(ReplayObstacle::NoHistory)?;
+        let moments = self.moments_to_replay(group, removal).ok_or(ReplayObstacle::NoHistory)?;
 
-        // Temporary access can end, and `context.now` can pass a limit, between a group's statements.
-        let first_actors =
-            self.actors(group, group.first_at, removal).ok_or(ReplayObstacle::NoHistory)?;
-        let last_actors =
-            self.actors(group, group.last_at, removal).ok_or(ReplayObstacle::NoHistory)?;
-        let may_differ = first_actors != last_actors || !group.inputs.hour.is_empty();
-        let mut moments = vec![(group.first_at, first_actors)];
-        if may_differ {
-            moments.push((group.last_at, last_actors));
-        }
-
+        // Groups with the same policy version, actors and inputs have the same result.
         let actors: Vec<_> = moments.iter().map(|(_, actors)| actors).collect();
         let cache_key = format!("{:?}", (version, actors, &group.inputs));
         if let Some(cached) = self.results.get(&cache_key) {
             return cached.clone();
         }
 
+        // The lake does not record every input, so list all that the decision may have had.
         let mut inputs = Vec::new();
         for (at, [past, current, proposed]) in moments {
             let recorded_context = group.request_context(&past, at);
@@ -321,7 +348,8 @@ impl TrafficReplayer {
         let policies =
             ReplayPolicies { recorded, current: &self.current, proposed: &self.proposed };
 
-        // The first entry that explains the recorded decision counts.
+        // The engine of a removed database is unknown, so there may be several candidates. The
+        // first one that explains the recorded decision counts.
         let mut result = Err(ReplayObstacle::NotReproduced);
         for database in &databases {
             let server_activity = (self.server_activity)(database.entry.engine, facts);
@@ -335,5 +363,24 @@ impl TrafficReplayer {
 
         self.results.insert(cache_key, result.clone());
         result
+    }
+
+    /// Returns the times at which the statements of `group` must be decided, each with its actors.
+    fn moments_to_replay(
+        &self,
+        group: &StatementGroup,
+        removal: Option<GroupRemoval<'_>>,
+    ) -> Option<Vec<(Timestamp, [Actor; 3])>> {
+        let first_actors = self.actors(group, group.first_at, removal)?;
+        let last_actors = self.actors(group, group.last_at, removal)?;
+
+        // Between the first and the last statement, temporary access can end, and `context.now`
+        // can pass a limit.
+        let may_differ = first_actors != last_actors || !group.inputs.hour.is_empty();
+        let mut moments = vec![(group.first_at, first_actors)];
+        if may_differ {
+            moments.push((group.last_at, last_actors));
+        }
+        Some(moments)
     }
 }

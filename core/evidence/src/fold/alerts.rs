@@ -19,77 +19,93 @@ pub(super) fn alert_rows(
     names: &mut StringInterner,
 ) -> Vec<AlertRow> {
     let mut alerts: Vec<(AlertRow, BTreeSet<String>)> = Vec::new();
-    // A restored log uses a number again.
-    let mut open: BTreeMap<i64, usize> = BTreeMap::new();
+    // A restored log uses a number again, so a number identifies an alert only while it is open.
+    let mut open_indexes: BTreeMap<i64, usize> = BTreeMap::new();
+
     for event in events.iter().filter(|event| event.body.kind.starts_with("alert_")) {
-        let kind = event.body.kind.as_str();
         let payload = event.payload();
         let number = json_int_at(&payload, "/number");
-
-        if kind == "alert_raised" {
-            let mut text = |path| names.intern(json_str_at(&payload, path));
-            let row = AlertRow {
-                number,
-                time: event.at,
-                rule: text("/source/rule"),
-                severity: text("/source/severity"),
-                summary: text("/finding/summary"),
-                subject: text("/finding/subject"),
-                involved: "".into(),
-                closed_at: None,
-                closed_by: None,
-                reason: None,
-            };
-            open.insert(number, alerts.len());
-            alerts.push((row, BTreeSet::new()));
+        if event.body.kind == "alert_raised" {
+            open_indexes.insert(number, alerts.len());
+            alerts.push((new_alert_row(event, &payload, names), BTreeSet::new()));
         }
 
-        let Some((row, involved)) = open.get(&number).and_then(|at| alerts.get_mut(*at)) else {
-            continue;
-        };
-        involved.extend(json_strings_at(&payload, "/finding/involved").into_iter().map(Into::into));
-        if kind == "alert_closed" {
+        // Any event of an open alert can name more principals that are involved.
+        let Some(&index) = open_indexes.get(&number) else { continue };
+        let Some((row, involved)) = alerts.get_mut(index) else { continue };
+        for principal in json_strings_at(&payload, "/finding/involved") {
+            involved.insert(principal.to_owned());
+        }
+
+        if event.body.kind == "alert_closed" {
             row.closed_at = Some(event.at);
             row.closed_by = Some(names.intern(&event.body.actor));
             row.reason = Some(json_str_at(&payload, "/reason").into());
-            open.remove(&number);
+            open_indexes.remove(&number);
         }
     }
 
-    alerts.retain(|(row, _)| row.closed_at.is_none_or(|at| at >= settings.period_start));
-    let row = |(row, involved)| AlertRow { involved: join_commas(involved).into(), ..row };
-    alerts.into_iter().map(row).collect()
+    let mut rows = Vec::new();
+    for (row, involved) in alerts {
+        let was_closed_before = row.closed_at.is_some_and(|time| time < settings.period_start);
+        if !was_closed_before {
+            rows.push(AlertRow { involved: join_commas(involved).into(), ..row });
+        }
+    }
+    rows
 }
 
-/// Returns each day on which a rule succeeded, and each other full day after the first report.
+/// Returns the row of the open alert that an `alert_raised` event creates.
+fn new_alert_row(event: &TimedEvent, payload: &Value, names: &mut StringInterner) -> AlertRow {
+    AlertRow {
+        number: json_int_at(payload, "/number"),
+        time: event.at,
+        rule: names.intern(json_str_at(payload, "/source/rule")),
+        severity: names.intern(json_str_at(payload, "/source/severity")),
+        summary: names.intern(json_str_at(payload, "/finding/summary")),
+        subject: names.intern(json_str_at(payload, "/finding/subject")),
+        involved: "".into(),
+        closed_at: None,
+        closed_by: None,
+        reason: None,
+    }
+}
+
+/// Returns each day on which a detection rule succeeded, and each other full day after the first
+/// report of detection runs.
 pub(super) fn detection_days(
     events: &[TimedEvent],
     settings: &PeriodSettings,
 ) -> Vec<DetectionDay> {
-    let reports = || events.iter().filter(|event| event.body.kind == "detections_ran");
-    let Some(first) = reports().next() else { return Vec::new() };
+    let reports: Vec<&TimedEvent> =
+        events.iter().filter(|event| event.body.kind == "detections_ran").collect();
+    let Some(first_report) = reports.first() else { return Vec::new() };
 
-    let mut days = BTreeMap::<_, (i64, i64)>::new();
-    for event in reports().filter(|event| event.at >= settings.period_start) {
-        let payload = event.payload();
-        let (runs, failures) = days.entry(event.at.start_of_day()).or_default();
-        for (_, rule) in payload.get("rules").and_then(Value::as_object).into_iter().flatten() {
+    // Add up the runs and failures of all rules for each day of the period.
+    let mut totals_by_day = BTreeMap::<_, (i64, i64)>::new();
+    for report in reports.iter().filter(|report| report.at >= settings.period_start) {
+        let payload = report.payload();
+        let Some(rules) = payload.get("rules").and_then(Value::as_object) else { continue };
+        let (runs, failures) = totals_by_day.entry(report.at.start_of_day()).or_default();
+        for rule in rules.values() {
             *runs += json_int_at(rule, "/runs").clamp(0, RUNS_MAX);
             *failures += json_int_at(rule, "/failures").clamp(0, RUNS_MAX);
         }
     }
 
     let mut rows = Vec::new();
-    let mut day = settings.period_start.max(first.at).start_of_day();
+    let mut day = settings.period_start.max(first_report.at).start_of_day();
     while day < settings.period_end {
-        let (runs, failures) = days.get(&day).copied().unwrap_or_default();
-        let next = day.plus_micros(DAY_US);
-        if runs > 0
-            || (day >= settings.period_start && day > first.at && next <= settings.period_end)
-        {
+        let (runs, failures) = totals_by_day.get(&day).copied().unwrap_or_default();
+        let next_day = day.plus_micros(DAY_US);
+
+        // A day without runs is listed only if runs were expected during all of it.
+        let is_within_period = day >= settings.period_start && next_day <= settings.period_end;
+        let were_runs_expected = is_within_period && day > first_report.at;
+        if runs > 0 || were_runs_expected {
             rows.push(DetectionDay { day: day.short().into(), runs, failures });
         }
-        day = next;
+        day = next_day;
     }
 
     rows

@@ -19,6 +19,7 @@ struct TrackedApproval {
 }
 
 /// The session and request digest of a waiting statement.
+#[derive(Clone)]
 struct WaitingStatement {
     session: SharedStr,
     digest: Option<SharedStr>,
@@ -40,44 +41,50 @@ fn parse_waiting_statement(value: &Value, path: &str) -> (String, WaitingStateme
     (json_str_at(value, &part("idempotency_key")).to_owned(), statement)
 }
 
+/// Returns the pending approval that an `approval_requested` event creates.
 fn approval_from_request(
     event: &TimedEvent,
     payload: &Value,
     names: &mut StringInterner,
 ) -> TrackedApproval {
+    // If the rule asks for no approver, the person that the requester acts for only has to confirm.
     let on_behalf_of = names.intern_list(json_strings_at(payload, "/request/on_behalf_of"));
-    let has_no_quorum = payload.pointer("/request/quorum") == Some(&0.into());
+    let needs_no_approver = payload.pointer("/request/quorum") == Some(&0.into());
+    let is_confirmation_enough = needs_no_approver && !on_behalf_of.is_empty();
 
+    let statement_text = json_str_at(payload, "/request/statement_text");
+    let ticket_patterns = join_commas(json_strings_at(payload, "/request/ticket_patterns"));
+
+    let row = ApprovalRow {
+        approval_id: json_str_at(payload, "/id").into(),
+        time: event.at,
+        status: names.intern("pending"),
+        actor_user: names.intern(json_str_at(payload, "/request/principal")),
+        on_behalf_of,
+        statement_text: shared_str_if_non_empty(statement_text),
+        ticket: json_str_at(payload, "/request/ticket").into(),
+        ticket_required: !ticket_patterns.is_empty(),
+        // Later events fill in these fields.
+        approved_by: None,
+        granted_at: None,
+        used_at: None,
+        confirmation_only: false,
+    };
     TrackedApproval {
-        is_confirmation_enough: has_no_quorum && !on_behalf_of.is_empty(),
-        row: ApprovalRow {
-            approval_id: json_str_at(payload, "/id").into(),
-            time: event.at,
-            status: names.intern("pending"),
-            actor_user: names.intern(json_str_at(payload, "/request/principal")),
-            on_behalf_of,
-            statement_text: shared_str_if_non_empty(json_str_at(
-                payload,
-                "/request/statement_text",
-            )),
-            approved_by: None,
-            granted_at: None,
-            used_at: None,
-            confirmation_only: false,
-            ticket: json_str_at(payload, "/request/ticket").into(),
-            ticket_required: !join_commas(json_strings_at(payload, "/request/ticket_patterns"))
-                .is_empty(),
-        },
+        row,
+        is_confirmation_enough,
         approved_by: BTreeSet::new(),
         last_event_at: event.at,
     }
 }
 
 impl TrackedApproval {
-    /// Applies an event. A revoked approval stays revoked.
+    /// Updates the approval with one of its events.
     fn apply_event(&mut self, event: &TimedEvent, payload: &Value, names: &mut StringInterner) {
         self.last_event_at = event.at;
-        let status = match event.body.kind.as_str() {
+
+        let new_status = match event.body.kind.as_str() {
+            // A vote or a confirmation does not change the status by itself.
             "approval_voted" if payload.pointer("/vote/approve") == Some(&true.into()) => {
                 self.approved_by.insert(json_str_at(payload, "/vote/approver").to_owned());
                 return;
@@ -86,6 +93,8 @@ impl TrackedApproval {
                 self.row.confirmation_only = self.is_confirmation_enough;
                 return;
             }
+
+            // Only the time of the first grant and of the first use is kept.
             "approval_granted" => {
                 self.row.granted_at.get_or_insert(event.at);
                 "granted"
@@ -101,9 +110,10 @@ impl TrackedApproval {
             _ => return,
         };
 
-        let is_over = matches!(&*self.row.status, "revoked") || &*self.row.status == "used";
-        if !is_over || status == "revoked" {
-            self.row.status = names.intern(status);
+        // A used approval can only be revoked, and a revoked approval stays revoked.
+        let is_final = matches!(&*self.row.status, "used" | "revoked");
+        if !is_final || new_status == "revoked" {
+            self.row.status = names.intern(new_status);
         }
     }
 }
@@ -114,58 +124,70 @@ pub(super) fn approval_rows(
     settings: &PeriodSettings,
     names: &mut StringInterner,
 ) -> (Vec<ApprovalRow>, Vec<ApprovalUse>) {
-    let mut known: BTreeMap<String, TrackedApproval> = BTreeMap::new();
-    // Statement ids are globally unique, so they identify a request even after it moves to another approval.
+    let mut approvals: BTreeMap<String, TrackedApproval> = BTreeMap::new();
+    // The key is a statement id. It is globally unique, so it identifies a request even after that
+    // request moves to another approval.
     let mut waiting: HashMap<String, WaitingStatement> = HashMap::new();
     let mut uses = Vec::new();
 
     for event in events.iter().filter(|event| event.body.kind.starts_with("approval_")) {
         let payload = event.payload();
-        let id = json_str_at(&payload, "/id").to_owned();
+        let id = json_str_at(&payload, "/id");
         match event.body.kind.as_str() {
             "approval_requested" => {
-                let (key, statement) = parse_waiting_statement(&payload, "/request");
-                waiting.insert(
-                    id.clone(),
-                    WaitingStatement {
-                        session: statement.session.clone(),
-                        digest: statement.digest.clone(),
-                    },
-                );
-                waiting.insert(key, statement);
-                known.insert(id, approval_from_request(event, &payload, names));
+                // A use without a statement id finds the request under the approval's id.
+                let (statement_id, statement) = parse_waiting_statement(&payload, "/request");
+                waiting.insert(id.to_owned(), statement.clone());
+                waiting.insert(statement_id, statement);
+                approvals.insert(id.to_owned(), approval_from_request(event, &payload, names));
                 continue;
             }
+            // Another statement now waits for the same approval.
             "approval_joined" => {
-                let (key, statement) = parse_waiting_statement(&payload, "/session");
-                waiting.insert(key, statement);
+                let (statement_id, statement) = parse_waiting_statement(&payload, "/session");
+                waiting.insert(statement_id, statement);
             }
             "approval_used" if event.at >= settings.period_start => {
-                let key = json_str_at(&payload, "/key");
-                // The start of a deployment has no statement id.
-                let statement = waiting.get(if key.is_empty() { id.as_str() } else { key });
-                uses.push(ApprovalUse {
-                    approval_id: id.as_str().into(),
-                    session_id: statement.map(|it| it.session.clone()).unwrap_or_default(),
-                    statement_id: key.into(),
-                    used_at: event.at,
-                    approved_digest: statement.and_then(|it| it.digest.clone()),
-                    used_digest: json_bytes_to_hex(payload.pointer("/binding_digest")),
-                });
+                uses.push(approval_use_row(event, &payload, &waiting));
             }
             _ => {}
         }
 
-        if let Some(known) = known.get_mut(&id) {
-            known.apply_event(event, &payload, names);
+        if let Some(approval) = approvals.get_mut(id) {
+            approval.apply_event(event, &payload, names);
         }
     }
 
-    let in_period =
-        known.into_values().filter(|known| known.last_event_at >= settings.period_start);
-    let rows = in_period.map(|TrackedApproval { mut row, approved_by, .. }| {
-        row.approved_by = shared_str_if_non_empty(&join_commas(approved_by));
-        row
-    });
-    (rows.collect(), uses)
+    // An approval was active in the period if any of its events falls into the period.
+    let mut rows = Vec::new();
+    for TrackedApproval { mut row, approved_by, last_event_at, .. } in approvals.into_values() {
+        if last_event_at >= settings.period_start {
+            row.approved_by = shared_str_if_non_empty(&join_commas(approved_by));
+            rows.push(row);
+        }
+    }
+    (rows, uses)
+}
+
+/// Returns the row for an `approval_used` event, with the session and digest of its request.
+fn approval_use_row(
+    event: &TimedEvent,
+    payload: &Value,
+    waiting: &HashMap<String, WaitingStatement>,
+) -> ApprovalUse {
+    let approval_id = json_str_at(payload, "/id");
+    let statement_id = json_str_at(payload, "/key");
+
+    // The start of a deployment has no statement id.
+    let key = if statement_id.is_empty() { approval_id } else { statement_id };
+    let request = waiting.get(key);
+
+    ApprovalUse {
+        approval_id: approval_id.into(),
+        session_id: request.map(|request| request.session.clone()).unwrap_or_default(),
+        statement_id: statement_id.into(),
+        used_at: event.at,
+        approved_digest: request.and_then(|request| request.digest.clone()),
+        used_digest: json_bytes_to_hex(payload.pointer("/binding_digest")),
+    }
 }

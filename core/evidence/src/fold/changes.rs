@@ -16,44 +16,46 @@ pub(super) fn change_rows(
     settings: &PeriodSettings,
     names: &mut StringInterner,
 ) -> (Vec<AccountChange>, Vec<RuleChange>) {
-    let mut groups: HashMap<String, String> = HashMap::new();
-    let mut accounts = Vec::new();
-    let mut rules = Vec::new();
-    // The command that uses an approval of a change logs that use first, with the same time and actor.
-    let mut approved: HashMap<(Moment, &str), String> = HashMap::new();
+    let mut groups_by_account: HashMap<String, String> = HashMap::new();
+    let mut approval_by_command: HashMap<(Moment, &str), String> = HashMap::new();
+    let mut account_changes = Vec::new();
+    let mut rule_changes = Vec::new();
 
     for event in events {
         let kind = event.body.kind.as_str();
         let payload = event.payload();
-        let id = json_str_at(&payload, "/id");
+
+        // A command that uses the approval of a change logs that use first, with the same time and
+        // actor as the change. The key of such a use is the approval's own id.
         let command = (event.at, event.body.actor.as_str());
+        let id = json_str_at(&payload, "/id");
         if kind == "approval_used" && json_str_at(&payload, "/key") == id {
-            approved.insert(command, id.to_owned());
+            approval_by_command.insert(command, id.to_owned());
         }
 
-        let change = parse_account_change(kind, &payload, &mut groups);
+        // Events before the period are parsed too, because they set the accounts' earlier groups.
+        let account_change = parse_account_change(kind, &payload, &mut groups_by_account);
         if event.at < settings.period_start {
             continue;
         }
 
         let actor = names.intern(&event.body.actor);
-        if let Some((subject, before, after)) = change {
-            accounts.push(AccountChange {
+        if let Some((subject, before, after)) = account_change {
+            let is_emergency = is_emergency_access_grant(kind, &payload);
+            let listed_kind = if is_emergency { EMERGENCY_ACCESS } else { kind };
+            let approval_id = approval_by_command.get(&command).map_or("", String::as_str);
+            account_changes.push(AccountChange {
                 time: event.at,
                 event_seq: event.body.event_seq,
-                kind: names.intern(if is_emergency_access_grant(kind, &payload) {
-                    EMERGENCY_ACCESS
-                } else {
-                    kind
-                }),
+                kind: names.intern(listed_kind),
                 subject: names.intern(&subject),
                 actor,
                 before: before.into(),
                 after: after.into(),
-                approval_id: names.intern(approved.get(&command).map_or("", String::as_str)),
+                approval_id: names.intern(approval_id),
             });
         } else if let Some(summary) = describe_rule_change(kind, &payload) {
-            rules.push(RuleChange {
+            rule_changes.push(RuleChange {
                 time: event.at,
                 event_seq: event.body.event_seq,
                 kind: names.intern(kind),
@@ -63,7 +65,7 @@ pub(super) fn change_rows(
         }
     }
 
-    (accounts, rules)
+    (account_changes, rule_changes)
 }
 
 /// Returns the commands denied in the period.
@@ -93,89 +95,106 @@ fn is_emergency_access_grant(kind: &str, payload: &Value) -> bool {
     kind == "access_granted" && payload.pointer("/emergency") == Some(&true.into())
 }
 
-/// Returns the changed account with its old and new value.
+/// Returns the account that an event changes, with the old and the new value. Returns `None` for
+/// other events. Updates `groups_by_account`, because an event has only the new groups.
 fn parse_account_change(
     kind: &str,
     payload: &Value,
-    groups: &mut HashMap<String, String>,
+    groups_by_account: &mut HashMap<String, String>,
 ) -> Option<(String, String, String)> {
-    let id = json_str_at(payload, "/id").to_owned();
-    let enabled = |is: bool| if is { "enabled" } else { "disabled" }.to_owned();
-    let password = || {
-        let number = payload.pointer("/number").and_then(Value::as_u64).unwrap_or_default();
-        format!("password {number}")
-    };
-    let access = || {
-        format!(
-            "{} under request {}",
-            json_str_at(payload, "/group"),
-            json_str_at(payload, "/request")
-        )
-    };
+    let id_path = if kind == "principal_added" { "/principal/id" } else { "/id" };
+    let account = json_str_at(payload, id_path).to_owned();
 
-    Some(match kind {
+    // An empty string stands for a value that does not exist before or after the change.
+    let (before, after) = match kind {
         "principal_added" => {
-            let id = json_str_at(payload, "/principal/id").to_owned();
-            let new = join_commas(json_strings_at(payload, "/principal/groups"));
-            groups.insert(id.clone(), new.clone());
-            (id, String::new(), new)
+            let groups = join_commas(json_strings_at(payload, "/principal/groups"));
+            groups_by_account.insert(account.clone(), groups.clone());
+            (String::new(), groups)
         }
         "principal_groups_set" => {
-            let new = join_commas(json_strings_at(payload, "/groups"));
-            let before = groups.insert(id.clone(), new.clone()).unwrap_or_default();
-            (id, before, new)
+            let groups = join_commas(json_strings_at(payload, "/groups"));
+            let old_groups = groups_by_account.insert(account.clone(), groups.clone());
+            (old_groups.unwrap_or_default(), groups)
         }
-        "principal_disabled" => (id, enabled(true), enabled(false)),
-        "principal_enabled" => (id, enabled(false), enabled(true)),
-        "password_set" => (id, String::new(), password()),
-        "password_removed" => (id, password(), String::new()),
-        "access_granted" => (id, String::new(), access()),
-        "access_revoked" => (id, access(), String::new()),
+        "principal_disabled" => ("enabled".to_owned(), "disabled".to_owned()),
+        "principal_enabled" => ("disabled".to_owned(), "enabled".to_owned()),
+        "password_set" => (String::new(), describe_password(payload)),
+        "password_removed" => (describe_password(payload), String::new()),
+        "access_granted" => (String::new(), describe_access(payload)),
+        "access_revoked" => (describe_access(payload), String::new()),
         _ => return None,
-    })
+    };
+    Some((account, before, after))
+}
+
+/// Identifies the password that an event sets or removes.
+fn describe_password(payload: &Value) -> String {
+    let number = payload.pointer("/number").and_then(Value::as_u64).unwrap_or_default();
+    format!("password {number}")
+}
+
+/// Identifies the temporary access that an event grants or revokes.
+fn describe_access(payload: &Value) -> String {
+    let group = json_str_at(payload, "/group");
+    let request = json_str_at(payload, "/request");
+    format!("{group} under request {request}")
 }
 
 /// Summarizes a configuration change. Returns `None` for other events.
 fn describe_rule_change(kind: &str, payload: &Value) -> Option<String> {
-    let column = |path: &str| {
-        let part = |name: &str| json_str_at(payload, &format!("{path}/{name}")).to_owned();
-        let database = json_str_at(payload, "/database");
-        format!("{database} {}.{}.{}", part("schema"), part("relation"), part("column"))
-    };
-    let count = |path: &str| payload.pointer(path).and_then(Value::as_array).map_or(0, Vec::len);
+    let field = |path: &str| json_str_at(payload, path);
 
-    Some(match kind {
+    let summary = match kind {
         "policies_applied" => {
             let files = payload.pointer("/files").and_then(Value::as_array);
-            join_commas(files.into_iter().flatten().map(|file| json_str_at(file, "/name")))
+            let file_names = files.into_iter().flatten().map(|file| json_str_at(file, "/name"));
+            join_commas(file_names)
         }
-        "environment_set" => json_str_at(payload, "/environment/name").to_owned(),
-        "database_set" => json_str_at(payload, "/database/name").to_owned(),
-        "database_removed" => json_str_at(payload, "/name").to_owned(),
+        "environment_set" => field("/environment/name").to_owned(),
+        "database_set" => field("/database/name").to_owned(),
+        "database_removed" => field("/name").to_owned(),
+
         "classification_detected" => {
-            format!("{}: {} columns", json_str_at(payload, "/database"), count("/columns"))
+            let columns = payload.pointer("/columns").and_then(Value::as_array);
+            format!("{}: {} columns", field("/database"), columns.map_or(0, Vec::len))
         }
         "classification_overridden" => {
-            let tag = json_str_at(payload, "/classification/tag");
-            let tag = if tag.is_empty() { "harmless" } else { tag };
-            format!("{} is {tag}", column("/classification/column"))
+            let column = describe_column(payload, "/classification/column");
+            // An override without a tag marks the column as harmless.
+            match field("/classification/tag") {
+                "" => format!("{column} is harmless"),
+                tag => format!("{column} is {tag}"),
+            }
         }
-        "deployment_started" => {
-            format!("{}: {}", json_str_at(payload, "/id"), json_str_at(payload, "/summary"))
-        }
-        "deployment_ended" => {
-            format!("{}: {}", json_str_at(payload, "/id"), json_str_at(payload, "/reason"))
-        }
-        "deployment_reported" => {
-            let [schema, code, classified, roles] =
-                ["schema", "code", "classified", "role_problems"]
-                    .map(|part| join_commas(json_strings_at(payload, &format!("/report/{part}"))));
-            format!(
-                "{}: schema [{schema}], stored code [{code}], classified [{classified}], role problems [{roles}]",
-                json_str_at(payload, "/id")
-            )
-        }
-        "classification_reset" => column("/column"),
+        "classification_reset" => describe_column(payload, "/column"),
+
+        "deployment_started" => format!("{}: {}", field("/id"), field("/summary")),
+        "deployment_ended" => format!("{}: {}", field("/id"), field("/reason")),
+        "deployment_reported" => describe_deployment_report(payload),
         _ => return None,
-    })
+    };
+    Some(summary)
+}
+
+/// Returns the database of an event and the qualified name of its column at `path`.
+fn describe_column(payload: &Value, path: &str) -> String {
+    let database = json_str_at(payload, "/database");
+    let schema = json_str_at(payload, &format!("{path}/schema"));
+    let relation = json_str_at(payload, &format!("{path}/relation"));
+    let column = json_str_at(payload, &format!("{path}/column"));
+    format!("{database} {schema}.{relation}.{column}")
+}
+
+/// Summarizes a `deployment_reported` event.
+fn describe_deployment_report(payload: &Value) -> String {
+    let id = json_str_at(payload, "/id");
+    let schema = join_commas(json_strings_at(payload, "/report/schema"));
+    let code = join_commas(json_strings_at(payload, "/report/code"));
+    let classified = join_commas(json_strings_at(payload, "/report/classified"));
+    let roles = join_commas(json_strings_at(payload, "/report/role_problems"));
+    format!(
+        "{id}: schema [{schema}], stored code [{code}], classified [{classified}], \
+         role problems [{roles}]"
+    )
 }

@@ -10,7 +10,8 @@ use super::streams::{Edge, StreamFold};
 use crate::checks::CHECKS;
 use crate::moment::{DAY_US, Moment};
 use crate::tables::{
-    AlertRow, ApprovalRow, DetectionDay, PeriodSettings, PopulationTables, ReviewItemRow, ServerDay,
+    AlertRow, ApprovalRow, DetectionDay, PeriodSettings, PopulationTables, ReviewItemRow,
+    ServerDay, StatementRow,
 };
 use crate::text::StringInterner;
 
@@ -63,41 +64,47 @@ fn review_item_on_day(row: &ReviewItemRow, day: &PeriodSettings) -> Option<Revie
 }
 
 impl DailyHistory<'_, '_> {
-    /// Returns the results for every full day in the period.
+    /// Returns the result of every test for every full day in the period.
     pub(super) fn daily_results(
         &self,
         tables: &PopulationTables,
         names: &mut StringInterner,
     ) -> Vec<DailyResult> {
+        // Skip the first day if the period starts in the middle of it.
         let period = &tables.settings;
-        let mut values = Vec::new();
-        let mut from = period.period_start.start_of_day();
-        if from < period.period_start {
-            from = from.plus_micros(DAY_US);
+        let mut day_start = period.period_start.start_of_day();
+        if day_start < period.period_start {
+            day_start = day_start.plus_micros(DAY_US);
         }
 
-        while from.plus_micros(DAY_US) <= period.period_end {
-            let to = from.plus_micros(DAY_US);
+        let mut results = Vec::new();
+        while day_start.plus_micros(DAY_US) <= period.period_end {
+            // Each day is tested as a period of its own.
+            let day_end = day_start.plus_micros(DAY_US);
             let day = PeriodSettings {
-                period_start: from,
-                period_end: to,
-                outcome_before: period.outcome_before.min(to),
+                period_start: day_start,
+                period_end: day_end,
+                outcome_before: period.outcome_before.min(day_end),
                 ..period.clone()
             };
+            let day_tables = self.tables_for_day(tables, day, names);
 
-            let rows = self.tables_for_day(tables, day, names);
-            values.extend(CHECKS.iter().map(|check| {
-                let found = check.run(&rows);
-                let cases = found.cases;
-                let found = found.items.len() as u64;
-                DailyResult { day: from, test: check.id, cases, found }
-            }));
-            from = to;
+            for check in CHECKS.iter() {
+                let findings = check.run(&day_tables);
+                results.push(DailyResult {
+                    day: day_start,
+                    test: check.id,
+                    cases: findings.cases,
+                    found: findings.items.len() as u64,
+                });
+            }
+            day_start = day_end;
         }
 
-        values
+        results
     }
 
+    /// Narrows the tables of the whole period to those of a pack that covers only `day`.
     fn tables_for_day(
         &self,
         tables: &PopulationTables,
@@ -105,53 +112,76 @@ impl DailyHistory<'_, '_> {
         names: &mut StringInterner,
     ) -> PopulationTables {
         let statements = rows_of_day(&tables.statements, |row| row.time, &day);
+        let approvals = Self::approvals_of_day(&tables.approvals, &statements, &day);
 
-        let used: HashSet<_> =
-            statements.iter().filter_map(|row| row.approval_id.as_ref()).collect();
-        let is_in =
-            |at: Option<Moment>| at.is_some_and(|at| at >= day.period_start && at < day.period_end);
-        let concerns = |row: &&ApprovalRow| {
-            used.contains(&row.approval_id)
-                || is_in(Some(row.time))
-                || is_in(row.granted_at)
-                || is_in(row.used_at)
-        };
-        let then = |row: &ApprovalRow| ApprovalRow {
-            granted_at: row.granted_at.filter(|at| *at < day.period_end),
-            ..row.clone()
-        };
-        let approvals = tables.approvals.iter().filter(concerns).map(then).collect();
+        // These tables already have rows for each day, which are labeled with the date.
+        let timestamp = day.period_start.to_string();
+        let date = day.period_start.short();
+        let server_sessions: Vec<ServerDay> = tables
+            .server_sessions
+            .iter()
+            .filter(|row| timestamp.starts_with(&*row.day))
+            .cloned()
+            .collect();
+        let detection_days: Vec<DetectionDay> =
+            tables.detection_days.iter().filter(|row| *row.day == date).cloned().collect();
+
+        // Alerts and review items belong to every day on which they were open.
+        let alerts = tables.alerts.iter().filter_map(|row| alert_on_day(row, &day)).collect();
+        let review_items =
+            tables.review_items.iter().filter_map(|row| review_item_on_day(row, &day)).collect();
+
+        // Accounts and streams describe a state, so they are computed again for this day.
+        let accounts = account_rows(&self.accounts, &self.sessions, &day, names);
+        let is_day = true;
+        let streams = self.streams.stream_rows(&self.edges, &day, is_day);
 
         PopulationTables {
-            approvals,
             access: rows_of_day(&tables.access, |row| row.time, &day),
             sessions: rows_of_day(&tables.sessions, |row| row.time, &day),
             connections_refused: rows_of_day(&tables.connections_refused, |row| row.time, &day),
             approval_uses: rows_of_day(&tables.approval_uses, |row| row.used_at, &day),
-            accounts: account_rows(&self.accounts, &self.sessions, &day, names),
             account_changes: rows_of_day(&tables.account_changes, |row| row.time, &day),
             rule_changes: rows_of_day(&tables.rule_changes, |row| row.time, &day),
             refused_commands: rows_of_day(&tables.refused_commands, |row| row.time, &day),
-            streams: self.streams.stream_rows(&self.edges, &day, true),
-            server_sessions: {
-                let text = day.period_start.to_string();
-                let is_its = |row: &&ServerDay| text.starts_with(&*row.day);
-                tables.server_sessions.iter().filter(is_its).cloned().collect()
-            },
-            server_roles: tables.server_roles.clone(),
             record_reads: rows_of_day(&tables.record_reads, |row| row.time, &day),
-            alerts: tables.alerts.iter().filter_map(|row| alert_on_day(row, &day)).collect(),
-            detection_days: {
-                let is_its = |row: &&DetectionDay| *row.day == day.period_start.short();
-                tables.detection_days.iter().filter(is_its).cloned().collect()
-            },
-            review_items: {
-                let rows = tables.review_items.iter();
-                rows.filter_map(|row| review_item_on_day(row, &day)).collect()
-            },
+            server_roles: tables.server_roles.clone(),
             deployments: tables.deployments.clone(),
             statements,
+            approvals,
+            server_sessions,
+            detection_days,
+            alerts,
+            review_items,
+            accounts,
+            streams,
             settings: day,
         }
+    }
+
+    /// Returns the approvals that were requested, granted or used on `day`, or that one of the
+    /// day's `statements` refers to.
+    fn approvals_of_day(
+        approvals: &[ApprovalRow],
+        statements: &[StatementRow],
+        day: &PeriodSettings,
+    ) -> Vec<ApprovalRow> {
+        let referenced_ids: HashSet<_> =
+            statements.iter().filter_map(|row| row.approval_id.as_ref()).collect();
+        let is_on_day = |time: Moment| time >= day.period_start && time < day.period_end;
+
+        let mut rows = Vec::new();
+        for row in approvals {
+            let concerns_day = referenced_ids.contains(&row.approval_id)
+                || is_on_day(row.time)
+                || row.granted_at.is_some_and(is_on_day)
+                || row.used_at.is_some_and(is_on_day);
+            if concerns_day {
+                // A later grant was not known yet at the end of the day.
+                let granted_at = row.granted_at.filter(|time| *time < day.period_end);
+                rows.push(ApprovalRow { granted_at, ..row.clone() });
+            }
+        }
+        rows
     }
 }

@@ -17,6 +17,7 @@ pub(super) fn deployment_rows(
     let mut rows: Vec<DeploymentRow> = Vec::new();
     for event in events {
         match event.body.kind.as_str() {
+            // A deployment has the id of its approval. Only the first grant counts.
             "approval_granted" => {
                 let id = json_str_at(&event.payload(), "/id").to_owned();
                 grant_times.entry(id).or_insert(event.at);
@@ -34,11 +35,13 @@ pub(super) fn deployment_rows(
                     outcome: None,
                 });
             }
+            // A deployment ends with this event or at its deadline, whichever is earlier.
             "deployment_ended" => {
                 let payload = event.payload();
                 let id = json_str_at(&payload, "/id");
                 for row in &mut rows {
-                    if row.outcome.is_none() && &*row.approval_id == id {
+                    let is_running = row.outcome.is_none();
+                    if is_running && &*row.approval_id == id {
                         row.ends_at = row.ends_at.min(event.at);
                         row.outcome = Some(json_str_at(&payload, "/reason").into());
                     }
@@ -48,6 +51,8 @@ pub(super) fn deployment_rows(
         }
     }
 
+    // Clocks differ, and the end takes time to reach the edges. A deployment that ended just before
+    // the period is therefore kept.
     let earliest_end = settings.period_start.plus_micros(-DeploymentRow::TOLERANCE_US);
     rows.retain(|row| row.ends_at >= earliest_end);
     rows

@@ -134,20 +134,23 @@ pub(crate) struct RecordFold<'s> {
 }
 
 impl<'s> RecordFold<'s> {
-    /// Creates a fold that also keeps the Merkle root at each size in `borders`.
+    /// Creates a fold that also keeps the Merkle root at each tree size in `root_sizes`.
     pub(crate) fn new(
         options: &'s ExportOptions,
-        seals: &CheckpointRange,
-        mut borders: BTreeSet<u64>,
+        checkpoints: &CheckpointRange,
+        mut root_sizes: BTreeSet<u64>,
     ) -> Self {
-        borders.extend([seals.start_index(), seals.end_index()]);
+        // The roots that the two checkpoints sign are always needed.
+        root_sizes.extend([checkpoints.start_index(), checkpoints.end_index()]);
+
         let leavers = options.leavers.as_deref().unwrap_or_default();
+        let leaver_index = LeaverIndex::from_leavers(leavers, options.settings.period_end);
 
         Self {
             options,
-            start_index: seals.start_index(),
+            start_index: checkpoints.start_index(),
             tree: MerkleTree::default(),
-            root_sizes: borders,
+            root_sizes,
             roots: BTreeMap::new(),
             counts: RecordCounts::default(),
             redacted_counts: BTreeMap::new(),
@@ -155,10 +158,7 @@ impl<'s> RecordFold<'s> {
             first_record: None,
             names: StringInterner::default(),
             statements: statements::StatementFold::default(),
-            sessions: sessions::SessionFold::new(LeaverIndex::from_leavers(
-                leavers,
-                options.settings.period_end,
-            )),
+            sessions: sessions::SessionFold::new(leaver_index),
             streams: streams::StreamFold::default(),
             failed_logins: Vec::new(),
             reads: Vec::new(),
@@ -167,14 +167,19 @@ impl<'s> RecordFold<'s> {
         }
     }
 
-    /// Consumes the next line.
+    /// Consumes the next line of the pack's records: adds its hash to the Merkle tree, and its
+    /// record to the tables.
     pub(crate) fn push(&mut self, line: impl Into<HashedLine>) -> Result<(), FoldError> {
+        /// The level of a single record in the Merkle tree.
+        const LEAF_LEVEL: u32 = 0;
+
+        // The lines must cover the records in order, without gaps or repetitions.
         let (line, hash) = line.into().into_parts();
         let expected = self.tree.size();
         let index = line.first_record_index();
         if index != expected {
             let after = match self.last_record_at {
-                Some(at) => format!(" after {}", at.short()),
+                Some(time) => format!(" after {}", time.short()),
                 None => String::new(),
             };
             return Err(FoldError::Order { expected, found: index, after });
@@ -192,22 +197,25 @@ impl<'s> RecordFold<'s> {
                     self.counts.complete += 1;
                 }
                 let record = decode(&bytes)?;
-                (0, Some(record))
+                (LEAF_LEVEL, Some(record))
             }
+            // A record may differ from its hash only because of a known kind of redaction.
             RecordLine::Partial { record: bytes, .. } => {
                 let record = decode(&bytes)?;
                 let kind = redaction::classify_redacted_record(&record, self.options.with_text)
                     .ok_or(FoldError::Replaced(index))?;
                 *self.redacted_counts.entry(kind).or_default() += 1;
                 self.counts.redacted += 1;
-                (0, Some(record))
+                (LEAF_LEVEL, Some(record))
             }
+            // Only records before the first checkpoint may be replaced by the root of a subtree.
             RecordLine::Elsewhere { .. } if index >= self.start_index => {
                 return Err(FoldError::Hidden(index));
             }
             RecordLine::Elsewhere { level, .. } => (level, None),
         };
 
+        // Keep the roots that are later compared with checkpoints.
         self.tree.push(level, hash).ok_or(FoldError::Subtree(index))?;
         if self.root_sizes.contains(&self.tree.size()) {
             self.roots.insert(self.tree.size(), self.tree.root());
@@ -219,35 +227,29 @@ impl<'s> RecordFold<'s> {
         Ok(())
     }
 
+    /// Adds the record at position `index` of the lake to the tables that it feeds.
     fn apply_record(&mut self, index: u64, record: Record) {
         let at = Moment::from(record.at);
         self.last_record_at = Some(at);
-        self.first_record = Some(self.first_record.map_or(at, |first| first.min(at)));
+        self.first_record = Some(self.first_record.unwrap_or(at).min(at));
 
-        let is_late = index >= self.start_index;
-        if is_late {
+        // The pack has every record only from its first checkpoint on.
+        let is_after_checkpoint = index >= self.start_index;
+        if is_after_checkpoint {
             self.streams.add_record(&record, at);
         }
 
         let settings = &self.options.settings;
-        let in_period = is_late && at >= settings.period_start && at < settings.period_end;
+        let is_before_end = at < settings.period_end;
+        let in_period = is_after_checkpoint && at >= settings.period_start && is_before_end;
+
         let Record { source, seq, at: _, body } = record;
         match body {
+            // These records count only within the period.
             RecordBody::Intent(intent) if in_period => {
-                let place = statements::RecordPosition {
-                    at,
-                    index,
-                    source: self.names.intern(&source),
-                    seq,
-                };
-                self.statements.add_intent(&mut self.names, place, &intent);
-            }
-            RecordBody::Outcome(outcome) => self.statements.apply_outcome(at, &outcome),
-            RecordBody::SessionOpened(opened) if at < settings.period_end => {
-                self.sessions.on_session_opened(&mut self.names, at, index, &opened, in_period);
-            }
-            RecordBody::SessionClosed(closed) => {
-                self.sessions.on_session_closed(at, &closed.session)
+                let source = self.names.intern(&source);
+                let position = statements::RecordPosition { at, index, source, seq };
+                self.statements.add_intent(&mut self.names, position, &intent);
             }
             RecordBody::ConnectionRefused(refused) if in_period => {
                 self.failed_logins.push(FailedLoginRow {
@@ -259,18 +261,29 @@ impl<'s> RecordFold<'s> {
                     sqlstate: self.names.intern(&refused.sqlstate),
                 })
             }
-            RecordBody::Question(query) if at < settings.period_end => {
+
+            // Earlier records of these kinds also count, because they determine a state such as
+            // the last use of an account.
+            RecordBody::SessionOpened(opened) if is_before_end => {
+                self.sessions.on_session_opened(&mut self.names, at, index, &opened, in_period);
+            }
+            RecordBody::Question(query) if is_before_end => {
                 self.add_lake_query(at, index, &query, in_period);
             }
-            RecordBody::ControlEvent(body) if at < settings.period_end => {
+            RecordBody::ControlEvent(body) if is_before_end => {
                 self.events.push(TimedEvent { at, body });
+            }
+            RecordBody::ServerRoles(body) if is_before_end => self.servers.record_roles(body),
+
+            // These records can complete the period's rows even after the period has ended.
+            RecordBody::Outcome(outcome) => self.statements.apply_outcome(at, &outcome),
+            RecordBody::SessionClosed(closed) => {
+                self.sessions.on_session_closed(at, &closed.session)
             }
             RecordBody::ServerSessions(body) => {
                 self.servers.add_counter_reading(at, &source, &body)
             }
-            RecordBody::ServerRoles(body) if at < settings.period_end => {
-                self.servers.record_roles(body)
-            }
+
             // These records are outside the period or feed no table.
             RecordBody::Intent(_)
             | RecordBody::SessionOpened(_)
@@ -303,66 +316,71 @@ impl<'s> RecordFold<'s> {
         }
     }
 
-    /// Builds the tables.
+    /// Builds the tables from all the records that were consumed.
     pub(crate) fn finish(self) -> FoldOutput {
         let Self { options, mut events, mut names, statements, mut sessions, streams, .. } = self;
-        let mut refused = self.failed_logins;
-        let mut reads = self.reads;
+        let mut failed_logins = self.failed_logins;
+        let mut record_reads = self.reads;
         let mut servers = self.servers;
+        let settings = &options.settings;
 
+        // Causing an event of the control plane counts as a use of the actor's account.
         sort_and_deduplicate_events(&mut events);
         for event in &events {
             sessions.record_use(names.intern(&event.body.actor), event.at);
         }
-        let events_missing = first_event_sequence_gap(&events);
 
-        let settings = &options.settings;
-        let lives = accounts::account_histories(&events);
-        let accounts = accounts::account_rows(&lives, &sessions, settings, &mut names);
+        // Accounts, approvals and changes are reconstructed from those events.
+        let histories = accounts::account_histories(&events);
+        let accounts = accounts::account_rows(&histories, &sessions, settings, &mut names);
         let (approvals, approval_uses) = approvals::approval_rows(&events, settings, &mut names);
         let (account_changes, rule_changes) = changes::change_rows(&events, settings, &mut names);
 
-        let principals =
-            accounts.iter().map(|account: &crate::tables::AccountRow| &*account.principal);
+        let principals = accounts.iter().map(|account| &*account.principal);
         let unknown_leavers = sessions.leavers().leavers_without_principal(principals);
 
-        let (mut statements, mut access) = statements.into_rows(&events);
         // Records arrive grouped by edge, but readers expect time order.
-        statements.sort_by_key(|row| row.time);
-        access.sort_by_key(|row| row.time);
+        let (mut statement_rows, mut access) = statements.into_rows(&events);
         let mut session_rows = sessions.take_rows();
+        statement_rows.sort_by_key(|row| row.time);
+        access.sort_by_key(|row| row.time);
         session_rows.sort_by_key(|row| row.time);
-        refused.sort_by_key(|row| row.time);
-        reads.sort_by_key(|row| row.time);
+        failed_logins.sort_by_key(|row| row.time);
+        record_reads.sort_by_key(|row| row.time);
 
         let edges = streams::enrolled_edges(&events);
+        let is_day = false;
         let tables = PopulationTables {
             settings: settings.clone(),
-            statements,
+            statements: statement_rows,
             access,
             sessions: session_rows,
-            connections_refused: refused,
+            connections_refused: failed_logins,
             approvals,
             approval_uses,
             accounts,
             account_changes,
             rule_changes,
             refused_commands: changes::refused_command_rows(&events, settings, &mut names),
-            streams: streams.stream_rows(&edges, settings, false),
+            streams: streams.stream_rows(&edges, settings, is_day),
             server_sessions: servers.daily_rows(settings, &mut names),
             server_roles: servers.role_rows(&mut names),
-            record_reads: reads,
+            record_reads,
             alerts: alerts::alert_rows(&events, settings, &mut names),
             detection_days: alerts::detection_days(&events, settings),
             review_items: reviews::review_item_rows(&events, settings, &mut names),
             deployments: deployments::deployment_rows(&events, settings, &mut names),
         };
 
-        let days = (options.framework == Framework::Fedramp).then(|| {
-            let known = days::DailyHistory { accounts: lives, sessions, streams: &streams, edges };
-            known.daily_results(&tables, &mut names)
-        });
+        // Only FedRAMP requires the result of each test for each day.
+        let mut days = Vec::new();
+        if options.framework == Framework::Fedramp {
+            let past =
+                days::DailyHistory { accounts: histories, sessions, streams: &streams, edges };
+            days = past.daily_results(&tables, &mut names);
+        }
 
+        // A database that has no connection counter is not also reported as uncounted.
         let without_census = servers::databases_without_census(&events, settings.period_start);
         let unread = servers.databases_without_final_reading(&tables.sessions, settings.period_end);
 
@@ -370,7 +388,7 @@ impl<'s> RecordFold<'s> {
             uncounted_databases: &unread - &without_census,
             without_census,
             tables,
-            days: days.unwrap_or_default(),
+            days,
             streams: streams.into_totals(),
             roots: self.roots,
             size: self.tree.size(),
@@ -378,7 +396,7 @@ impl<'s> RecordFold<'s> {
             redacted_counts: self.redacted_counts,
             unknown_leavers,
             first_record: self.first_record,
-            events_missing,
+            events_missing: first_event_sequence_gap(&events),
         }
     }
 }

@@ -63,34 +63,21 @@ pub(super) fn review_item_rows(
     let mut indices_by_member: HashMap<String, Vec<usize>> = HashMap::new();
     for event in events {
         match event.body.kind.as_str() {
+            // Leaving the group or being disabled closes an item, unless that change is undone
+            // before the next review starts.
             "review_started" => {
                 for item in &mut items {
                     item.make_changes_final();
                 }
             }
             "review_items_added" => {
-                let payload = event.payload();
-                let Some(memberships) = payload.get("memberships").and_then(Value::as_array) else {
-                    continue;
-                };
-                for membership in memberships.iter().filter(|membership| membership.is_object()) {
-                    let id = json_str_at(membership, "/id");
-                    let row = ReviewItemRow {
-                        review: json_int_at(&payload, "/review"),
-                        principal: names.intern(id),
-                        group_name: names.intern(json_str_at(membership, "/group")),
-                        time: event.at,
-                        due_at: Moment::from_micros(json_int_at(&payload, "/due_at")),
-                        decision: None,
-                        decided_by: None,
-                        decided_at: None,
-                        need: None,
-                        closed_at: None,
-                    };
-                    indices_by_member.entry(id.to_owned()).or_default().push(items.len());
+                for row in added_review_items(event, names) {
+                    let member = (*row.principal).to_owned();
+                    indices_by_member.entry(member).or_default().push(items.len());
                     items.push(TrackedItem { row, left_group_at: None, disabled_at: None });
                 }
             }
+            // A decision or a change of an account can affect any item of that member.
             kind if kind == "membership_reviewed" || kind.starts_with("principal_") => {
                 let payload = event.payload();
                 let member = json_str_at(&payload, "/id");
@@ -105,9 +92,39 @@ pub(super) fn review_item_rows(
         }
     }
 
-    for item in &mut items {
+    let mut rows = Vec::new();
+    for mut item in items {
+        // A change that still holds at the end of the period is final too.
         item.make_changes_final();
+        let was_closed_before = item.row.closed_at.is_some_and(|time| time < settings.period_start);
+        if !was_closed_before {
+            rows.push(item.row);
+        }
     }
-    let rows = items.into_iter().map(|item| item.row);
-    rows.filter(|row| row.closed_at.is_none_or(|at| at >= settings.period_start)).collect()
+    rows
+}
+
+/// Returns an undecided row for each membership that a `review_items_added` event lists.
+fn added_review_items(event: &TimedEvent, names: &mut StringInterner) -> Vec<ReviewItemRow> {
+    let payload = event.payload();
+    let Some(memberships) = payload.get("memberships").and_then(Value::as_array) else {
+        return Vec::new();
+    };
+
+    let mut rows = Vec::new();
+    for membership in memberships.iter().filter(|membership| membership.is_object()) {
+        rows.push(ReviewItemRow {
+            review: json_int_at(&payload, "/review"),
+            principal: names.intern(json_str_at(membership, "/id")),
+            group_name: names.intern(json_str_at(membership, "/group")),
+            time: event.at,
+            due_at: Moment::from_micros(json_int_at(&payload, "/due_at")),
+            decision: None,
+            decided_by: None,
+            decided_at: None,
+            need: None,
+            closed_at: None,
+        });
+    }
+    rows
 }

@@ -90,30 +90,44 @@ impl ServerFold {
         self.roles.insert(body.target.server.clone(), body);
     }
 
-    /// Returns one row per database and day, starting at the first reading.
+    /// Returns one row per database and day, which compares the server's connection count with the
+    /// count of the edges.
     pub(super) fn daily_rows(
         &mut self,
         settings: &PeriodSettings,
         names: &mut StringInterner,
     ) -> Vec<ServerDay> {
+        const DATE_LENGTH: usize = "YYYY-MM-DD".len();
+
         let mut rows = Vec::new();
         for server in self.counts.values_mut() {
             server.readings.sort_by_key(|reading| reading.at);
             let database = names.intern(server.database_name());
             let segments = server.split_at_counter_resets();
 
-            let begin = server.readings.first().map_or(settings.period_end, |first| first.at);
-            let mut from = settings.period_start.max(begin.start_of_day());
-            while from < settings.period_end {
-                let to = from.start_of_day().plus_micros(DAY_US).min(settings.period_end);
-                let day =
-                    names.intern(from.start_of_day().to_string().get(..10).unwrap_or_default());
-                rows.push(reconcile_daily_connections(&segments, from, to, database.clone(), day));
-                from = to;
+            // The rows start on the day of the first reading. The first and the last day are cut
+            // to the period.
+            let first_read_at =
+                server.readings.first().map_or(settings.period_end, |first| first.at);
+            let mut start = settings.period_start.max(first_read_at.start_of_day());
+            while start < settings.period_end {
+                let midnight = start.start_of_day();
+                let end = midnight.plus_micros(DAY_US).min(settings.period_end);
+
+                let timestamp = midnight.to_string();
+                let date = names.intern(timestamp.get(..DATE_LENGTH).unwrap_or_default());
+                rows.push(reconcile_daily_connections(
+                    &segments,
+                    start,
+                    end,
+                    database.clone(),
+                    date,
+                ));
+                start = end;
             }
         }
 
-        rows.sort_by(|one, other| (&one.day, &one.database).cmp(&(&other.day, &other.database)));
+        rows.sort_by_key(|row| (row.day.clone(), row.database.clone()));
         rows
     }
 
@@ -159,33 +173,40 @@ impl ServerFold {
     }
 }
 
-/// Returns the names of the databases whose engine has no connection counter for each database, except those that were
-/// removed before `start`.
+/// Returns the names of the databases whose engine has no connection counter for each database,
+/// except those that were removed before `start`.
 pub(super) fn databases_without_census(events: &[TimedEvent], start: Moment) -> BTreeSet<String> {
-    let mut found = BTreeSet::new();
-    let mut all = BTreeSet::new();
+    // Both sets hold pairs of a name and an environment.
+    let mut uncounted = BTreeSet::new();
+    let mut all_databases = BTreeSet::new();
+
     for event in events {
         if event.body.kind == "database_set" {
             let payload = event.payload();
-            let [engine, environment, name] = ["engine", "environment", "name"]
-                .map(|it| json_str_at(&payload, &format!("/database/{it}")).to_owned());
-            let has_census =
-                engine.parse::<DatabaseEngine>().is_ok_and(|it| it.properties().has_session_census);
+            let name = json_str_at(&payload, "/database/name").to_owned();
+            let environment = json_str_at(&payload, "/database/environment").to_owned();
+            let engine_name = json_str_at(&payload, "/database/engine");
+
             // An event whose payload was left out names no engine.
-            if !has_census && !engine.is_empty() {
-                found.insert((name.clone(), environment.clone()));
+            let engine = engine_name.parse::<DatabaseEngine>();
+            let has_census = engine.is_ok_and(|engine| engine.properties().has_session_census);
+            if !has_census && !engine_name.is_empty() {
+                uncounted.insert((name.clone(), environment.clone()));
             }
-            all.insert((name, environment));
+            all_databases.insert((name, environment));
         } else if event.body.kind == "database_removed" && event.at < start {
             // A removal has the environment only if another environment already had the name.
-            let key = json_str_at(&event.payload(), "/name").to_owned();
-            let is_unique = all.iter().filter(|(name, _)| *name == key).count() == 1;
-            found.retain(|(name, environment)| {
-                key != format!("{environment}/{name}") && !(is_unique && key == *name)
+            let removed = json_str_at(&event.payload(), "/name").to_owned();
+            let namesake_count = all_databases.iter().filter(|(name, _)| *name == removed).count();
+            uncounted.retain(|(name, environment)| {
+                let is_removed = removed == format!("{environment}/{name}")
+                    || (namesake_count == 1 && removed == *name);
+                !is_removed
             });
         }
     }
-    found.into_iter().map(|(name, _)| name).collect()
+
+    uncounted.into_iter().map(|(name, _)| name).collect()
 }
 
 /// Returns the `host:port` part of `host:port/database`.
@@ -199,43 +220,34 @@ impl ServerReadings {
         self.databases.first().map_or("", |(name, _)| name)
     }
 
-    /// Splits the readings wherever the counter was reset or an edge process died.
+    /// Computes bounds on the number of direct connections at each reading. Splits them into
+    /// segments wherever the counter was reset or an edge process died.
     fn split_at_counter_resets(&self) -> Vec<Vec<BypassBounds>> {
         let mut by_process: BTreeMap<&ProcessId, Vec<&CounterReading>> = BTreeMap::new();
         for reading in &self.readings {
             by_process.entry(&reading.process).or_default().push(reading);
         }
-
-        // The connections that a dead process opened after its last reading are unknown.
-        let latest_micros = self.readings.last().map_or(0, |reading| reading.at.micros());
-        let mut death_times: Vec<Moment> = Vec::new();
-        for process_readings in by_process.values() {
-            if let Some(latest) = process_readings.last()
-                && !latest.is_last
-                && latest.at.micros() + PRESUMED_DEAD_AFTER_US < latest_micros
-            {
-                death_times.push(latest.at);
-            }
-        }
+        let death_times = self.presumed_death_times(&by_process);
 
         let mut segments: Vec<Vec<BypassBounds>> = Vec::new();
         let mut previous: Option<&CounterReading> = None;
         for reading in &self.readings {
-            let Some(server_count) = reading.server_count else { continue };
-            let server_count = saturating_i64(server_count);
+            // The direct connections are those that the server counted and no edge opened.
+            let Some(server_count) = reading.server_count.map(saturating_i64) else { continue };
             let (opened_count, opened_max) =
                 edge_connection_count_bounds(&by_process, reading, &death_times);
-            let lower = server_count - opened_max;
-            let upper_bound = server_count - opened_count;
-            let bounds =
-                BypassBounds { at: reading.at, server_count, opened_count, lower, upper_bound };
+            let bounds = BypassBounds {
+                at: reading.at,
+                server_count,
+                opened_count,
+                lower: server_count - opened_max,
+                upper_bound: server_count - opened_count,
+            };
 
-            let continues_segment = previous.is_some_and(|previous| {
-                previous.server_count <= reading.server_count
-                    && previous.stats_reset_at == reading.stats_reset_at
-                    && !death_times.iter().any(|at| *at >= previous.at && *at < reading.at)
-            });
-            if continues_segment && let Some(segment) = segments.last_mut() {
+            if let Some(previous) = previous
+                && Self::are_comparable(previous, reading, &death_times)
+                && let Some(segment) = segments.last_mut()
+            {
                 segment.push(bounds);
             } else {
                 segments.push(vec![bounds]);
@@ -248,40 +260,84 @@ impl ServerReadings {
         }
         segments
     }
-}
 
-/// Returns bounds on the connections that all processes had opened at a reading.
-fn edge_connection_count_bounds(
-    processes: &BTreeMap<&ProcessId, Vec<&CounterReading>>,
-    reading: &CounterReading,
-    gone: &[Moment],
-) -> (i64, i64) {
-    let mut least = 0;
-    let mut most = 0;
-    for (process, own) in processes {
-        if **process == reading.process {
-            least += reading.opened_count;
-            most += reading.opened_max;
-            continue;
-        }
-        if process.started_at_micros > reading.at.micros() {
-            continue;
-        }
+    /// Returns the time of the last reading of each process that fell silent without a final one.
+    fn presumed_death_times(
+        &self,
+        by_process: &BTreeMap<&ProcessId, Vec<&CounterReading>>,
+    ) -> Vec<Moment> {
+        let newest_micros = self.readings.last().map_or(0, |reading| reading.at.micros());
 
-        let next = own.partition_point(|its| its.at < reading.at);
-        let last = next.checked_sub(1).and_then(|at| own.get(at));
-        least += last.map_or(0, |last| last.opened_count);
-        let its_most = match (own.get(next), last) {
-            (Some(next), _) => next.opened_max,
-            // The process is still running, and its next reading is not in the pack.
-            (None, Some(last)) if !last.is_last && !gone.contains(&last.at) => UNBOUNDED_COUNT,
-            (None, last) => last.map_or(0, |last| last.opened_max),
-        };
-        // Eight unknown bounds would overflow.
-        most = (most + its_most).min(UNBOUNDED_COUNT);
+        let mut death_times = Vec::new();
+        for process_readings in by_process.values() {
+            if let Some(latest) = process_readings.last()
+                && !latest.is_last
+                && latest.at.micros() + PRESUMED_DEAD_AFTER_US < newest_micros
+            {
+                death_times.push(latest.at);
+            }
+        }
+        death_times
     }
 
-    (least, most)
+    /// Returns true if the counts of two consecutive readings can be compared.
+    fn are_comparable(
+        earlier: &CounterReading,
+        later: &CounterReading,
+        death_times: &[Moment],
+    ) -> bool {
+        let was_reset = later.server_count < earlier.server_count
+            || later.stats_reset_at != earlier.stats_reset_at;
+
+        // The connections that a dead process opened after its last reading are unknown.
+        let has_process_died =
+            death_times.iter().any(|time| *time >= earlier.at && *time < later.at);
+        !was_reset && !has_process_died
+    }
+}
+
+/// Returns the lower and the upper bound on the connections that all edge processes had opened at
+/// the time of `reading`. `death_times` has the time of the last reading of each dead process.
+fn edge_connection_count_bounds(
+    readings_by_process: &BTreeMap<&ProcessId, Vec<&CounterReading>>,
+    reading: &CounterReading,
+    death_times: &[Moment],
+) -> (i64, i64) {
+    let mut lower = 0;
+    let mut upper = 0;
+    for (process, readings) in readings_by_process {
+        // The process that took the reading reported its own bounds with it.
+        if **process == reading.process {
+            lower += reading.opened_count;
+            upper += reading.opened_max;
+            continue;
+        }
+
+        let started_later = process.started_at_micros > reading.at.micros();
+        if started_later {
+            continue;
+        }
+
+        // The count of any other process lies between its previous and its next reading.
+        let next_index = readings.partition_point(|other| other.at < reading.at);
+        let (earlier, later) = readings.split_at(next_index);
+        if let Some(previous) = earlier.last() {
+            lower += previous.opened_count;
+        }
+        let process_upper = match (earlier.last(), later.first()) {
+            (_, Some(next)) => next.opened_max,
+            // A process that has exited or died opens no more connections.
+            (Some(last), None) if last.is_last || death_times.contains(&last.at) => last.opened_max,
+            // The process is still running, and its next reading is not in the pack.
+            (Some(_), None) => UNBOUNDED_COUNT,
+            (None, None) => 0,
+        };
+
+        // The sum is capped, because several unbounded counts would overflow.
+        upper = (upper + process_upper).min(UNBOUNDED_COUNT);
+    }
+
+    (lower, upper)
 }
 
 /// Tightens the bounds. The difference never decreases, so each bound also applies to neighboring readings.
@@ -298,6 +354,8 @@ fn tighten_bypass_bounds(segment: &mut [BypassBounds]) {
     }
 }
 
+/// Compares the connections that a server counted between `from` and `to` with those that the edges
+/// opened. Each of `segments` has the bounds on direct connections between two counter resets.
 fn reconcile_daily_connections(
     segments: &[Vec<BypassBounds>],
     from: Moment,
@@ -318,26 +376,34 @@ fn reconcile_daily_connections(
     let Some((begin_segment, begin)) = first_bounds_from(segments, from) else { return unknown };
     let Some((end_segment, end)) = first_bounds_from(segments, to) else { return unknown };
 
-    let begins_late = begin.at > from.plus_micros(PRESUMED_DEAD_AFTER_US)
-        && segments.iter().flatten().all(|bounds| bounds.at >= begin.at);
+    // The counts are unknown unless the readings cover the whole day, within a tolerance.
+    let is_first_reading = segments.iter().flatten().all(|bounds| bounds.at >= begin.at);
+    let begins_late = is_first_reading && begin.at > from.plus_micros(PRESUMED_DEAD_AFTER_US);
     let ends_early = end.at < to.plus_micros(-PRESUMED_DEAD_AFTER_US);
-    if begins_late || ends_early || begin.at >= to {
+    let begins_after_day = begin.at >= to;
+    if begins_late || ends_early || begins_after_day {
         return unknown;
     }
+
+    // Counts from different segments cannot be compared.
     if begin_segment != end_segment {
         return ServerDay { counter_reset: Some(true), ..unknown };
     }
 
     let counted = end.server_count - begin.server_count;
     let counted_day = ServerDay { counted_by_server: Some(counted), ..unknown };
+
     // Contradictory bounds indicate a pooler between the edges and the server.
-    if begin.lower > begin.upper_bound || end.lower > end.upper_bound {
+    let is_contradictory = begin.lower > begin.upper_bound || end.lower > end.upper_bound;
+    if is_contradictory {
         let opened = end.opened_count - begin.opened_count;
         let is_pooled = counted < opened;
         let counter_reset = if is_pooled { Some(false) } else { None };
         return ServerDay { opened_by_edges: Some(opened), counter_reset, ..counted_day };
     }
 
+    // Only connections that certainly bypassed the edges count as direct. Those that may have done
+    // so are attributed to the edges, and reported as uncertain.
     let bypassed_min = (end.lower - begin.upper_bound).max(0);
     let bypassed_max = end.upper_bound - begin.lower;
     let opened = counted - bypassed_min;

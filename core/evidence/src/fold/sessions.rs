@@ -32,6 +32,8 @@ impl<'s> SessionFold<'s> {
         }
     }
 
+    /// Records the start of a session. `index` is the position of its record in the lake. Only a
+    /// session that starts in the period gets a row.
     pub(super) fn on_session_opened(
         &mut self,
         names: &mut StringInterner,
@@ -42,8 +44,11 @@ impl<'s> SessionFold<'s> {
     ) {
         let session = &opened.session;
         let actor_user = names.intern(&session.principal.to_string());
+
+        // The tests of dormant accounts and of terminated users also need earlier sessions.
         self.record_use(actor_user.clone(), at);
-        if self.leavers.find(&actor_user).is_some() {
+        let is_leaver = self.leavers.find(&actor_user).is_some();
+        if is_leaver {
             self.leaver_sessions.entry(actor_user.clone()).or_default().push(at);
         }
 
@@ -68,6 +73,7 @@ impl<'s> SessionFold<'s> {
             },
         };
 
+        // Remember the row's position, so that the end of the session can be filled in later.
         self.open.insert(row.session_id.clone(), self.rows.len());
         self.rows.push(row);
     }

@@ -42,13 +42,14 @@ fn clamp_to_bigint(value: u64) -> i64 {
 }
 
 impl StatementFold {
+    /// Adds a row for the statement of an intent record, and a row for each column that it uses.
     pub(super) fn add_intent(
         &mut self,
         names: &mut StringInterner,
-        place: RecordPosition,
+        position: RecordPosition,
         intent: &Intent,
     ) {
-        let RecordPosition { at, index, source, seq } = place;
+        let RecordPosition { at, index, source, seq } = position;
         let session = &intent.session;
         let profile = &intent.profile;
 
@@ -68,52 +69,64 @@ impl StatementFold {
             rules: names.intern_list(&profile.rules),
             epoch: clamp_to_bigint(profile.epoch.0),
             approval_id: intent.approval.as_ref().map(|id| id.as_str().into()),
+            record: RecordOrigin { source, seq },
+            // The statement's outcome record fills in these three fields.
             rows: None,
             sqlstate: None,
             ended_at: None,
-            record: RecordOrigin { source, seq },
+            // `into_rows` corrects this once the settings of the environments are known.
             protected: true,
         };
 
-        for (relations, operation) in [(&profile.reads, "read"), (&profile.writes, "write")] {
-            for relation in relations {
-                self.add_access_rows(names, &row, relation, operation);
-            }
+        for relation in &profile.reads {
+            self.add_access_rows(names, &row, relation, "read");
+        }
+        for relation in &profile.writes {
+            self.add_access_rows(names, &row, relation, "write");
         }
 
+        // Remember the row's position until the outcome arrives.
         self.open.insert(row.statement_id.clone(), self.rows.len());
         self.rows.push(row);
     }
 
+    /// Adds an access row for each column of `relation` that `statement` uses. `operation` is
+    /// `read` or `write`.
     fn add_access_rows(
         &mut self,
         names: &mut StringInterner,
-        row: &StatementRow,
+        statement: &StatementRow,
         relation: &RelationUse,
         operation: &str,
     ) {
-        let mut used = |column: &str, tag: Option<String>, masked: bool| {
-            self.access.push(AccessRow {
-                time: row.time,
-                lake_index: row.lake_index,
-                statement_id: row.statement_id.clone(),
-                actor_user: row.actor_user.clone().unwrap_or_default(),
-                environment: row.environment.clone(),
-                database: row.database.clone(),
-                relation_name: names.intern(&relation.relation),
-                column_name: names.intern(column),
-                operation: names.intern(operation),
-                tag: tag.map(|tag| names.intern(&tag)),
-                masked,
-                effect: row.effect.clone(),
-            });
+        let relation_row = AccessRow {
+            time: statement.time,
+            lake_index: statement.lake_index,
+            statement_id: statement.statement_id.clone(),
+            actor_user: statement.actor_user.clone().unwrap_or_default(),
+            environment: statement.environment.clone(),
+            database: statement.database.clone(),
+            relation_name: names.intern(&relation.relation),
+            column_name: names.intern(""),
+            operation: names.intern(operation),
+            tag: None,
+            masked: false,
+            effect: statement.effect.clone(),
         };
 
+        // A statement that uses no column, such as a count of rows, still accesses the relation.
         if relation.columns.is_empty() {
-            used("", None, false);
+            self.access.push(relation_row);
+            return;
         }
+
         for column in &relation.columns {
-            used(&column.name, column.tag.as_ref().map(ToString::to_string), column.masked);
+            self.access.push(AccessRow {
+                column_name: names.intern(&column.name),
+                tag: column.tag.as_ref().map(|tag| names.intern(tag.as_str())),
+                masked: column.masked,
+                ..relation_row.clone()
+            });
         }
     }
 

@@ -92,19 +92,14 @@ impl StreamFold {
         }
     }
 
-    /// Returns one row per stream and per edge without a stream, for the period or for one day.
+    /// Returns one row per stream of records, and one per edge that has no stream. If `is_day` is
+    /// true, `settings` covers a single day, and only the records of that day are counted.
     pub(super) fn stream_rows(
         &self,
         edges: &BTreeMap<String, Edge>,
         settings: &PeriodSettings,
         is_day: bool,
     ) -> Vec<StreamRow> {
-        let mut latest_by_edge: BTreeMap<&str, i64> = BTreeMap::new();
-        for (source, stream) in &self.totals {
-            let latest = latest_by_edge.entry(edge_of_source(source)).or_default();
-            *latest = stream.latest.max(*latest);
-        }
-
         let no_streams = BTreeMap::new();
         let streams = if is_day {
             self.days.get(&settings.period_start).unwrap_or(&no_streams)
@@ -112,15 +107,7 @@ impl StreamFold {
             &self.totals
         };
 
-        let end = settings.period_end;
-        let reaches_period_end = |name: &str| {
-            let edge = edges.get(name)?;
-            // A removed edge cannot report anything later.
-            let is_removed = edge.removed.is_some_and(|at| at < end);
-            let has_reported =
-                latest_by_edge.get(name).is_some_and(|latest| *latest >= end.micros());
-            Some(is_removed || has_reported)
-        };
+        let complete_by_edge = self.completeness_by_edge(edges, settings.period_end);
         let to_row = |source: &str, stream: &StreamCount| StreamRow {
             source: source.into(),
             first_seq: stream.first_seq,
@@ -128,7 +115,7 @@ impl StreamFold {
             records: stream.records,
             lost: stream.lost,
             unclean_starts: stream.unclean_starts,
-            reaches_period_end: reaches_period_end(edge_of_source(source)),
+            reaches_period_end: complete_by_edge.get(edge_of_source(source)).copied(),
         };
 
         let mut rows = Vec::new();
@@ -138,18 +125,41 @@ impl StreamFold {
             reporting_edges.insert(edge_of_source(source));
         }
 
+        // An edge that was enrolled during the period but wrote no records gets an empty row.
         let empty_stream = StreamCount { first_seq: 1, ..StreamCount::default() };
         for (name, edge) in edges {
-            let was_removed_before = edge.removed.is_some_and(|at| at < settings.period_start);
-            if !was_removed_before
-                && edge.enrolled < end
-                && !reporting_edges.contains(name.as_str())
-            {
+            let was_removed_before = edge.removed.is_some_and(|time| time < settings.period_start);
+            let was_enrolled = edge.enrolled < settings.period_end && !was_removed_before;
+            if was_enrolled && !reporting_edges.contains(name.as_str()) {
                 rows.push(to_row(name, &empty_stream));
             }
         }
 
         rows
+    }
+
+    /// Returns, for each of `edges`, whether its records reach the time `end`.
+    fn completeness_by_edge<'e>(
+        &self,
+        edges: &'e BTreeMap<String, Edge>,
+        end: Moment,
+    ) -> BTreeMap<&'e str, bool> {
+        // An edge can write several streams.
+        let mut latest_by_edge: BTreeMap<&str, i64> = BTreeMap::new();
+        for (source, stream) in &self.totals {
+            let latest = latest_by_edge.entry(edge_of_source(source)).or_default();
+            *latest = stream.latest.max(*latest);
+        }
+
+        let mut complete_by_edge = BTreeMap::new();
+        for (name, edge) in edges {
+            let latest_micros = latest_by_edge.get(name.as_str());
+            let has_reported = latest_micros.is_some_and(|latest| *latest >= end.micros());
+            // A removed edge cannot report anything later.
+            let is_removed = edge.removed.is_some_and(|time| time < end);
+            complete_by_edge.insert(name.as_str(), has_reported || is_removed);
+        }
+        complete_by_edge
     }
 
     /// Returns the totals for each source.

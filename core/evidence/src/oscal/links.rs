@@ -57,17 +57,21 @@ impl<'p> LinkChecker<'p> {
     /// Returns the errors in one document.
     pub(crate) fn check_document(&mut self, document: &Value) -> Vec<String> {
         self.errors.clear();
+
+        // A field's name determines its check, wherever the field is in the document.
         let mut fields = Vec::new();
         visit_fields(document, &mut |name, value| fields.push((name, value)));
 
+        // String fields hold the OSCAL version, the links and the references to identifiers.
         for &(name, value) in &fields {
             if let Some(text) = value.as_str() {
                 self.check_string_field(name, text);
             }
         }
 
+        // Array fields hold the file hashes, the assessment methods and the results.
         for (name, value) in fields {
-            let elements = value.as_array().map(Vec::as_slice).unwrap_or_default();
+            let Some(elements) = value.as_array() else { continue };
             match name {
                 "rlinks" => {
                     for link in elements {

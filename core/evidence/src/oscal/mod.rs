@@ -9,7 +9,8 @@ use std::io::{self, Write};
 use serde_json::{Value, json};
 
 use self::ids::NameUuid;
-use crate::checks::{CHECKS, TestKind};
+use crate::checks::sessions::applies_to_framework;
+use crate::checks::{CHECKS, TestDefinition, TestKind};
 use crate::evidence::{Evidence, TestResult, TestStatus};
 use crate::framework::{Control, Framework};
 use crate::moment::Moment;
@@ -75,28 +76,32 @@ struct DocumentBuilder<'e> {
     namespace: NameUuid,
 }
 
-/// Writes the document `name`.
+/// Writes the OSCAL document `name` as JSON. `files` lists the files already in the pack.
 pub(crate) fn write_document(
     evidence: &Evidence,
     files: &[ManifestEntry],
     name: &str,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let last = &evidence.checkpoints.last.content;
-    let setup = &evidence.options;
-    let settings = &setup.settings;
-    let namespace = format!(
+    // All UUIDs derive from the identity of the export, so a verifier computes the same ones.
+    let checkpoint = &evidence.checkpoints.last.content;
+    let options = &evidence.options;
+    let export_identity = format!(
         "{} {} {} {} {}",
-        last.lake, last.root, settings.period_start, settings.period_end, setup.exported_at
+        checkpoint.lake,
+        checkpoint.root,
+        options.settings.period_start,
+        options.settings.period_end,
+        options.exported_at
     );
-    let namespace = NameUuid::from_url(&format!("{NAMESPACE} {namespace}"));
+    let namespace = NameUuid::from_url(&format!("{NAMESPACE} {export_identity}"));
 
-    let documents = DocumentBuilder { evidence, files, namespace };
+    let builder = DocumentBuilder { evidence, files, namespace };
     let document = match name {
-        CATALOG_FILE => documents.build_catalog(),
-        COMPONENT_FILE => documents.component_definition(),
-        PLAN_FILE => documents.assessment_plan(),
-        _ => documents.assessment_results(),
+        CATALOG_FILE => builder.build_catalog(),
+        COMPONENT_FILE => builder.component_definition(),
+        PLAN_FILE => builder.assessment_plan(),
+        _ => builder.assessment_results(),
     };
 
     serde_json::to_writer_pretty(&mut *out, &document)?;
@@ -172,42 +177,36 @@ impl DocumentBuilder<'_> {
         json!({"control-selections": [{"include-controls": controls}]})
     }
 
+    /// Builds the assessment plan, which has one activity for each test of the framework.
     fn assessment_plan(&self) -> Value {
-        let activity = |check: &crate::checks::TestDefinition| {
-            let method = assessment_method(check.kind);
-            json!({
-                "uuid": self.uuid_for(&format!("activity {}", check.id)),
-                "title": check.id,
-                "description": format!("{}. {} Query over the table {}: {}", check.title, check.description().procedure, check.population, check.sql),
-                "props": [{"name": "method", "value": method}],
-            })
-        };
+        let framework = self.evidence.options.framework;
         let activities: Vec<Value> = CHECKS
             .iter()
-            .filter(|it| {
-                crate::checks::sessions::applies_to_framework(it, self.evidence.options.framework)
-            })
-            .map(activity)
+            .filter(|test| applies_to_framework(test, framework))
+            .map(|test| self.build_activity_for_test(test))
             .collect();
 
-        let ssp = self.uuid_for("ssp");
+        // A plan must import a system security plan (SSP). Writ has none, so it adds a placeholder.
+        let ssp_uuid = self.uuid_for("ssp");
         let mut resources = vec![json!({
-            "uuid": ssp,
+            "uuid": ssp_uuid,
             "title": "No system security plan was provided",
             "description": "Replace this resource with your system security plan after import",
         })];
-        let catalogs = self.evidence.options.framework != Framework::Nist80053;
-        if catalogs {
-            let title = "Control objectives for database access";
-            let link = json!({"href": "catalog.json", "media-type": "application/json"});
-            let id = self.uuid_for("questions");
-            resources.push(json!({"uuid": id, "title": title, "rlinks": [link]}));
+
+        // Only SP 800-53 has an official catalog. For other frameworks, the pack includes its own.
+        if framework != Framework::Nist80053 {
+            resources.push(json!({
+                "uuid": self.uuid_for("questions"),
+                "title": "Control objectives for database access",
+                "rlinks": [{"href": "catalog.json", "media-type": "application/json"}],
+            }));
         }
 
         json!({"assessment-plan": {
             "uuid": self.uuid_for(PLAN_FILE),
             "metadata": self.build_metadata("Assessment plan"),
-            "import-ssp": {"href": format!("#{ssp}")},
+            "import-ssp": {"href": format!("#{ssp_uuid}")},
             "local-definitions": {"activities": activities},
             "reviewed-controls": self.reviewed_controls(),
             "assessment-subjects": [{"type": "component", "include-all": {}}],
@@ -215,62 +214,85 @@ impl DocumentBuilder<'_> {
         }})
     }
 
+    /// Builds the activity that describes a test's procedure and query.
+    fn build_activity_for_test(&self, test: &TestDefinition) -> Value {
+        let TestDefinition { id, title, population, sql, .. } = test;
+        let procedure = test.description().procedure;
+        let description = format!("{title}. {procedure} Query over the table {population}: {sql}");
+        json!({
+            "uuid": self.uuid_for(&format!("activity {id}")),
+            "title": id,
+            "description": description,
+            "props": [{"name": "method", "value": assessment_method(test.kind)}],
+        })
+    }
+
+    /// Builds the assessment results: one result for the period, and the files that support it.
     fn assessment_results(&self) -> Value {
         let evidence = self.evidence;
-        let settings = &evidence.options.settings;
-        let seals = &evidence.checkpoints;
+        let start = evidence.options.settings.period_start;
+        let end = evidence.options.settings.period_end;
 
-        let seal = |signed: &writ_audit::SignedCheckpoint| {
-            format!("{} {}", signed.content.number, signed.content.root)
-        };
-        let mut props: Vec<Value> = seals
-            .first
-            .iter()
-            .map(|first| property_json("first-checkpoint", seal(first)))
-            .collect();
-        props.push(property_json("last-checkpoint", seal(&seals.last)));
-
-        let ExportOptions { organization, system, preparer, .. } = &evidence.options;
-        let names = [("organization", organization), ("system", system), ("preparer", preparer)];
-        props.extend(
-            names.into_iter().filter_map(|(key, name)| Some(property_json(key, name.as_ref()?))),
-        );
-
-        let observations: Vec<Value> = evidence
-            .results
-            .iter()
-            .map(|outcome| self.build_observation_for_test(outcome))
-            .collect();
-        let from = settings.period_start;
-        let to = settings.period_end;
+        let mut observations = Vec::new();
+        for test in &evidence.results {
+            observations.push(self.build_observation_for_test(test));
+        }
         let mut result = json!({
             "uuid": self.uuid_for("result"),
-            "title": format!("{} to {}", from.short(), to.short()),
+            "title": format!("{} to {}", start.short(), end.short()),
             "description": evidence.conclusion(),
-            "start": format_time(from),
-            "end": format_time(to),
-            "props": props,
+            "start": format_time(start),
+            "end": format_time(end),
+            "props": self.result_properties(),
             "reviewed-controls": self.reviewed_controls(),
             "observations": observations,
             "remarks": self.limitation_remarks(),
         });
 
-        let findings: Vec<Value> =
-            self.controls().iter().flat_map(|c| self.control_findings(c)).collect();
+        let mut findings = Vec::new();
+        for control in self.controls() {
+            findings.extend(self.control_findings(control));
+        }
         // OSCAL allows a list to be absent but not empty.
-        if let (Some(result), false) = (result.as_object_mut(), findings.is_empty()) {
-            result.insert("findings".to_owned(), findings.into());
+        if !findings.is_empty()
+            && let Some(fields) = result.as_object_mut()
+        {
+            fields.insert("findings".to_owned(), Value::Array(findings));
         }
 
-        let is_evidence = |file: &&ManifestEntry| !file.name.starts_with(DIRECTORY);
-        let resources = self.files.iter().filter(is_evidence).map(|file| self.file_resource(file));
+        // The OSCAL documents describe the evidence but are not part of it.
+        let evidence_files = self.files.iter().filter(|file| !file.name.starts_with(DIRECTORY));
+        let resources: Vec<Value> = evidence_files.map(|file| self.file_resource(file)).collect();
+
         json!({"assessment-results": {
             "uuid": self.uuid_for(RESULTS_FILE),
             "metadata": self.build_metadata("Assessment results"),
             "import-ap": {"href": "assessment-plan.json"},
             "results": [result],
-            "back-matter": {"resources": resources.collect::<Vec<Value>>()},
+            "back-matter": {"resources": resources},
         }})
+    }
+
+    /// Returns the result's properties: its checkpoints, and the names that the preparer stated.
+    fn result_properties(&self) -> Vec<Value> {
+        let describe = |checkpoint: &writ_audit::SignedCheckpoint| {
+            format!("{} {}", checkpoint.content.number, checkpoint.content.root)
+        };
+        let checkpoints = &self.evidence.checkpoints;
+        let mut properties = Vec::new();
+        if let Some(first) = &checkpoints.first {
+            properties.push(property_json("first-checkpoint", describe(first)));
+        }
+        properties.push(property_json("last-checkpoint", describe(&checkpoints.last)));
+
+        let ExportOptions { organization, system, preparer, .. } = &self.evidence.options;
+        let names = [("organization", organization), ("system", system), ("preparer", preparer)];
+        for (key, name) in names {
+            if let Some(name) = name {
+                properties.push(property_json(key, name));
+            }
+        }
+        properties
     }
 
     /// Returns the limitations and the untested items.
@@ -294,65 +316,84 @@ impl DocumentBuilder<'_> {
         doubts.chain(incomplete).chain(missing).chain([others]).collect::<Vec<_>>().join("\n")
     }
 
-    fn build_observation_for_test(&self, outcome: &TestResult) -> Value {
-        let TestResult { id, kind, title, description, population, findings, .. } = outcome;
-        let cases = findings.cases;
-        let items = findings.items.len();
-        let name = match kind {
+    /// Builds the observation that reports a test's result and links to its evidence.
+    fn build_observation_for_test(&self, test: &TestResult) -> Value {
+        let TestResult { id, kind, title, description, population, findings, .. } = test;
+        let population_size = findings.cases;
+        let summary = format!(
+            "{title}. Population: {population_size} {}. Test performed: {} Result: {}.",
+            description.population,
+            description.procedure,
+            test_result_text(test)
+        );
+
+        // The kind of test determines what its items are called.
+        let items_name = match kind {
             TestKind::Exception => "exceptions",
             TestKind::Completeness => "gaps",
             TestKind::Review => "to-judge",
         };
-
-        let evidence = [
-            (format!("populations/{population}.jsonl.gz"), "the whole population"),
-            (format!("queries/{id}.sql"), "the test as SQL"),
-            ("results.json".to_owned(), "all exceptions and review items"),
+        let properties = [
+            property_json("population", population_size),
+            property_json(items_name, findings.items.len()),
         ];
-        let evidence = evidence.map(
-            |(file, what)| json!({"href": format!("#{}", self.uuid_for(&file)), "description": what}),
-        );
+
+        // A link refers to a file by the UUID of its resource in the document's back matter.
+        let link_to = |file: &str, content: &str| {
+            let href = format!("#{}", self.uuid_for(file));
+            json!({"href": href, "description": content})
+        };
+        let evidence_links = [
+            link_to(&format!("populations/{population}.jsonl.gz"), "the whole population"),
+            link_to(&format!("queries/{id}.sql"), "the test as SQL"),
+            link_to("results.json", "all exceptions and review items"),
+        ];
 
         json!({
             "uuid": self.uuid_for(&format!("observation {id}")),
             "title": id,
-            "description": format!("{title}. Population: {cases} {}. Test performed: {} Result: {}.", description.population, description.procedure, test_result_text(outcome)),
-            "props": [property_json("population", cases), property_json(name, items)],
+            "description": summary,
+            "props": properties,
             "methods": [assessment_method(*kind)],
             "types": ["control-objective"],
             "origins": [{"actors": [{"type": "tool", "actor-uuid": self.uuid_for("writ")}]}],
-            "relevant-evidence": evidence,
+            "relevant-evidence": evidence_links,
             "collected": format_time(self.evidence.options.exported_at),
         })
     }
 
-    /// Returns a control's findings. One failed test fails its objectives; satisfying them requires every test to pass.
+    /// Returns one finding for each objective of a control, or none if its tests give no verdict.
     fn control_findings(&self, control: &Control) -> Vec<Value> {
-        let results: Vec<&TestResult> =
-            control.tests.iter().filter_map(|id| self.evidence.result(id)).collect();
-        let conclusive: Vec<&TestResult> = results
-            .iter()
-            .copied()
-            .filter(|result| {
-                matches!(result.status, TestStatus::NoExceptions | TestStatus::ExceptionsNoted)
-            })
-            .collect();
-        let review_count = results.iter().filter(|result| result.kind == TestKind::Review).count();
+        // A test is conclusive if it passed or failed. A review list does neither.
+        let mut conclusive = Vec::new();
+        let mut review_count = 0;
+        for id in &control.tests {
+            let Some(test) = self.evidence.result(id) else { continue };
+            if matches!(test.status, TestStatus::NoExceptions | TestStatus::ExceptionsNoted) {
+                conclusive.push(test);
+            }
+            if test.kind == TestKind::Review {
+                review_count += 1;
+            }
+        }
 
-        let has_failed = conclusive.iter().any(|result| !result.findings.items.is_empty());
+        // One failed test fails the objectives. They are satisfied only if the audit log is intact
+        // and every test passed, apart from the review lists.
+        let has_failed = conclusive.iter().any(|test| !test.findings.items.is_empty());
         let is_fully_tested =
             !conclusive.is_empty() && conclusive.len() + review_count == control.tests.len();
-        let (state, reason) = if has_failed {
-            ("not-satisfied", "fail")
+        let status = if has_failed {
+            json!({"state": "not-satisfied", "reason": "fail"})
         } else if is_fully_tested && self.evidence.integrity_errors.is_empty() {
-            ("satisfied", "pass")
+            json!({"state": "satisfied", "reason": "pass"})
         } else {
             return Vec::new();
         };
 
+        // All findings of the control cite the same observations and state the same limitation.
         let mut observations = Vec::new();
-        for result in &conclusive {
-            let uuid = self.uuid_for(&format!("observation {}", result.id));
+        for test in &conclusive {
+            let uuid = self.uuid_for(&format!("observation {}", test.id));
             observations.push(json!({"observation-uuid": uuid}));
         }
         let limitation = match control.limit.as_str() {
@@ -366,7 +407,7 @@ impl DocumentBuilder<'_> {
                 "uuid": self.uuid_for(&format!("finding {objective}")),
                 "title": objective,
                 "description": limitation,
-                "target": {"type": "objective-id", "target-id": objective, "status": {"state": state, "reason": reason}},
+                "target": {"type": "objective-id", "target-id": objective, "status": status},
                 "related-observations": observations,
             }));
         }

@@ -37,40 +37,56 @@ fn render_span(piece: &TextSpan) -> String {
     }
 }
 
-/// Returns the HTML document.
+/// Returns the report as an HTML document.
 pub(super) fn render_page(report: &Report) -> String {
     let title = escape_html(&report.title);
     let mut page = format!(
-        "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<meta name=\"viewport\" content=\"width=device-width\">\n<title>{title}</title>\n<style>\n{STYLE}</style>\n"
+        "<!doctype html>\n\
+         <html lang=\"en\">\n\
+         <meta charset=\"utf-8\">\n\
+         <meta name=\"viewport\" content=\"width=device-width\">\n\
+         <title>{title}</title>\n\
+         <style>\n{STYLE}</style>\n"
     );
-    if let Some(alarm) = &report.integrity_warning {
-        let _ = writeln!(page, "<p class=\"alarm\">{}</p>", escape_html(alarm));
+
+    // Writing to a `String` cannot fail, so the results of `writeln!` are ignored.
+    if let Some(warning) = &report.integrity_warning {
+        let _ = writeln!(page, "<p class=\"alarm\">{}</p>", escape_html(warning));
     }
 
-    let _ = writeln!(page, "<h1>{title}</h1>\n<p class=\"lead\">{}</p>", escape_html(INTRODUCTION));
+    // The first page identifies the report and states its conclusion.
+    let introduction = escape_html(INTRODUCTION);
+    let _ = writeln!(page, "<h1>{title}</h1>\n<p class=\"lead\">{introduction}</p>");
     render_summary_fields(&report.identification, &mut page);
+
     let conclusion = render_rich_text(&report.conclusion);
     let _ = writeln!(page, "<h2>Conclusion</h2>\n<p class=\"lead\">{conclusion}</p>");
     render_summary_fields(&report.results, &mut page);
 
     for (number, section) in (1..).zip(&report.sections) {
+        // In print, the first section starts a new page.
         let class = if number == 1 { " class=\"page\"" } else { "" };
         let _ = writeln!(page, "<h2{class}>{number}. {}</h2>", escape_html(&section.title));
         for block in &section.blocks {
-            match block {
-                ContentBlock::Paragraph(line) => {
-                    let _ = writeln!(page, "<p>{}</p>", render_rich_text(line));
-                }
-                ContentBlock::Commands(text) => {
-                    let lines: Vec<String> = text.lines().map(escape_html).collect();
-                    let _ = writeln!(page, "<pre>{}</pre>", lines.join("\n"));
-                }
-                ContentBlock::Table(table) => self::render_table(table, &mut page),
-            }
+            render_block(block, &mut page);
         }
     }
 
     page
+}
+
+/// Appends one block of a section to `page`.
+fn render_block(block: &ContentBlock, page: &mut String) {
+    match block {
+        ContentBlock::Paragraph(line) => {
+            let _ = writeln!(page, "<p>{}</p>", render_rich_text(line));
+        }
+        ContentBlock::Commands(text) => {
+            let lines: Vec<String> = text.lines().map(escape_html).collect();
+            let _ = writeln!(page, "<pre>{}</pre>", lines.join("\n"));
+        }
+        ContentBlock::Table(table) => render_table(table, page),
+    }
 }
 
 fn render_summary_fields(fields: &[SummaryField], page: &mut String) {

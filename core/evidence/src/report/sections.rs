@@ -25,52 +25,71 @@ fn table_row(cells: Vec<TableCell>) -> TableRow {
     TableRow { id: None, cells }
 }
 
+/// Builds the numbered sections of the report, in order.
 pub(super) fn build_sections(evidence: &Evidence, controls: &ControlCatalog) -> Vec<Section> {
-    let section = |title: &str, about: &str, tables: Vec<ContentBlock>| Section {
-        title: title.to_owned(),
-        blocks: [muted_paragraph(about)].into_iter().chain(tables).collect(),
-    };
-
-    let mut review = vec![
-        build_test_results_table(evidence, TestKind::Review),
-        ContentBlock::Paragraph(vec![styled_span(TextStyle::Strong, "Items to review")]),
-        build_findings_table(evidence, &[TestKind::Review]),
-    ];
-    review.extend(unknown_leavers_note(evidence));
-
-    let mut findings =
-        vec![build_findings_table(evidence, &[TestKind::Exception, TestKind::Completeness])];
-    if let Some(responses) = build_responses_table(evidence) {
-        let heading = vec![styled_span(TextStyle::Strong, "Management's responses")];
-        findings.extend([ContentBlock::Paragraph(heading), responses]);
-    }
-
     vec![
-        section(
+        section_with_introduction(
             "Exceptions and gaps noted",
-            "Each entry needs a response from management. The time is that of the event, or else the deadline that was missed or the end of the period.",
-            findings,
+            "Each entry needs a response from management. The time is that of the event, or else \
+             the deadline that was missed or the end of the period.",
+            exception_blocks(evidence),
         ),
-        section(
+        section_with_introduction(
             "Tests of controls",
-            "Each test covers its whole population; no sampling was used. A test with no occurrences is not a pass.",
+            "Each test covers its whole population; no sampling was used. \
+             A test with no occurrences is not a pass.",
             vec![build_test_results_table(evidence, TestKind::Exception)],
         ),
-        section(
+        section_with_introduction(
             "Completeness of the audit log",
-            "A gap or an inconclusive result here limits the reliance that can be placed on every other test.",
+            "A gap or an inconclusive result here limits the reliance that can be placed on \
+             every other test.",
             vec![build_test_results_table(evidence, TestKind::Completeness)],
         ),
-        section(
+        section_with_introduction(
             "Items for manual review",
-            "A reviewer must decide whether these activities were appropriate. Repeated activity is listed once, at its first occurrence.",
-            review,
+            "A reviewer must decide whether these activities were appropriate. \
+             Repeated activity is listed once, at its first occurrence.",
+            manual_review_blocks(evidence),
         ),
         controls_section(evidence, controls),
         not_covered_section(evidence, controls),
         thresholds_section(evidence),
         verification_section(evidence),
     ]
+}
+
+/// Builds a section that has `introduction` in muted type before its content.
+fn section_with_introduction(
+    title: &str,
+    introduction: &str,
+    content: Vec<ContentBlock>,
+) -> Section {
+    let mut blocks = vec![muted_paragraph(introduction)];
+    blocks.extend(content);
+    Section { title: title.to_owned(), blocks }
+}
+
+/// Lists the exceptions and gaps, and then management's responses to them.
+fn exception_blocks(evidence: &Evidence) -> Vec<ContentBlock> {
+    let kinds = [TestKind::Exception, TestKind::Completeness];
+    let mut blocks = vec![build_findings_table(evidence, &kinds)];
+    if let Some(responses) = build_responses_table(evidence) {
+        let heading = vec![styled_span(TextStyle::Strong, "Management's responses")];
+        blocks.extend([ContentBlock::Paragraph(heading), responses]);
+    }
+    blocks
+}
+
+/// Lists the tests that need a reviewer's judgment, and then the items that they found.
+fn manual_review_blocks(evidence: &Evidence) -> Vec<ContentBlock> {
+    let mut blocks = vec![
+        build_test_results_table(evidence, TestKind::Review),
+        ContentBlock::Paragraph(vec![styled_span(TextStyle::Strong, "Items to review")]),
+        build_findings_table(evidence, &[TestKind::Review]),
+    ];
+    blocks.extend(unknown_leavers_note(evidence));
+    blocks
 }
 
 fn link_span(text: &str, to: String) -> TextSpan {
@@ -127,30 +146,28 @@ fn build_responses_table(evidence: &Evidence) -> Option<ContentBlock> {
     }))
 }
 
+/// Builds a table with the procedure, population and result of each test of one kind.
 fn build_test_results_table(evidence: &Evidence, kind: TestKind) -> ContentBlock {
-    let test = |outcome: &TestResult| {
-        let TestResult { id, title, description, findings, .. } = outcome;
-        let cells = vec![
-            TableCell {
-                text: vec![styled_span(TextStyle::Strong, *title)],
-                notes: vec![
-                    plain_text(description.procedure),
-                    plain_text(format!("Test ID: {id}")),
-                ],
-            },
-            TableCell {
-                text: plain_text(format_thousands(findings.cases)),
-                notes: vec![plain_text(description.population)],
-            },
-            TableCell {
-                text: vec![styled_test_result(outcome)],
-                notes: vec![vec![link_span("SQL", format!("queries/{id}.sql"))]],
-            },
-        ];
-        TableRow { id: Some(outcome.id), cells }
-    };
+    let mut rows = Vec::new();
+    for test in evidence.results_of_kind(kind) {
+        let TestResult { id, title, description, findings, .. } = test;
+        let test_cell = TableCell {
+            text: vec![styled_span(TextStyle::Strong, *title)],
+            notes: vec![plain_text(description.procedure), plain_text(format!("Test ID: {id}"))],
+        };
+        let population_cell = TableCell {
+            text: plain_text(format_thousands(findings.cases)),
+            notes: vec![plain_text(description.population)],
+        };
 
-    let rows = evidence.results_of_kind(kind).map(test).collect();
+        let sql_link = vec![link_span("SQL", format!("queries/{id}.sql"))];
+        let result_cell = TableCell { text: vec![styled_test_result(test)], notes: vec![sql_link] };
+
+        // The row has an ID so that the table of controls can link to it.
+        let cells = vec![test_cell, population_cell, result_cell];
+        rows.push(TableRow { id: Some(test.id), cells });
+    }
+
     let header = &["Test performed", "Population", "Result"];
     ContentBlock::Table(ReportTable { header, width_percents: &[56, 22, 22], rows })
 }
@@ -182,55 +199,65 @@ fn control_results_cell(evidence: &Evidence, control: &Control) -> TableCell {
     TableCell { text: Vec::new(), notes: control.tests.iter().map(test).collect() }
 }
 
+/// Builds the section that maps the framework's controls to the results of their tests.
 fn controls_section(evidence: &Evidence, controls: &ControlCatalog) -> Section {
-    let control = |control: &Control| {
-        let Control { id, title, question, limit, objectives, unaddressed, .. } = control;
-        let mut notes = Vec::new();
-        if !limit.is_empty() {
-            notes.push(plain_text(format!("Limitation: {limit}")));
-        }
-        if !objectives.is_empty() {
-            let all = objectives.len() as u64 + u64::from(*unaddressed);
-            let these = objectives.join(", ");
-            notes.push(plain_text(format!("Objectives: {} of {all} ({these})", objectives.len())));
-        }
-
-        let title = if title.is_empty() { Vec::new() } else { vec![plain_text(title)] };
-        table_row(vec![
-            TableCell { text: vec![styled_span(TextStyle::Strong, id)], notes: title },
-            TableCell { text: plain_text(question), notes },
-            control_results_cell(evidence, control),
-        ])
+    let table = ReportTable {
+        header: &["Control", "Objective for database access", "Tests"],
+        width_percents: &[16, 32, 52],
+        rows: controls.covered.iter().map(|control| control_row(evidence, control)).collect(),
     };
 
-    let header = &["Control", "Objective for database access", "Tests"];
-    let rows = controls.covered.iter().map(control).collect();
     let about = "The results support an assessment of each control but do not replace it. They apply only to databases accessed through Writ.";
     Section {
         title: format!("Mapping to {}", controls.title),
-        blocks: vec![
-            muted_paragraph(about),
-            ContentBlock::Table(ReportTable { header, width_percents: &[16, 32, 52], rows }),
-        ],
+        blocks: vec![muted_paragraph(about), ContentBlock::Table(table)],
     }
 }
 
-fn not_covered_section(evidence: &Evidence, controls: &ControlCatalog) -> Section {
-    let line = |what: &str, why: &str, elsewhere: &str| {
-        table_row([what, why, elsewhere].map(|text| plain_text(text).into()).into())
-    };
-    let tests = evidence.skipped_tests.iter().map(|t| line(t.title, t.reason, t.other_system));
-    let mut rows: Vec<TableRow> = tests.collect();
+/// Builds the row with a control's name, its objective and the results of its tests.
+fn control_row(evidence: &Evidence, control: &Control) -> TableRow {
+    let Control { id, title, question, limit, objectives, unaddressed, .. } = control;
 
-    let (explained, unexplained): (Vec<_>, Vec<_>) =
-        controls.not_shown.iter().partition(|control| !control.reason.is_empty());
-    rows.extend(
-        explained.iter().map(|control| line(&control.id, &control.reason, &control.other_system)),
-    );
-    if !unexplained.is_empty() {
-        let ids: Vec<&str> = unexplained.iter().map(|control| control.id.as_str()).collect();
-        let why = "Not related to database access";
-        rows.push(line(&ids.join(", "), why, "Other systems"));
+    // The title is empty if it may not be reproduced.
+    let name_notes = if title.is_empty() { Vec::new() } else { vec![plain_text(title)] };
+
+    let mut objective_notes = Vec::new();
+    if !limit.is_empty() {
+        objective_notes.push(plain_text(format!("Limitation: {limit}")));
+    }
+    if !objectives.is_empty() {
+        let addressed = objectives.len() as u64;
+        let total = addressed + u64::from(*unaddressed);
+        let ids = objectives.join(", ");
+        objective_notes.push(plain_text(format!("Objectives: {addressed} of {total} ({ids})")));
+    }
+
+    table_row(vec![
+        TableCell { text: vec![styled_span(TextStyle::Strong, id)], notes: name_notes },
+        TableCell { text: plain_text(question), notes: objective_notes },
+        control_results_cell(evidence, control),
+    ])
+}
+
+/// Builds the section that lists the skipped tests and the controls that are out of scope.
+fn not_covered_section(evidence: &Evidence, controls: &ControlCatalog) -> Section {
+    let mut rows = Vec::new();
+    for test in &evidence.skipped_tests {
+        rows.push(plain_row(&[test.title, test.reason, test.other_system]));
+    }
+
+    // A control with a stated reason has its own row. The others share the last row.
+    let mut unexplained_ids = Vec::new();
+    for control in &controls.not_shown {
+        if control.reason.is_empty() {
+            unexplained_ids.push(control.id.as_str());
+        } else {
+            rows.push(plain_row(&[&control.id, &control.reason, &control.other_system]));
+        }
+    }
+    if !unexplained_ids.is_empty() {
+        let ids = unexplained_ids.join(", ");
+        rows.push(plain_row(&[ids.as_str(), "Not related to database access", "Other systems"]));
     }
 
     let table = ReportTable {
@@ -244,9 +271,15 @@ fn not_covered_section(evidence: &Evidence, controls: &ControlCatalog) -> Sectio
     }
 }
 
+/// Builds a row that has one cell of plain text for each of `texts`.
+fn plain_row(texts: &[&str]) -> TableRow {
+    table_row(texts.iter().map(|text| plain_text(*text).into()).collect())
+}
+
+/// Builds the section that lists the thresholds that the preparer chose for the tests.
 fn thresholds_section(evidence: &Evidence) -> Section {
     let settings = &evidence.options.settings;
-    let limits = [
+    let thresholds = [
         (
             "Maximum inactivity before an account is dormant",
             format!("{} days", settings.dormant_days),
@@ -265,65 +298,75 @@ fn thresholds_section(evidence: &Evidence) -> Section {
         ),
     ];
 
-    let limit = |(what, limit): (&str, String)| {
-        table_row(vec![plain_text(what).into(), plain_text(limit).into()])
-    };
-    let rows = limits.into_iter().map(limit).collect();
+    let mut rows = Vec::new();
+    for (label, value) in thresholds {
+        rows.push(plain_row(&[label, value.as_str()]));
+    }
+    let table = ReportTable { header: &[], width_percents: &[70, 30], rows };
 
-    let about = "The preparer chose these thresholds. Compare them with the written policy.";
+    let advice = "The preparer chose these thresholds. Compare them with the written policy.";
     Section {
         title: "Thresholds".to_owned(),
+        blocks: vec![ContentBlock::Table(table), muted_paragraph(advice)],
+    }
+}
+
+/// Builds the section that tells an auditor how to verify the report.
+fn verification_section(evidence: &Evidence) -> Section {
+    let checkpoint = &evidence.checkpoints.last.content;
+    let signing_key = &evidence.checkpoints.last.key;
+    let number = checkpoint.number;
+    let record_count = format_thousands(checkpoint.tree_size);
+
+    // The first paragraph identifies the signed checkpoint, and says what it proves.
+    let checkpoint_paragraph = vec![
+        plain_span(&format!("The records are verified against checkpoint {number} of audit log ")),
+        code_span(&checkpoint.lake),
+        plain_span(&format!(": {record_count} records, Merkle root ")),
+        code_span(&checkpoint.root.to_string()),
+        plain_span(", signed with key "),
+        code_span(&signing_key.0),
+        plain_span(&describe_verification_scope(evidence)),
+    ];
+
+    // The auditor must not rely on the pack for the verifier or for the key.
+    let script_hash = hex::encode(Sha256::digest(VERIFIER_SCRIPT));
+    let script_paragraph = vec![
+        plain_span("Obtain "),
+        code_span("verify-evidence.py"),
+        plain_span(" from the Writ project, not from the preparer; its SHA-256 is "),
+        code_span(&script_hash),
+        plain_span(". Obtain the public key from the organization through a separate channel."),
+    ];
+
+    let exported_at = evidence.options.exported_at.short();
+    let version = &evidence.options.writ_version;
+    Section {
+        title: "How to verify this report".to_owned(),
         blocks: vec![
-            ContentBlock::Table(ReportTable { header: &[], width_percents: &[70, 30], rows }),
-            muted_paragraph(about),
+            ContentBlock::Paragraph(checkpoint_paragraph),
+            ContentBlock::Commands(VERIFY_COMMANDS),
+            ContentBlock::Paragraph(script_paragraph),
+            muted_paragraph(format!("Generated {exported_at} by {version}.")),
         ],
     }
 }
 
-fn verification_section(evidence: &Evidence) -> Section {
-    let seals = &evidence.checkpoints;
-    let counts = evidence.counts;
-    let last = &seals.last.content;
-    let texts = if evidence.options.with_text { "includes" } else { "does not include" };
-    let say = |text: String| styled_span(TextStyle::Plain, text);
-    let code = |text: &str| styled_span(TextStyle::Code, text);
-    let whole = format_thousands(counts.complete);
-    let bare = format_thousands(counts.stripped);
-    let partial = format_thousands(counts.redacted);
+/// Says what verification covers. The text begins with the period that ends the previous sentence.
+fn describe_verification_scope(evidence: &Evidence) -> String {
+    let complete = format_thousands(evidence.counts.complete);
+    let stripped = format_thousands(evidence.counts.stripped);
+    let redacted = format_thousands(evidence.counts.redacted);
+    let includes = if evidence.options.with_text { "includes" } else { "does not include" };
+    format!(
+        ". Verified in full: {complete} records. Verified without SQL text: {stripped}. Redacted, so that only their existence is verified: {redacted}. This pack {includes} SQL text and parameter values. The report is not signed. The first command below re-creates the HTML, the PDF and the workbook from the records; the second re-creates only the HTML. The organization, system, preparer, thresholds, termination list and responses are stated by the preparer."
+    )
+}
 
-    let records = vec![
-        say(format!("The records are verified against checkpoint {} of audit log ", last.number)),
-        code(&last.lake),
-        say(format!(": {} records, Merkle root ", format_thousands(last.tree_size))),
-        code(&last.root.to_string()),
-        say(", signed with key ".to_owned()),
-        code(&seals.last.key.0),
-        say(format!(
-            ". Verified in full: {whole} records. Verified without SQL text: {bare}. Redacted, so that only their existence is verified: {partial}. This pack {texts} SQL text and parameter values. The report is not signed. The first command below re-creates the HTML, the PDF and the workbook from the records; the second re-creates only the HTML. The organization, system, preparer, thresholds, termination list and responses are stated by the preparer."
-        )),
-    ];
+fn plain_span(text: &str) -> TextSpan {
+    styled_span(TextStyle::Plain, text)
+}
 
-    let script = vec![
-        say("Obtain ".to_owned()),
-        code("verify-evidence.py"),
-        say(" from the Writ project, not from the preparer; its SHA-256 is ".to_owned()),
-        code(&hex::encode(Sha256::digest(VERIFIER_SCRIPT))),
-        say(". Obtain the public key from the organization through a separate channel.".to_owned()),
-    ];
-
-    let made = format!(
-        "Generated {} by {}.",
-        evidence.options.exported_at.short(),
-        evidence.options.writ_version
-    );
-
-    Section {
-        title: "How to verify this report".to_owned(),
-        blocks: vec![
-            ContentBlock::Paragraph(records),
-            ContentBlock::Commands(VERIFY_COMMANDS),
-            ContentBlock::Paragraph(script),
-            muted_paragraph(made),
-        ],
-    }
+fn code_span(text: &str) -> TextSpan {
+    styled_span(TextStyle::Code, text)
 }

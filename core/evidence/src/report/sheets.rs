@@ -59,6 +59,7 @@ fn summary_sheet(report: &Report) -> Sheet {
     sheet
 }
 
+/// Builds the sheet that has one row for each test.
 fn tests_sheet(evidence: &Evidence) -> Sheet {
     let columns = [
         ("Test ID", MEDIUM),
@@ -71,21 +72,22 @@ fn tests_sheet(evidence: &Evidence) -> Sheet {
     ];
     let mut sheet = Sheet::with_header("tests", &columns);
 
-    for outcome in &evidence.results {
-        let TestResult { id, title, description, findings, .. } = outcome;
-        let names = [*id, title, description.procedure, description.population].map(text_cell);
-        let cases = number_cell(findings.cases);
-        let items = number_cell(findings.items.len() as u64);
-        sheet.add_row(names.into_iter().chain([
-            cases,
-            items,
-            text_cell(test_result_text(outcome)),
-        ]));
+    for test in &evidence.results {
+        sheet.add_row([
+            text_cell(test.id),
+            text_cell(test.title),
+            text_cell(test.description.procedure),
+            text_cell(test.description.population),
+            number_cell(test.findings.cases),
+            number_cell(test.findings.items.len() as u64),
+            text_cell(test_result_text(test)),
+        ]);
     }
 
     sheet
 }
 
+/// Builds the sheet that has one row for each item found, up to `ROWS_MAX` rows for each test.
 fn findings_sheet(evidence: &Evidence) -> Sheet {
     let columns = [
         ("Finding", WIDE),
@@ -101,21 +103,27 @@ fn findings_sheet(evidence: &Evidence) -> Sheet {
 
     let mut omitted_count = 0;
     for TestResult { id, finding, kind, findings, details, .. } in &evidence.results {
-        let kind = match kind {
+        let item_type = match kind {
             TestKind::Completeness => "Gap",
             TestKind::Exception => "Exception",
             TestKind::Review => "Review item",
         };
+
+        // The details are in the same order as the items.
         for (item, detail) in findings.items.iter().zip(details).take(ROWS_MAX) {
+            let response_cell = match &detail.response {
+                Some(response) => text_cell(response),
+                None => SheetCell::Empty,
+            };
             sheet.add_row([
                 text_cell(*finding),
-                text_cell(kind),
+                text_cell(item_type),
                 text_cell(&detail.user),
                 SheetCell::Time(detail.time),
                 text_cell(&detail.object),
                 text_cell(*id),
                 text_cell(item),
-                detail.response.as_ref().map_or(SheetCell::Empty, text_cell),
+                response_cell,
             ]);
         }
         omitted_count += details.len().saturating_sub(ROWS_MAX);

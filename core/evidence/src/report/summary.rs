@@ -12,36 +12,39 @@ pub(super) const INTRODUCTION: &str = "This report tests the controls over acces
 
 /// Returns the fields that identify the report.
 pub(super) fn report_identification_fields(evidence: &Evidence) -> Vec<SummaryField> {
-    let tables = &evidence.tables;
-    let setup = &evidence.options;
-    let from = setup.settings.period_start.short();
-    let to = setup.settings.period_end.short();
+    let options = &evidence.options;
+    let organization = options.organization.as_deref().unwrap_or("Not stated");
+    let system = options.system.as_deref().unwrap_or("Databases accessed through Writ");
+    let preparer = options.preparer.as_deref().unwrap_or("Not stated");
 
-    let counted = tables.server_sessions.iter().map(|row| &row.database);
+    let start = options.settings.period_start.short();
+    let end = options.settings.period_end.short();
+    let export_day = options.exported_at.start_of_day().short();
+
+    // A database is in scope if a client used it, or if its server reported session counts.
+    let tables = &evidence.tables;
+    let client_databases = tables.sessions.iter().map(|row| &row.database);
+    let server_databases = tables.server_sessions.iter().map(|row| &row.database);
     let scope = format!(
         "Databases: {}. Activity: {}, {}, {}.",
-        format_name_list(tables.sessions.iter().map(|row| &row.database).chain(counted)),
+        format_name_list(client_databases.chain(server_databases)),
         format_count_with_noun(tables.accounts.len(), "account", "accounts"),
         format_count_with_noun(tables.sessions.len(), "client session", "client sessions"),
         format_count_with_noun(tables.statements.len(), "SQL statement", "SQL statements"),
     );
 
-    let system = setup.system.as_deref().unwrap_or("Databases accessed through Writ");
-    let preparer = setup.preparer.as_deref().unwrap_or("Not stated");
     vec![
-        ("Organization", plain_text(setup.organization.as_deref().unwrap_or("Not stated"))),
+        ("Organization", plain_text(organization)),
         ("System", plain_text(system)),
-        ("Period", plain_text(format!("{from} to {to} (UTC, end exclusive)"))),
+        ("Period", plain_text(format!("{start} to {end} (UTC, end exclusive)"))),
         ("Scope", plain_text(scope)),
-        (
-            "Prepared by",
-            plain_text(format!("{preparer}, on {}", setup.exported_at.start_of_day().short())),
-        ),
+        ("Prepared by", plain_text(format!("{preparer}, on {export_day}"))),
     ]
 }
 
 /// Returns the overall conclusion: a verdict, then the reason for it.
 pub(super) fn overall_conclusion(evidence: &Evidence) -> RichText {
+    // No test result is reliable if the audit log failed verification.
     if !evidence.integrity_errors.is_empty() {
         let reason = " The audit log does not match its signed checkpoints.";
         return vec![
@@ -50,24 +53,27 @@ pub(super) fn overall_conclusion(evidence: &Evidence) -> RichText {
         ];
     }
 
-    let tests = || evidence.results_of_kind(TestKind::Exception);
-    let tested = tests().filter(|test| test.findings.cases > 0).count();
-    let passed = tests().filter(|test| test.status == TestStatus::NoExceptions).count();
-    let failed = tests().filter(|test| test.status == TestStatus::ExceptionsNoted).count();
-    let is_complete = evidence.completeness_gaps().is_empty();
+    // A test with an empty population does not count as tested.
+    let control_tests = || evidence.results_of_kind(TestKind::Exception);
+    let tested = control_tests().filter(|test| test.findings.cases > 0).count();
+    let passed = control_tests().filter(|test| test.status == TestStatus::NoExceptions).count();
+    let failed = control_tests().filter(|test| test.status == TestStatus::ExceptionsNoted).count();
+    let is_log_complete = evidence.completeness_gaps().is_empty();
 
-    let (tone, verdict) = if failed > 0 {
+    // A failure stands even if the log has gaps. A pass requires a complete log.
+    let (style, verdict) = if failed > 0 {
         (TextStyle::Bad, "Exceptions noted.")
     } else if tested == 0 {
         (TextStyle::Look, "No conclusion.")
-    } else if is_complete {
+    } else if is_log_complete {
         (TextStyle::Good, "No exceptions noted.")
     } else {
         (TextStyle::Look, "Qualified: the evidence is incomplete.")
     };
 
+    // The reason has one sentence about the tests and one about the log.
     let total = format_count_with_noun(tested, "control test", "control tests");
-    let mut reason = match evidence.exception_count() {
+    let tests_sentence = match evidence.exception_count() {
         0 if tested == 0 => " No control test had occurrences to test.".to_owned(),
         0 => format!(" {passed} of {total} passed."),
         count => {
@@ -75,15 +81,14 @@ pub(super) fn overall_conclusion(evidence: &Evidence) -> RichText {
             format!(" {passed} of {total} passed, and {failed} failed with {exceptions}.")
         }
     };
-    if is_complete {
-        reason.push_str(" No gaps were found in the audit log.");
+    let log_sentence = if is_log_complete {
+        " No gaps were found in the audit log."
     } else {
-        reason.push_str(
-            " The audit log may not cover all database activity; see Completeness below.",
-        );
-    }
+        " The audit log may not cover all database activity; see Completeness below."
+    };
+    let reason = format!("{tests_sentence}{log_sentence}");
 
-    vec![styled_span(tone, verdict), styled_span(TextStyle::Plain, reason)]
+    vec![styled_span(style, verdict), styled_span(TextStyle::Plain, reason)]
 }
 
 /// Returns the fields that support the conclusion. Fields with nothing to report are omitted.

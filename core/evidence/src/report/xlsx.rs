@@ -105,30 +105,37 @@ impl Sheet {
     }
 }
 
+/// Writes one cell of a worksheet, in the format for its kind of value.
 fn write_cell(
-    out: &mut Worksheet,
+    sheet: &mut Worksheet,
     row: u32,
     column: u16,
     cell: &SheetCell,
     formats: &CellFormats,
 ) -> Result<(), XlsxError> {
     match cell {
-        SheetCell::Empty => return Ok(()),
+        SheetCell::Empty => {}
         SheetCell::Text(text) => {
-            out.write_string_with_format(row, column, fit_to_cell(text), &formats.text)?
+            sheet.write_string_with_format(row, column, fit_to_cell(text), &formats.text)?;
         }
         SheetCell::Title(text) => {
-            out.write_string_with_format(row, column, fit_to_cell(text), &formats.title)?
+            sheet.write_string_with_format(row, column, fit_to_cell(text), &formats.title)?;
         }
-        SheetCell::Head(name) => out.write_string_with_format(row, column, *name, &formats.head)?,
+        SheetCell::Head(name) => {
+            sheet.write_string_with_format(row, column, *name, &formats.head)?;
+        }
         SheetCell::Number(number) => {
-            out.write_number_with_format(row, column, *number, &formats.plain)?
+            sheet.write_number_with_format(row, column, *number, &formats.plain)?;
         }
-        SheetCell::Flag(is) => out.write_boolean_with_format(row, column, *is, &formats.plain)?,
-        SheetCell::Time(at) => {
-            out.write_number_with_format(row, column, spreadsheet_days(*at), &formats.time)?
+        SheetCell::Flag(flag) => {
+            sheet.write_boolean_with_format(row, column, *flag, &formats.plain)?;
         }
-    };
+        SheetCell::Time(time) => {
+            // A spreadsheet stores a time as a number of days.
+            let days = spreadsheet_days(*time);
+            sheet.write_number_with_format(row, column, days, &formats.time)?;
+        }
+    }
     Ok(())
 }
 

@@ -69,30 +69,21 @@ impl<'f> FileComparer<'f> {
         }
     }
 
-    /// Returns the differences.
+    /// Ends the comparison, and returns the first few differences.
     pub(super) fn finish(mut self) -> Vec<String> {
-        let stored_line = self.next_stored_line();
-        let missing = self.missing.take();
-
-        match (stored_line, missing) {
-            (Some(line), Some((expected, _))) => {
-                // Show the text from shortly before the first difference.
-                let common_length =
-                    line.iter().zip(&expected).take_while(|(one, other)| one == other).count();
-                let from = common_length.saturating_sub(SHOWN_CHARS_MAX * 3 / 4);
-                let line = quote_truncated(line.get(from..).unwrap_or_default());
-                let expected = quote_truncated(expected.get(from..).unwrap_or_default());
-                self.differences
-                    .push(format!("line {} is {line}, expected {expected}", self.line_number));
-            }
-            (Some(line), None) => {
-                let line = quote_truncated(&line);
-                self.differences.push(format!("unexpected line {}: {line}", self.line_number));
-            }
-            (None, missing) => {
-                self.missing = missing;
-                self.report_missing_lines();
-            }
+        // All expected lines have been compared, so a remaining stored line is a difference.
+        if let Some(stored_line) = self.next_stored_line() {
+            let number = self.line_number;
+            let difference = match self.missing.take() {
+                // The stored line has taken the place of an expected line.
+                Some((expected_line, _)) => {
+                    describe_changed_line(number, &stored_line, &expected_line)
+                }
+                None => format!("unexpected line {number}: {}", quote_truncated(&stored_line)),
+            };
+            self.differences.push(difference);
+        } else {
+            self.report_missing_lines();
         }
 
         self.differences.truncate(DIFFERENCES_SHOWN_MAX);
@@ -115,6 +106,16 @@ impl Write for FileComparer<'_> {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// Describes a line that differs from the expected one.
+fn describe_changed_line(number: u64, stored: &[u8], expected: &[u8]) -> String {
+    // Show the text from shortly before the first difference.
+    let common_length = stored.iter().zip(expected).take_while(|(one, other)| one == other).count();
+    let start = common_length.saturating_sub(SHOWN_CHARS_MAX * 3 / 4);
+    let stored_text = quote_truncated(stored.get(start..).unwrap_or_default());
+    let expected_text = quote_truncated(expected.get(start..).unwrap_or_default());
+    format!("line {number} is {stored_text}, expected {expected_text}")
 }
 
 fn quote_truncated(line: &[u8]) -> String {

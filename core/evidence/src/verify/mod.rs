@@ -34,6 +34,8 @@ const IN_MEMORY_FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 const BLOCK_BYTES: usize = 64 * 1024;
 /// Approximate size of the batches that the reader thread sends to the fold, in bytes.
 const BATCH_BYTES: usize = 256 * 1024;
+/// Maximum number of batches that wait for the fold.
+const QUEUED_BATCHES_MAX: usize = 2;
 
 /// Read access to the files of a pack.
 pub trait PackFiles: Sync {
@@ -91,64 +93,67 @@ impl VerificationReport {
 
 /// Verifies a pack. Returns an error only for I/O failures; invalid content produces findings.
 pub fn verify(files: &dyn PackFiles, trusted: &TrustRoots<'_>) -> io::Result<VerificationReport> {
-    let mut verdict = VerificationReport::default();
-    let text = read_and_check_manifest_text(files, &mut verdict)?;
-    let manifest = match Manifest::parse(&text) {
+    let mut report = VerificationReport::default();
+
+    // All other checks depend on the manifest.
+    let manifest_text = read_and_check_manifest_text(files, &mut report)?;
+    let manifest = match Manifest::parse(&manifest_text) {
         Ok(manifest) => manifest,
         Err(error) => {
-            verdict.add_failure(MANIFEST_FILE, error);
-            return Ok(verdict);
+            report.add_failure(MANIFEST_FILE, error);
+            return Ok(report);
         }
     };
+    check_manifest_content(&manifest, &manifest_text, &mut report);
+    check_file_hashes(files, &manifest.files, &mut report)?;
 
-    if let Some(fault) = manifest.setup.first_invalid_option() {
-        verdict.add_failure(MANIFEST_FILE, fault);
-    }
-    let listed: BTreeSet<&String> = manifest.files.iter().map(|file| &file.name).collect();
-    if manifest.render() != text
-        || !manifest.has_expected_tables()
-        || listed.len() < manifest.files.len()
-    {
-        verdict.add_failure(MANIFEST_FILE, "file is not in canonical form");
-    }
-
-    check_file_hashes(files, &manifest.files, &mut verdict)?;
-    let seals = match manifest.decode_checkpoints() {
-        Ok(seals) => seals,
+    // The records must match the signed checkpoints.
+    let checkpoints = match manifest.decode_checkpoints() {
+        Ok(checkpoints) => checkpoints,
         Err(error) => {
-            verdict.add_failure(MANIFEST_FILE, error);
-            return Ok(verdict);
+            report.add_failure(MANIFEST_FILE, error);
+            return Ok(report);
         }
     };
+    let evidence = fold_and_verify_records(files, &manifest, &checkpoints, trusted, &mut report);
+    let Some(evidence) = evidence else { return Ok(report) };
 
-    let Some(evidence) = fold_and_verify_records(files, &manifest, &seals, trusted, &mut verdict)
-    else {
-        return Ok(verdict);
-    };
-
-    let names = evidence.file_names();
+    // Every other file must be one that the records generate, with the same content.
+    let generated_names = evidence.file_names();
     for ManifestEntry { name, .. } in &manifest.files {
-        if name != RECORDS_FILE && !names.contains(name) {
-            let why = "file is listed in the manifest but does not belong to the pack";
-            verdict.add_failure(name, why);
+        if name != RECORDS_FILE && !generated_names.contains(name) {
+            let reason = "file is listed in the manifest but does not belong to the pack";
+            report.add_failure(name, reason);
         }
     }
+    compare_generated_files(files, &evidence, &generated_names, &manifest.files, &mut report)?;
+    check_oscal_links(files, &manifest, &mut report)?;
 
-    compare_generated_files(files, &evidence, &names, &manifest.files, &mut verdict)?;
-    check_oscal_links(files, &manifest, &mut verdict)?;
-
-    let theirs = &manifest.setup.writ_version;
-    let ours = trusted.version;
-    if theirs != ours && !verdict.findings.is_empty() {
-        let why = "Reports differ between versions; verify with the version that exported the pack";
-        verdict.add_failure(
-            MANIFEST_FILE,
-            format!("the pack was exported by {theirs}, but this is {ours}. {why}"),
-        );
+    // A different version is not a failure by itself, but it can explain the other failures.
+    let exporter = &manifest.setup.writ_version;
+    let verifier = trusted.version;
+    if exporter != verifier && !report.findings.is_empty() {
+        let hint =
+            "Reports differ between versions; verify with the version that exported the pack";
+        let reason = format!("the pack was exported by {exporter}, but this is {verifier}. {hint}");
+        report.add_failure(MANIFEST_FILE, reason);
     }
 
-    verdict.evidence = Some(evidence);
-    Ok(verdict)
+    report.evidence = Some(evidence);
+    Ok(report)
+}
+
+/// Checks that the manifest has valid options, and that `text` is its canonical form.
+fn check_manifest_content(manifest: &Manifest, text: &str, report: &mut VerificationReport) {
+    if let Some(fault) = manifest.setup.first_invalid_option() {
+        report.add_failure(MANIFEST_FILE, fault);
+    }
+
+    let distinct_names: BTreeSet<&String> = manifest.files.iter().map(|file| &file.name).collect();
+    let has_duplicate_name = distinct_names.len() < manifest.files.len();
+    if manifest.render() != text || !manifest.has_expected_tables() || has_duplicate_name {
+        report.add_failure(MANIFEST_FILE, "file is not in canonical form");
+    }
 }
 
 /// Reads the manifest, and records a failure if it does not match its hash file.
@@ -201,45 +206,51 @@ fn compare_generated_files(
 /// Checks the files against the manifest's names, sizes and hashes.
 fn check_file_hashes(
     files: &dyn PackFiles,
-    listed: &[ManifestEntry],
-    verdict: &mut VerificationReport,
+    manifest_entries: &[ManifestEntry],
+    report: &mut VerificationReport,
 ) -> io::Result<()> {
     let present_names: BTreeSet<String> = files.names()?.into_iter().collect();
-    for entry in listed {
+
+    // Every file that the manifest lists must be present and unchanged.
+    for entry in manifest_entries {
         if !present_names.contains(&entry.name) {
-            verdict.add_failure(&entry.name, "file is missing");
+            report.add_failure(&entry.name, "file is missing");
             continue;
         }
 
-        let mut file = files.open(&entry.name)?;
-        let mut sha256 = Sha256::new();
-        let mut block = vec![0; BLOCK_BYTES];
-        let mut bytes = 0;
-        loop {
-            let count = file.read(&mut block)?;
-            if count == 0 {
-                break;
-            }
-            sha256.update(block.get(..count).unwrap_or_default());
-            bytes += count as u64;
-        }
-
-        if hex::encode(sha256.finalize()) != entry.sha256 || bytes != entry.bytes {
-            verdict.add_failure(
-                &entry.name,
-                "file was changed: its size or hash does not match the manifest",
-            );
+        let (size, sha256) = read_size_and_hash(files, &entry.name)?;
+        if sha256 != entry.sha256 || size != entry.bytes {
+            let reason = "file was changed: its size or hash does not match the manifest";
+            report.add_failure(&entry.name, reason);
         }
     }
 
+    // The only files that the manifest does not list are itself and its hash.
     for name in &present_names {
-        let is_manifest = [MANIFEST_FILE, MANIFEST_HASH_FILE].contains(&name.as_str());
-        let is_listed = listed.iter().any(|entry| entry.name == *name);
+        let is_manifest = name == MANIFEST_FILE || name == MANIFEST_HASH_FILE;
+        let is_listed = manifest_entries.iter().any(|entry| entry.name == *name);
         if !is_manifest && !is_listed {
-            verdict.add_failure(name, "file does not belong to the pack");
+            report.add_failure(name, "file does not belong to the pack");
         }
     }
     Ok(())
+}
+
+/// Returns a file's size in bytes, and its SHA-256 in hexadecimal.
+fn read_size_and_hash(files: &dyn PackFiles, name: &str) -> io::Result<(u64, String)> {
+    let mut file = files.open(name)?;
+    let mut sha256 = Sha256::new();
+    let mut block = vec![0; BLOCK_BYTES];
+    let mut size = 0;
+    loop {
+        let count = file.read(&mut block)?;
+        if count == 0 {
+            break;
+        }
+        sha256.update(block.get(..count).unwrap_or_default());
+        size += count as u64;
+    }
+    Ok((size, hex::encode(sha256.finalize())))
 }
 
 /// Opens a file for reading by line, decompressing it if needed.
@@ -291,29 +302,10 @@ pub(crate) fn for_each_record(
 
 /// Feeds the records to `fold`, decompressing and hashing them on a second thread.
 fn feed_records_to_fold(files: &dyn PackFiles, fold: &mut RecordFold<'_>) -> Result<(), String> {
-    let (sender, batches) = mpsc::sync_channel(2);
-    let read_batches = move || {
-        let mut batch = Vec::new();
-        let mut batch_bytes = 0;
-        let result = for_each_record(files, |line| {
-            batch_bytes += size_of::<HashedLine>() + line.record_bytes().len();
-            batch.push(HashedLine::from(line));
-            if batch_bytes < BATCH_BYTES {
-                return Ok(());
-            }
-
-            batch_bytes = 0;
-            let full_batch = std::mem::take(&mut batch);
-            sender.send(full_batch).map_err(|error| error.to_string())
-        });
-
-        // If the receiver is gone, it has already reported an error.
-        let _taken = sender.send(batch);
-        result
-    };
-
+    let (sender, batches) = mpsc::sync_channel(QUEUED_BATCHES_MAX);
     thread::scope(|scope| {
-        let reader = scope.spawn(read_batches);
+        // The reader owns the sender, so the loop below ends when the reader does.
+        let reader = scope.spawn(move || send_record_batches(files, &sender));
         let lines = batches.into_iter().flatten();
         for (number, line) in (1_u64..).zip(lines) {
             fold.push(line).map_err(|error| format!("line {number}: {error}"))?;
@@ -322,72 +314,105 @@ fn feed_records_to_fold(files: &dyn PackFiles, fold: &mut RecordFold<'_>) -> Res
     })
 }
 
-/// Folds the records and checks them against the keys and anchors. Returns `None` if they are unreadable.
+/// Reads and hashes the records, and sends them in batches of about `BATCH_BYTES`.
+fn send_record_batches(
+    files: &dyn PackFiles,
+    sender: &mpsc::SyncSender<Vec<HashedLine>>,
+) -> Result<(), String> {
+    let mut batch = Vec::new();
+    let mut batch_bytes = 0;
+    let result = for_each_record(files, |line| {
+        batch_bytes += size_of::<HashedLine>() + line.record_bytes().len();
+        batch.push(HashedLine::from(line));
+        if batch_bytes < BATCH_BYTES {
+            return Ok(());
+        }
+
+        batch_bytes = 0;
+        let full_batch = std::mem::take(&mut batch);
+        sender.send(full_batch).map_err(|error| error.to_string())
+    });
+
+    // If the receiver is gone, it has already reported an error.
+    let _taken = sender.send(batch);
+    result
+}
+
+/// Builds the evidence from the records, and checks it against what the auditor trusts.
+///
+/// Failures are added to `report`. Returns `None` if the records are unreadable.
 fn fold_and_verify_records(
     files: &dyn PackFiles,
     manifest: &Manifest,
-    seals: &CheckpointRange,
+    checkpoints: &CheckpointRange,
     trusted: &TrustRoots<'_>,
-    verdict: &mut VerificationReport,
+    report: &mut VerificationReport,
 ) -> Option<Evidence> {
-    let anchored = trusted.anchors.iter().map(|anchor| anchor.records).collect();
-    let mut fold = RecordFold::new(&manifest.setup, seals, anchored);
+    // An anchor is an earlier state of the log. The fold keeps the Merkle root at each one's size.
+    let anchor_sizes = trusted.anchors.iter().map(|anchor| anchor.records).collect();
+    let mut fold = RecordFold::new(&manifest.setup, checkpoints, anchor_sizes);
     if let Err(error) = feed_records_to_fold(files, &mut fold) {
-        verdict.add_failure(RECORDS_FILE, error);
+        report.add_failure(RECORDS_FILE, error);
         return None;
     }
 
-    let evidence = Evidence::new(manifest.setup.clone(), seals.clone(), fold.finish());
+    // The records must match the checkpoints.
+    let evidence = Evidence::new(manifest.setup.clone(), checkpoints.clone(), fold.finish());
     for error in &evidence.integrity_errors {
-        verdict.add_failure(RECORDS_FILE, error);
+        report.add_failure(RECORDS_FILE, error);
     }
 
+    // If the auditor supplied keys, one of them must have signed each checkpoint.
     if !trusted.keys.is_empty() {
-        let signature_errors = seals.check_signatures(trusted.keys);
+        let signature_errors = checkpoints.check_signatures(trusted.keys);
         for error in &signature_errors {
-            verdict.add_failure(MANIFEST_FILE, error);
+            report.add_failure(MANIFEST_FILE, error);
         }
     }
 
-    let cosignature_check = trusted.witnesses.map(|policy| seals.check_cosignatures(policy));
-    match cosignature_check {
-        Some(Ok(cosigned)) => verdict.cosigned = Some(cosigned),
-        Some(Err(reason)) => verdict.add_failure(MANIFEST_FILE, reason),
-        None => verdict.cosigned = None,
+    // If the auditor named witnesses, a quorum of them must have cosigned the records.
+    match trusted.witnesses {
+        Some(policy) => match checkpoints.check_cosignatures(policy) {
+            Ok(cosigned) => report.cosigned = Some(cosigned),
+            Err(reason) => report.add_failure(MANIFEST_FILE, reason),
+        },
+        None => report.cosigned = None,
     }
 
+    // The log must extend each anchor.
     for anchor in trusted.anchors {
         if let Some(mismatch) = describe_anchor_mismatch(&evidence, anchor) {
-            verdict.add_failure(RECORDS_FILE, mismatch);
+            report.add_failure(RECORDS_FILE, mismatch);
         }
     }
 
     Some(evidence)
 }
 
-/// Returns an error message if the records do not extend the anchored log.
+/// Returns an error message if the pack's records do not extend `anchor`, which is a state of the
+/// log that the auditor recorded earlier.
 fn describe_anchor_mismatch(evidence: &Evidence, anchor: &Anchor) -> Option<String> {
-    let Anchor { lake, checkpoint, records, root, key: _ } = anchor;
-    let last = &evidence.checkpoints.last.content;
-    let label = format!("your anchor (checkpoint {checkpoint}, {records} records)");
+    let Anchor { lake, checkpoint, records: record_count, root: anchor_root, key: _ } = anchor;
+    let label = format!("your anchor (checkpoint {checkpoint}, {record_count} records)");
+    let pack_lake = &evidence.checkpoints.last.content.lake;
+    let pack_size = evidence.checkpoints.last.content.tree_size;
 
-    if *lake != last.lake {
-        return Some(format!("{label} is for lake `{lake}`, but the pack is from `{}`", last.lake));
+    if lake != pack_lake {
+        return Some(format!("{label} is for lake `{lake}`, but the pack is from `{pack_lake}`"));
     }
-    if *records > last.tree_size {
-        let why = "either the anchor is newer than the pack, or the log was rolled back";
-        return Some(format!(
-            "{label} covers more records than the pack's {}: {why}",
-            last.tree_size
-        ));
+    if *record_count > pack_size {
+        let cause = "either the anchor is newer than the pack, or the log was rolled back";
+        return Some(format!("{label} covers more records than the pack's {pack_size}: {cause}"));
     }
 
-    if *records == 0 {
+    // Every log extends the empty log.
+    if *record_count == 0 {
         return None;
     }
 
-    match evidence.roots.get(records) {
-        Some(found) if found == root => None,
+    // At the anchor's size, the pack's Merkle tree must have had the anchor's root.
+    match evidence.roots.get(record_count) {
+        Some(pack_root) if pack_root == anchor_root => None,
         Some(_) => Some(format!("the log does not extend {label}: its history was rewritten")),
         None => Some(format!(
             "cannot verify {label}, which predates the period; ask for a new export with --anchor"

@@ -85,31 +85,37 @@ impl Script {
     /// Says what has committed, and which outcome is unknown.
     #[must_use]
     pub fn describe_progress(&self, progress: ScriptProgress) -> String {
+        // A transaction has one outcome for all of its statements.
+        if self.is_transaction {
+            let outcome = match progress.status {
+                ScriptStatus::Succeeded => "The whole script was committed.",
+                ScriptStatus::Failed => "The script was rolled back.",
+                ScriptStatus::Unknown => {
+                    "It is unknown whether the script's transaction was committed."
+                }
+                ScriptStatus::Running => {
+                    "The script is running. If its edge has stopped, its outcome is unknown."
+                }
+            };
+            return outcome.to_owned();
+        }
+
+        // Otherwise each statement commits by itself, and the status applies to the next one.
         let next = progress.committed.saturating_add(1);
         let committed = match progress.committed {
             0 => String::new(),
             1 => "Statement 1 was committed. ".to_owned(),
             count => format!("Statements 1 to {count} were committed. "),
         };
-
-        match (progress.status, self.is_transaction) {
-            (ScriptStatus::Succeeded, _) => "The whole script was committed.".to_owned(),
-            (ScriptStatus::Failed, true) => "The script was rolled back.".to_owned(),
-            (ScriptStatus::Failed, false) => {
+        match progress.status {
+            ScriptStatus::Succeeded => "The whole script was committed.".to_owned(),
+            ScriptStatus::Failed => {
                 format!("{committed}Statement {next} did not succeed, and no later one ran.")
             }
-            (ScriptStatus::Unknown, true) => {
-                "It is unknown whether the script's transaction was committed.".to_owned()
-            }
-            (ScriptStatus::Unknown, false) => {
-                format!(
-                    "{committed}The outcome of statement {next} is unknown, and no later one ran."
-                )
-            }
-            (ScriptStatus::Running, true) => {
-                "The script is running. If its edge has stopped, its outcome is unknown.".to_owned()
-            }
-            (ScriptStatus::Running, false) => format!(
+            ScriptStatus::Unknown => format!(
+                "{committed}The outcome of statement {next} is unknown, and no later one ran."
+            ),
+            ScriptStatus::Running => format!(
                 "{committed}Statement {next} is running. If its edge has stopped, its outcome is unknown."
             ),
         }

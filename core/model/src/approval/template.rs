@@ -117,13 +117,17 @@ impl Template {
         for parameter in &self.parameters {
             validate_name_syntax(parameter)?;
         }
+
+        // A template becomes an MCP tool, so it cannot have the name of a built-in one.
         if RESERVED_NAMES.contains(&self.name.as_str()) {
             return Err(TemplateError::ReservedName(self.name.clone()));
         }
 
+        // Its parameters become the tool's arguments, and `idempotency_key` is already one.
         let distinct_parameters: BTreeSet<&String> = self.parameters.iter().collect();
         let has_duplicate = distinct_parameters.len() < self.parameters.len();
-        if has_duplicate || self.parameters.iter().any(|name| name == "idempotency_key") {
+        let has_reserved_name = self.parameters.iter().any(|name| name == "idempotency_key");
+        if has_duplicate || has_reserved_name {
             return Err(TemplateError::ParameterConflict);
         }
 
@@ -136,16 +140,19 @@ impl Template {
         if !(1..=RUNS_PER_HOUR_MAX).contains(&self.runs_per_hour) {
             return Err(TemplateError::RateOutOfRange);
         }
-        if self.lifetime.0 == 0 || self.lifetime > LIFETIME_MAX {
+        if self.lifetime == DurationMs(0) || self.lifetime > LIFETIME_MAX {
             return Err(TemplateError::LifetimeOutOfRange);
         }
 
+        // Groups and principals count as one list of users.
         let user_count = self.groups.len() + self.principals.len();
         if user_count == 0 {
             return Err(TemplateError::NoUsers);
         }
-        let longest_list = user_count.max(self.parameters.len()).max(self.search_path.len());
-        if longest_list > LIST_ITEMS_MAX {
+        if user_count > LIST_ITEMS_MAX
+            || self.parameters.len() > LIST_ITEMS_MAX
+            || self.search_path.len() > LIST_ITEMS_MAX
+        {
             return Err(TemplateError::ListTooLong);
         }
         Ok(())

@@ -43,7 +43,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// Adds a repeat.
+    /// Adds `other`, which is a later or earlier occurrence with the same key.
     pub fn merge(&mut self, other: &Self) {
         let Self {
             key: _,
@@ -58,6 +58,7 @@ impl Finding {
             sessions,
         } = other;
 
+        // These fields describe the latest occurrence.
         if *at >= self.at {
             self.summary = summary.clone();
             self.subject = subject.clone();
@@ -66,20 +67,35 @@ impl Finding {
             self.database = database.clone();
         }
 
+        // These fields accumulate over all occurrences.
         self.count = self.count.saturating_add(*count);
         self.involved.extend(involved.iter().cloned());
         self.records.extend(records);
         self.sessions.extend(sessions.iter().cloned());
 
-        while self.records.len() > LINKS_MAX {
-            let second = self.records.iter().nth(1).copied();
-            self.records.retain(|it| Some(*it) != second);
+        // Keep the first record and the latest ones.
+        while self.records.len() > LINKS_MAX
+            && let Some(&second_oldest) = self.records.iter().nth(1)
+        {
+            self.records.remove(&second_oldest);
         }
-        // Ids start with the time of their creation.
+        // Keep the latest sessions. IDs start with their creation time, so the oldest sorts first.
         while self.sessions.len() > LINKS_MAX {
             self.sessions.pop_first();
         }
     }
+}
+
+/// Returns the first `chars_max` characters of a column's value, with spaces in place of control
+/// characters. NULL gives an empty string.
+fn sanitize_text(value: Option<&str>, chars_max: usize) -> String {
+    let chars = value.unwrap_or_default().chars().take(chars_max);
+    chars.map(|c| if c.is_control() { ' ' } else { c }).collect()
+}
+
+/// Parses a column's value. Returns `None` if it is NULL or invalid.
+fn parse_value<T: std::str::FromStr>(value: Option<&str>) -> Option<T> {
+    value?.parse().ok()
 }
 
 /// A rule's result lacks a column that a finding needs.
@@ -116,34 +132,39 @@ impl<'r> FindingCollector<'r> {
             .map_or(Ok(()), |name| Err(MissingColumnError(name.to_owned())))
     }
 
-    /// Adds a row from time `at`. `value` returns the text of a column, or `None` if it is NULL or missing.
+    /// Adds a row of the rule's result, from time `at`.
+    ///
+    /// `value` returns the text of a column, or `None` if it is NULL or missing.
     pub fn add_row<'v>(&mut self, at: Timestamp, value: impl Fn(&str) -> Option<&'v str>) {
         self.row_count += 1;
 
-        let text = |column: &str, chars_max| {
-            let chars = value(column).unwrap_or_default().chars().take(chars_max);
-            chars.map(|c| if c.is_control() { ' ' } else { c }).collect::<String>()
-        };
+        let mut key = Vec::new();
+        for column in &self.rule.key {
+            key.push(sanitize_text(value(column.as_str()), VALUE_CHARS_MAX));
+        }
 
-        let principal_lists =
-            ["subject", "on_behalf_of", "involved"].into_iter().filter_map(&value);
+        // Each of these columns has a list of principals, separated by commas.
+        let principal_columns = ["subject", "on_behalf_of", "involved"];
+        let principal_lists = principal_columns.into_iter().filter_map(&value);
         let principal_names = principal_lists.flat_map(|list| list.split(','));
         let involved = principal_names.flat_map(str::parse).take(LINKS_MAX).collect();
-        let database = text("database", VALUE_CHARS_MAX);
 
+        // A value that cannot be parsed counts as missing.
+        let database = sanitize_text(value("database"), VALUE_CHARS_MAX);
         let finding = Finding {
-            key: self.rule.key.iter().map(|column| text(column, VALUE_CHARS_MAX)).collect(),
-            summary: text("summary", SUMMARY_CHARS_MAX),
-            subject: value("subject").and_then(|id| id.parse().ok()),
+            key,
+            summary: sanitize_text(value("summary"), SUMMARY_CHARS_MAX),
+            subject: parse_value(value("subject")),
             involved,
-            environment: value("environment").and_then(|name| name.parse().ok()),
+            environment: parse_value(value("environment")),
             database: if database.is_empty() { None } else { Some(database) },
             at,
-            count: value("occurrences").and_then(|count| count.parse().ok()).unwrap_or(1),
-            records: value("lake_index").into_iter().flat_map(str::parse).collect(),
-            sessions: value("session_id").into_iter().flat_map(str::parse).collect(),
+            count: parse_value(value("occurrences")).unwrap_or(1),
+            records: parse_value::<u64>(value("lake_index")).into_iter().collect(),
+            sessions: parse_value::<SessionId>(value("session_id")).into_iter().collect(),
         };
 
+        // Rows with the same key are repeats of one finding.
         if let Some(earlier) = self.findings.get_mut(&finding.key) {
             earlier.merge(&finding);
         } else {

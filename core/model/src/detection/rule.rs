@@ -111,54 +111,38 @@ impl DetectionRule {
         Self::parse_text(file).map_err(|problem| RuleError { name: file.name.clone(), problem })
     }
 
+    /// Parses a file's settings and its query. The error describes the first problem.
     fn parse_text(RuleFile { name, text }: &RuleFile) -> Result<Self, String> {
-        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c);
-        if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.chars().all(is_allowed) {
-            return Err(format!(
-                "a name has 1 to {NAME_BYTES_MAX} lowercase letters, digits, hyphens and underscores"
-            ));
-        }
+        validate_rule_name(name)?;
         if text.len() > RULE_BYTES_MAX {
             return Err(format!("a file has at most {RULE_BYTES_MAX} bytes"));
         }
 
+        // The settings are the `-- name: value` lines at the top of the file.
         let settings = parse_settings(text)?;
-        let find =
-            |name: &str| settings.iter().find(|(key, _)| *key == name).map(|(_, value)| *value);
-        let require = |name: &str| match find(name) {
-            Some(value) if !value.is_empty() => Ok(value),
-            _ => Err(format!(
-                "the setting `{name}` is missing; add a line `-- {name}: …` at the top"
-            )),
-        };
 
-        let title = require("title")?;
+        let title = require_setting(&settings, "title")?;
         if title.len() > TITLE_BYTES_MAX || title.contains(char::is_control) {
             return Err(format!("a title is one line of at most {TITLE_BYTES_MAX} bytes"));
         }
 
-        let record_kinds = find("on").map(split_setting_list).unwrap_or_default();
-        if let Some(kind) = record_kinds.iter().find(|kind| !RECORD_KINDS.contains(&kind.as_str()))
-        {
-            let valid_kinds = RECORD_KINDS.join(", ");
-            return Err(format!("unknown kind of record `{kind}`; use {valid_kinds}"));
-        }
-
-        let severity_name = find("severity").unwrap_or(Severity::Medium.as_str());
-        let severities = [Severity::Low, Severity::Medium, Severity::High];
-        let Some(severity) = severities.into_iter().find(|level| level.as_str() == severity_name)
-        else {
-            return Err(format!("unknown severity `{severity_name}`; use low, medium or high"));
+        let record_kinds = match find_setting(&settings, "on") {
+            Some(list) => parse_record_kinds(list)?,
+            None => Vec::new(),
+        };
+        let severity = match find_setting(&settings, "severity") {
+            Some(severity_name) => parse_severity(severity_name)?,
+            None => Severity::Medium,
         };
 
-        let interval_text = require("interval")?;
+        let interval_text = require_setting(&settings, "interval")?;
         let interval = parse_duration("interval", interval_text, INTERVAL_SECONDS)?;
-        let timeout = match find("timeout") {
+        let timeout = match find_setting(&settings, "timeout") {
             Some(timeout_text) => parse_duration("timeout", timeout_text, TIMEOUT_SECONDS)?,
             None => DEFAULT_TIMEOUT,
         };
 
-        let key_columns = require("key")?;
+        let key_columns = require_setting(&settings, "key")?;
         let query = split_query(text)?;
         Ok(Self {
             name: name.clone(),
@@ -212,6 +196,49 @@ fn parse_settings(text: &str) -> Result<Vec<(&str, &str)>, String> {
     Ok(settings)
 }
 
+/// Returns the value of the setting `name`, if the file has it.
+fn find_setting<'t>(settings: &[(&str, &'t str)], name: &str) -> Option<&'t str> {
+    settings.iter().find(|(key, _)| *key == name).map(|(_, value)| *value)
+}
+
+/// Returns the value of the setting `name`. Fails if it is missing or empty.
+fn require_setting<'t>(settings: &[(&str, &'t str)], name: &str) -> Result<&'t str, String> {
+    match find_setting(settings, name) {
+        Some(value) if !value.is_empty() => Ok(value),
+        _ => Err(format!("the setting `{name}` is missing; add a line `-- {name}: …` at the top")),
+    }
+}
+
+/// Checks the length and the characters of a rule's name.
+fn validate_rule_name(name: &str) -> Result<(), String> {
+    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_".contains(c);
+    if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.chars().all(is_allowed) {
+        return Err(format!(
+            "a name has 1 to {NAME_BYTES_MAX} lowercase letters, digits, hyphens and underscores"
+        ));
+    }
+    Ok(())
+}
+
+/// Parses the value of the setting `on`, which is a list of kinds of record.
+fn parse_record_kinds(list: &str) -> Result<Vec<String>, String> {
+    let kinds = split_setting_list(list);
+    for kind in &kinds {
+        if !RECORD_KINDS.contains(&kind.as_str()) {
+            let valid_kinds = RECORD_KINDS.join(", ");
+            return Err(format!("unknown kind of record `{kind}`; use {valid_kinds}"));
+        }
+    }
+    Ok(kinds)
+}
+
+/// Parses the value of the setting `severity`.
+fn parse_severity(name: &str) -> Result<Severity, String> {
+    let severities = [Severity::Low, Severity::Medium, Severity::High];
+    let severity = severities.into_iter().find(|level| level.as_str() == name);
+    severity.ok_or_else(|| format!("unknown severity `{name}`; use low, medium or high"))
+}
+
 fn parse_duration(
     name: &str,
     text: &str,
@@ -224,47 +251,52 @@ fn parse_duration(
     })
 }
 
-/// Removes the comments and the final semicolon, and finds the variables outside quotes.
+/// Splits a rule's query at the variables outside quotes. Removes the comments and the final
+/// semicolon.
 fn split_query(text: &str) -> Result<Vec<QueryPart>, String> {
     let mut parts = Vec::new();
-    let mut current = String::new();
-    let mut rest = text;
-    let mut has_ended = false;
+    // The SQL since the last variable.
+    let mut sql = String::new();
+    let mut unread = text;
+    let mut saw_semicolon = false;
 
-    while let Some(first) = rest.chars().next() {
-        let variable = VARIABLES.iter().enumerate().find(|(_, name)| rest.starts_with(**name));
-        let mut length = first.len_utf8();
+    while let Some(next_char) = unread.chars().next() {
+        let variable = VARIABLES.iter().enumerate().find(|(_, name)| unread.starts_with(**name));
+        let mut token_length = next_char.len_utf8();
 
-        if rest.starts_with("--") {
-            length = length_through(rest, 2, "\n").unwrap_or(rest.len());
-            current.push('\n');
-        } else if rest.starts_with("/*") {
-            length = length_through(rest, 2, "*/").ok_or("a comment is not closed")?;
-            current.push(' ');
-        } else if first == ';' {
-            has_ended = true;
-        } else if has_ended && !first.is_whitespace() {
+        // A comment becomes whitespace, so that the tokens around it stay separate.
+        if unread.starts_with("--") {
+            token_length = length_through(unread, "--", "\n").unwrap_or(unread.len());
+            sql.push('\n');
+        } else if unread.starts_with("/*") {
+            token_length = length_through(unread, "/*", "*/").ok_or("a comment is not closed")?;
+            sql.push(' ');
+        } else if next_char == ';' {
+            saw_semicolon = true;
+        } else if saw_semicolon && !next_char.is_whitespace() {
             return Err("a rule has exactly one query".to_owned());
         } else if let Some((index, name)) = variable {
-            length = name.len();
-            parts.push(QueryPart::Text(std::mem::take(&mut current)));
+            token_length = name.len();
+            parts.push(QueryPart::Text(std::mem::take(&mut sql)));
             parts.push(QueryPart::Variable(index));
-        } else if matches!(first, '\'' | '"') {
-            let quote = if first == '"' { "\"" } else { "'" };
-            length = length_through(rest, 1, quote).ok_or("a quote is not closed")?;
-            current.push_str(rest.get(..length).unwrap_or_default());
+        } else if matches!(next_char, '\'' | '"') {
+            // Quoted text is copied whole, so nothing in it counts as a comment or a variable.
+            let quote = if next_char == '"' { "\"" } else { "'" };
+            token_length = length_through(unread, quote, quote).ok_or("a quote is not closed")?;
+            sql.push_str(unread.get(..token_length).unwrap_or_default());
         } else {
-            current.push(first);
+            sql.push(next_char);
         }
 
-        rest = rest.get(length..).unwrap_or_default();
+        unread = unread.get(token_length..).unwrap_or_default();
     }
+    parts.push(QueryPart::Text(sql));
 
-    parts.push(QueryPart::Text(current));
-    let has_every_variable =
-        (0..VARIABLES.len()).all(|index| parts.contains(&QueryPart::Variable(index)));
-    if !has_every_variable {
-        return Err("each run would report the same records; add `lake_index BETWEEN :first_record AND :last_record`".to_owned());
+    // The variables limit a run to the new records, so the query must use all of them.
+    for index in 0..VARIABLES.len() {
+        if !parts.contains(&QueryPart::Variable(index)) {
+            return Err("each run would report the same records; add `lake_index BETWEEN :first_record AND :last_record`".to_owned());
+        }
     }
 
     Ok(parts)
@@ -275,10 +307,11 @@ fn split_setting_list(value: &str) -> Vec<String> {
     value.split(',').map(|item| item.trim().to_owned()).collect()
 }
 
-/// Returns the length of `text` up to and including the first `closer` after its opener.
-fn length_through(text: &str, opener_length: usize, closer: &str) -> Option<usize> {
-    let content_length = text.get(opener_length..)?.find(closer)?;
-    Some(opener_length + content_length + closer.len())
+/// Returns the length of `text`, which starts with `opener`, up to and including the first `closer`
+/// after that.
+fn length_through(text: &str, opener: &str, closer: &str) -> Option<usize> {
+    let content_length = text.get(opener.len()..)?.find(closer)?;
+    Some(opener.len() + content_length + closer.len())
 }
 
 #[cfg(test)]

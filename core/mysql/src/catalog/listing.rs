@@ -22,6 +22,10 @@ impl CatalogListing {
     /// short description, and a digest of the rest of its definition. MySQL identifies an object only by its name.
     #[must_use]
     pub fn objects(&self) -> Vec<[String; 6]> {
+        // The number of leading values in a row that are the object's name.
+        const SCHEMA_AND_NAME: usize = 2;
+        const SCHEMA_TABLE_AND_NAME: usize = 3;
+
         let [
             tables,
             columns,
@@ -34,38 +38,35 @@ impl CatalogListing {
             views,
             routines,
         ] = &self.definitions;
-
-        // Each entry has the kind, the rows, and the number of their values that are the name.
-        let parts = [
-            ("table", tables, 2),
-            ("table", partitions, 2),
-            ("column", columns, 3),
-            ("index", indexes, 3),
-            ("constraint", checks, 3),
-            ("constraint", keys, 3),
-            ("constraint", actions, 3),
-            ("trigger", triggers, 3),
-            ("view", views, 2),
-            ("routine", routines, 2),
+        let rows_by_kind = [
+            ("table", tables, SCHEMA_AND_NAME),
+            ("table", partitions, SCHEMA_AND_NAME),
+            ("column", columns, SCHEMA_TABLE_AND_NAME),
+            ("index", indexes, SCHEMA_TABLE_AND_NAME),
+            ("constraint", checks, SCHEMA_TABLE_AND_NAME),
+            ("constraint", keys, SCHEMA_TABLE_AND_NAME),
+            ("constraint", actions, SCHEMA_TABLE_AND_NAME),
+            ("trigger", triggers, SCHEMA_TABLE_AND_NAME),
+            ("view", views, SCHEMA_AND_NAME),
+            ("routine", routines, SCHEMA_AND_NAME),
         ];
 
-        let is_of_view = |row: &TextRow| views.iter().any(|view| view.get(..2) == row.get(..2));
         let mut objects = BTreeMap::<String, [String; 6]>::new();
-        for (kind, rows, name_length) in parts {
+        for (kind, rows, name_length) in rows_by_kind {
             let is_code = matches!(kind, "trigger" | "view" | "routine");
-            for row in rows.iter().filter(|row| is_code || !is_of_view(row)) {
+            for row in rows {
+                // The server also lists a view as a table with columns. Those rows are skipped.
+                let table = row.get(..SCHEMA_AND_NAME);
+                if !is_code && views.iter().any(|view| view.get(..SCHEMA_AND_NAME) == table) {
+                    continue;
+                }
+
                 let Some((path, details)) = row.split_at_checked(name_length) else { continue };
                 let name = format!("{kind} {}", path.join("."));
-                let entry = objects.entry(name.clone());
-                let [.., digest] =
-                    entry.or_insert_with(|| new_listed_object(kind, name, is_code, path, details));
-
-                // An object can have several rows, so each digest also covers the one before it.
-                let chained = DigestBuilder::new("writ mysql object v1")
-                    .field(&*digest)
-                    .field(details)
-                    .finish();
-                *digest = BindingDigest(chained).to_string();
+                let object = objects
+                    .entry(name.clone())
+                    .or_insert_with(|| new_listed_object(kind, name, is_code, path, details));
+                add_row_to_digest(object, details);
             }
         }
 
@@ -90,6 +91,15 @@ impl CatalogListing {
     ) -> Option<MysqlCatalog> {
         MysqlCatalog::from_rows(&self.server, &self.definitions, estimates, before)
     }
+}
+
+/// Adds one row of an object's definition to the digest in its entry. An object can have several
+/// rows, so each digest also covers the one before it.
+fn add_row_to_digest(object: &mut [String; 6], details: &[String]) {
+    let [.., digest] = object;
+    let chained =
+        DigestBuilder::new("writ mysql object v1").field(&*digest).field(details).finish();
+    *digest = BindingDigest(chained).to_string();
 }
 
 /// Returns the entry of an object in the listing, with an empty digest.

@@ -30,80 +30,98 @@ pub const CATALOG_QUERY_COUNT: usize = 10;
 /// The rows of [`catalog_queries`], in the same order. Equal rows describe the same catalog.
 pub type CatalogRows = [Vec<TextRow>; CATALOG_QUERY_COUNT];
 
-/// Returns the queries that read the definitions.
+/// Returns the queries that read the definitions, in the order of [`CatalogRows`].
 #[must_use]
 pub fn catalog_queries(version: ServerVersion) -> [String; CATALOG_QUERY_COUNT] {
-    let system = SYSTEM_SCHEMAS.map(|schema| format!("'{schema}'")).join(", ");
-    let select = |schema: &str, columns: &str, from: &str, order: &str| {
-        format!(
-            "SELECT {schema}, {columns} FROM information_schema.{from} WHERE {schema} NOT IN ({system}) ORDER BY 1, 2{order}"
-        )
-    };
+    // Every query sorts by its first two columns. The last argument adds more sort keys.
+    let tables = definition_query("table_schema", "table_name, table_type, engine", "tables", "");
+    let columns = columns_query(version);
+    let indexes = indexes_query(version);
+    let checks = checks_query(version);
 
-    // A default can read other columns of its row, as a generated column does. MySQL lists a literal without quotes.
+    // The columns of a foreign key and its actions are in different views.
+    let keys = definition_query(
+        "table_schema",
+        "table_name, constraint_name, column_name, \
+         referenced_table_schema, referenced_table_name, referenced_column_name",
+        "key_column_usage",
+        ", 3, ordinal_position",
+    );
+    let actions = definition_query(
+        "constraint_schema",
+        "table_name, constraint_name, delete_rule, update_rule",
+        "referential_constraints",
+        ", 3",
+    );
+
+    // The view repeats a table's partitioning for each partition, so duplicates are removed.
+    let partitions = definition_query(
+        "table_schema",
+        "table_name, partition_method, partition_expression, subpartition_expression",
+        "partitions",
+        ", 3",
+    )
+    .replacen("SELECT", "SELECT DISTINCT", 1);
+
+    let triggers = definition_query(
+        "event_object_schema",
+        "event_object_table, trigger_name, event_manipulation, action_statement",
+        "triggers",
+        ", 3",
+    );
+    let views = definition_query("table_schema", "table_name, view_definition", "views", "");
+    let routines = definition_query(
+        "routine_schema",
+        "routine_name, routine_type, MD5(routine_definition)",
+        "routines",
+        ", 3",
+    );
+
+    [tables, columns, indexes, checks, keys, actions, partitions, triggers, views, routines]
+}
+
+/// Returns a query on a view of `information_schema` that leaves out the server's own schemas.
+///
+/// The rows are sorted by `schema_column`, by the first of `columns`, and then by `more_order`,
+/// which is empty or starts with a comma.
+fn definition_query(schema_column: &str, columns: &str, view: &str, more_order: &str) -> String {
+    let system_schemas = SYSTEM_SCHEMAS.map(|schema| format!("'{schema}'")).join(", ");
+    format!(
+        "SELECT {schema_column}, {columns} FROM information_schema.{view} \
+         WHERE {schema_column} NOT IN ({system_schemas}) ORDER BY 1, 2{more_order}"
+    )
+}
+
+/// Returns the query that has one row for each column of a table or a view.
+fn columns_query(version: ServerVersion) -> String {
+    // A default can read other columns of its row, as a generated column does. MySQL lists a
+    // literal without quotes.
     let default = if version.is_mariadb {
         "column_default"
     } else {
         "IF(extra LIKE '%DEFAULT_GENERATED%', column_default, '')"
     };
-    let index_details =
+    let expression = format!("COALESCE(NULLIF(generation_expression, ''), {default}, '')");
+    let columns = format!("table_name, column_name, column_type, is_nullable, extra, {expression}");
+    definition_query("table_schema", &columns, "columns", ", ordinal_position")
+}
+
+/// Returns the query that has one row for each part of an index.
+fn indexes_query(version: ServerVersion) -> String {
+    let details =
         if version.is_mariadb { "'', ignored = 'YES'" } else { "expression, is_visible = 'NO'" };
-    let checks = if version.is_mariadb {
+    let columns = format!("table_name, index_name, non_unique, column_name, sub_part, {details}");
+    definition_query("table_schema", &columns, "statistics", ", 3, seq_in_index")
+}
+
+/// Returns the query that has one row for each CHECK constraint.
+fn checks_query(version: ServerVersion) -> String {
+    let view = if version.is_mariadb {
         "check_constraints"
     } else {
         "check_constraints JOIN information_schema.table_constraints USING (constraint_schema, constraint_name)"
     };
-
-    [
-        select("table_schema", "table_name, table_type, engine", "tables", ""),
-        select(
-            "table_schema",
-            &format!(
-                "table_name, column_name, column_type, is_nullable, extra, COALESCE(NULLIF(generation_expression, ''), {default}, '')"
-            ),
-            "columns",
-            ", ordinal_position",
-        ),
-        select(
-            "table_schema",
-            &format!("table_name, index_name, non_unique, column_name, sub_part, {index_details}"),
-            "statistics",
-            ", 3, seq_in_index",
-        ),
-        select("constraint_schema", "table_name, constraint_name, check_clause", checks, ", 3"),
-        select(
-            "table_schema",
-            "table_name, constraint_name, column_name, referenced_table_schema, referenced_table_name, referenced_column_name",
-            "key_column_usage",
-            ", 3, ordinal_position",
-        ),
-        select(
-            "constraint_schema",
-            "table_name, constraint_name, delete_rule, update_rule",
-            "referential_constraints",
-            ", 3",
-        ),
-        select(
-            "table_schema",
-            "table_name, partition_method, partition_expression, subpartition_expression",
-            "partitions",
-            ", 3",
-        )
-        .replacen("SELECT", "SELECT DISTINCT", 1),
-        select(
-            "event_object_schema",
-            "event_object_table, trigger_name, event_manipulation, action_statement",
-            "triggers",
-            ", 3",
-        ),
-        select("table_schema", "table_name, view_definition", "views", ""),
-        select(
-            "routine_schema",
-            "routine_name, routine_type, MD5(routine_definition)",
-            "routines",
-            ", 3",
-        ),
-    ]
+    definition_query("constraint_schema", "table_name, constraint_name, check_clause", view, ", 3")
 }
 
 fn type_family(type_name: &str) -> TypeFamily {
@@ -238,19 +256,23 @@ impl MysqlTable {
         self.checks.entry(name.clone()).or_default().extend(columns);
     }
 
+    /// Adds one column of a foreign key, from a row of `key_column_usage`.
     fn add_foreign_key_part(&mut self, row: &[String]) {
-        let [name, column, schema, parent, parent_column] = row else { return };
-        if parent.is_empty() {
+        let [name, column, parent_schema, parent_table, parent_column] = row else { return };
+        // The rows of primary and unique keys have no parent.
+        if parent_table.is_empty() {
             return;
         }
-
         let column = exact_column_name(self, column);
-        if self.foreign_keys.last().is_none_or(|it| it.name != *name) {
-            // The row with its actions can be missing if the key is new.
+
+        // The rows of one key are consecutive, so a new name starts a new key.
+        let starts_key = self.foreign_keys.last().is_none_or(|key| key.name != *name);
+        if starts_key {
+            // The row with its actions can be missing if the key is new, so assume all of them.
             self.foreign_keys.push(ForeignKey {
                 name: name.clone(),
                 columns: Vec::new(),
-                parent: (schema.clone(), parent.clone()),
+                parent: (parent_schema.clone(), parent_table.clone()),
                 parent_columns: Vec::new(),
                 acts_on_delete: true,
                 deletes_rows: true,
@@ -311,6 +333,60 @@ impl MysqlTable {
     fn column_numbers<'n>(&self, names: impl IntoIterator<Item = &'n String>) -> Vec<i16> {
         names.into_iter().filter_map(|name| Some(self.column(name)?.number)).collect()
     }
+
+    fn add_trigger(&mut self, row: &[String]) {
+        let [name, event, body] = row else { return };
+        self.triggers.push([name.clone(), event.clone(), body.clone()]);
+    }
+
+    fn set_view_definition(&mut self, row: &[String]) {
+        self.definition = row.first().cloned();
+    }
+
+    fn set_row_estimate(&mut self, row: &[String]) {
+        self.row_estimate = row.first().and_then(|count| count.parse().ok()).unwrap_or(0);
+    }
+
+    /// Returns one entry for each column that a generated column or a default is computed from.
+    fn column_dependencies(&self) -> Vec<ColumnDependency> {
+        let mut dependencies = Vec::new();
+        for column in &self.columns {
+            for source_column in self.column_numbers(&column.sources) {
+                dependencies.push(ColumnDependency {
+                    relation: self.oid,
+                    column: column.number,
+                    source: self.oid,
+                    source_column,
+                });
+            }
+        }
+        dependencies
+    }
+
+    fn primary_key_constraint(&self) -> Option<RelationConstraint> {
+        let key = self.primary_key()?;
+        Some(RelationConstraint {
+            relation: self.oid,
+            name: key.name.clone(),
+            kind: RelationConstraintKind::Primary,
+            columns: self.column_numbers(&key.columns),
+            referenced: 0,
+            referenced_columns: Vec::new(),
+            has_action: false,
+        })
+    }
+
+    fn foreign_key_constraint(&self, key: &ForeignKey, parent: &Self) -> RelationConstraint {
+        RelationConstraint {
+            relation: self.oid,
+            name: key.name.clone(),
+            kind: RelationConstraintKind::Foreign,
+            columns: self.column_numbers(&key.columns),
+            referenced: parent.oid,
+            referenced_columns: parent.column_numbers(&key.parent_columns),
+            has_action: key.acts_on_delete || key.acts_on_update,
+        }
+    }
 }
 
 impl MysqlCatalog {
@@ -323,7 +399,7 @@ impl MysqlCatalog {
         estimates: &[TextRow],
         before: Option<&Self>,
     ) -> Option<Self> {
-        let [version, name_case] = server.as_slice() else { return None };
+        let [version, lower_case_table_names] = server.as_slice() else { return None };
         let [
             tables,
             columns,
@@ -337,14 +413,14 @@ impl MysqlCatalog {
             routines,
         ] = rows;
 
-        let version = ServerVersion::parse(version)?;
         let mut catalog = Self {
-            version,
-            ignores_name_case: name_case != "0",
+            version: ServerVersion::parse(version)?,
+            ignores_name_case: lower_case_table_names != "0",
             last_oid: before.map_or(FIRST_USER_OID, |old| old.last_oid),
             ..Self::default()
         };
 
+        // Tables and columns come first, because the other definitions refer to them.
         for row in tables {
             catalog.add_table(row, before);
         }
@@ -352,65 +428,79 @@ impl MysqlCatalog {
             let old_table = before.and_then(|old| old.table(&table.schema, &table.name));
             table.add_column(row, old_table);
         });
+
         catalog.for_each_row(columns, MysqlTable::add_generation_expression);
         catalog.for_each_row(indexes, MysqlTable::add_index_part);
         catalog.for_each_row(checks, MysqlTable::add_check);
         catalog.for_each_row(keys, MysqlTable::add_foreign_key_part);
         catalog.for_each_row(actions, MysqlTable::set_foreign_key_actions);
         catalog.for_each_row(partitions, MysqlTable::add_partitioning);
-        catalog.for_each_row(triggers, |table, row| {
-            if let Ok(trigger) = <&[String; 3]>::try_from(row) {
-                table.triggers.push(trigger.clone());
-            }
-        });
-        catalog.for_each_row(views, |table, row| table.definition = row.first().cloned());
-        catalog.for_each_row(estimates, |table, row| {
-            table.row_estimate = row.first().and_then(|count| count.parse().ok()).unwrap_or(0)
-        });
-
-        for row in routines {
-            if let [schema, name, kind, ..] = row.as_slice()
-                && kind == "FUNCTION"
-            {
-                let schema = catalog.normalize_name(schema);
-                catalog.functions.entry(schema).or_default().insert(name.to_lowercase());
-            }
-        }
+        catalog.for_each_row(triggers, MysqlTable::add_trigger);
+        catalog.for_each_row(views, MysqlTable::set_view_definition);
+        catalog.for_each_row(estimates, MysqlTable::set_row_estimate);
+        catalog.add_functions(routines);
 
         // A table without columns was not read completely, so nothing is known about its data.
-        for tables in catalog.tables.values_mut() {
-            tables.retain(|_, table| !table.columns.is_empty() || table.definition.is_some());
+        for schema_tables in catalog.tables.values_mut() {
+            schema_tables.retain(|_, table| {
+                let is_view = table.definition.is_some();
+                is_view || !table.columns.is_empty()
+            });
         }
+
         catalog.build_lookups();
         Some(catalog)
     }
 
-    fn add_table(&mut self, row: &TextRow, before: Option<&Self>) {
+    /// Records the names of the routines that are stored functions.
+    fn add_functions(&mut self, routines: &[TextRow]) {
+        for row in routines {
+            if let [schema, name, kind, ..] = row.as_slice()
+                && kind == "FUNCTION"
+            {
+                let schema = self.normalize_name(schema);
+                self.functions.entry(schema).or_default().insert(name.to_lowercase());
+            }
+        }
+    }
+
+    /// Adds a table, still without columns, from a row of `information_schema.tables`.
+    fn add_table(&mut self, row: &TextRow, old_catalog: Option<&Self>) {
         let [schema, name, kind, engine] = row.as_slice() else { return };
-        // The shared code takes these for PostgreSQL's own schemas, and would not classify their columns.
+
+        // The shared code takes these for PostgreSQL's own schemas, and would not classify their
+        // columns.
         let is_reserved_schema =
             ["pg_catalog", "pg_temp", "pg_toast"].iter().any(|prefix| schema.starts_with(prefix));
         if is_reserved_schema || kind == "TEMPORARY" {
             return;
         }
 
-        let old_table = before.and_then(|old| old.table(schema, name));
-        if old_table.is_none() {
-            self.last_oid += 1;
-        }
+        // A table keeps the numbers that it had in the old catalog. A new table gets the next OID.
+        let old_table = old_catalog.and_then(|catalog| catalog.table(schema, name));
+        let (oid, last_column_number) = match old_table {
+            Some(old_table) => (old_table.oid, old_table.last_column_number),
+            None => {
+                self.last_oid += 1;
+                (self.last_oid, 0)
+            }
+        };
+
+        // A view has an empty definition until its own row is read.
+        let definition = if kind == "VIEW" { Some(String::new()) } else { None };
         let table = MysqlTable {
-            oid: old_table.map_or(self.last_oid, |old| old.oid),
+            oid,
             schema: schema.clone(),
             name: name.clone(),
-            definition: (kind == "VIEW").then(String::new),
+            definition,
             is_transactional: engine == "InnoDB" && kind != "SEQUENCE",
-            last_column_number: old_table.map_or(0, |old| old.last_column_number),
+            last_column_number,
             ..MysqlTable::default()
         };
 
-        let schema = self.normalize_name(schema);
-        let name = self.normalize_name(name);
-        self.tables.entry(schema).or_default().insert(name, table);
+        let schema_key = self.normalize_name(schema);
+        let table_key = self.normalize_name(name);
+        self.tables.entry(schema_key).or_default().insert(table_key, table);
     }
 
     /// Passes each row to the table that its first two columns name.
@@ -425,6 +515,8 @@ impl MysqlCatalog {
         }
     }
 
+    /// Derives `children` and `shared` from the complete tables. `shared` is the catalog in the
+    /// form that classification and policy use.
     fn build_lookups(&mut self) {
         let mut relations = Vec::new();
         let mut code = ImplicitCode::default();
@@ -432,56 +524,27 @@ impl MysqlCatalog {
 
         for table in self.tables.values().flat_map(|tables| tables.values()) {
             relations.push(table.to_relation());
-            for column in &table.columns {
-                for source_column in table.column_numbers(&column.sources) {
-                    code.dependencies.push(ColumnDependency {
-                        relation: table.oid,
-                        column: column.number,
-                        source: table.oid,
-                        source_column,
-                    });
-                }
-            }
-
-            let constraint = |name: &String, kind, columns: &Vec<String>| RelationConstraint {
-                relation: table.oid,
-                name: name.clone(),
-                kind,
-                columns: table.column_numbers(columns),
-                referenced: 0,
-                referenced_columns: Vec::new(),
-                has_action: false,
-            };
-            if let Some(key) = table.primary_key() {
-                code.keys.push(constraint(
-                    &key.name,
-                    RelationConstraintKind::Primary,
-                    &key.columns,
-                ));
-            }
+            code.dependencies.extend(table.column_dependencies());
+            code.keys.extend(table.primary_key_constraint());
 
             for key in &table.foreign_keys {
                 let (parent_schema, parent_name) = &key.parent;
                 let Some(parent) = self.table(parent_schema, parent_name) else { continue };
 
-                let siblings = children.entry(parent.oid).or_default();
+                // A table with several foreign keys to one parent is listed only once.
+                let children_of_parent = children.entry(parent.oid).or_default();
                 let child = (table.schema.clone(), table.name.clone());
-                if siblings.last() != Some(&child) {
-                    siblings.push(child);
+                if children_of_parent.last() != Some(&child) {
+                    children_of_parent.push(child);
                 }
 
-                code.keys.push(RelationConstraint {
-                    referenced: parent.oid,
-                    referenced_columns: parent.column_numbers(&key.parent_columns),
-                    has_action: key.acts_on_delete || key.acts_on_update,
-                    ..constraint(&key.name, RelationConstraintKind::Foreign, &key.columns)
-                });
+                code.keys.push(table.foreign_key_constraint(key, parent));
             }
         }
 
         self.children = children;
-        let shared =
-            Catalog::new(self.version.number, relations, Vec::new()).with_implicit_code(code);
-        self.shared = Arc::new(shared);
+        let functions = Vec::new();
+        let shared = Catalog::new(self.version.number, relations, functions);
+        self.shared = Arc::new(shared.with_implicit_code(code));
     }
 }

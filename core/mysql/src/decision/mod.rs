@@ -118,111 +118,112 @@ impl MysqlRequest<'_> {
         evaluate: impl FnOnce(&StatementFacts) -> Arc<Decision>,
     ) -> MysqlOutcome {
         let mut analysis = crate::analyze(text, &self.database.catalog, self.names, self.masks);
+
+        // A rename must not change the override of a sensitive column's classification.
         if let Some(reason) = self.explain_lost_override(&analysis.facts) {
             analysis.facts.opaque.insert(OpaqueReason::Rewrite(reason));
             analysis.is_unmaskable = true;
         }
+
+        // Complete the facts before policy sees them.
         writ_decision::wrong_analysis::falsify_in_test_build(&mut analysis.facts);
         self.policy.context.channel.amend_facts(&mut analysis.facts);
         self.make_calls_approvable(text, &mut analysis.facts);
-
         let mut decision = evaluate(&analysis.facts);
-        let computed_column =
+
+        // A denial by policy stands. Otherwise, the first built-in refusal that applies replaces
+        // the decision.
+        let forbidden_computation =
             analysis.computed_on.iter().find(|column| !self.masks.may_compute_on_mask(column));
-        let mut code = sqlstate::REFUSED;
+        let mut error_code = sqlstate::REFUSED;
         if matches!(decision.verdict, Verdict::Deny(_)) {
-            code = self.refine_denial(&analysis.facts, Arc::make_mut(&mut decision));
+            error_code = self.refine_denial(&analysis.facts, Arc::make_mut(&mut decision));
         } else if let Some((refusal_code, refusal)) = self.refuse_rare_sql(&analysis) {
-            code = refusal_code;
+            error_code = refusal_code;
             decision = Arc::new(refusal);
         } else if analysis.is_unmaskable {
             // E3: policy can permit opaque statements, but not a leak.
             Arc::make_mut(&mut decision).verdict = Verdict::Deny(unmaskable_denial());
-        } else if let Some(column) = computed_column {
+        } else if let Some(column) = forbidden_computation {
+            // Computing on a constant mask would give a plausible but wrong answer.
             decision = Arc::new(computation_refusal(column, self.policy.subject.epoch));
         }
 
         let data_check = self.apply_deployment_guard(&analysis, &mut decision);
-        MysqlOutcome { analysis, decision, sqlstate: code, data_check }
+        MysqlOutcome { analysis, decision, sqlstate: error_code, data_check }
     }
 
-    /// Returns the refusal of a statement that no policy can permit (E11).
+    /// Returns the SQLSTATE and the refusal of a statement that no policy can permit (E11).
     fn refuse_rare_sql(&self, analysis: &StatementAnalysis) -> Option<(SqlState, Decision)> {
         let epoch = self.policy.subject.epoch;
+
+        // Nobody may run a masked statement whose rewrite failed its check.
         if let Some(fault) = &analysis.rewrite_fault {
-            let refusal =
-                builtin_denial(REWRITE_CHECK_RULE, rare_sql::rewrite_check_denial(fault), epoch);
-            return Some((sqlstate::REFUSED, refusal));
+            let denial = rare_sql::rewrite_check_denial(fault);
+            return Some((sqlstate::REFUSED, builtin_denial(REWRITE_CHECK_RULE, denial, epoch)));
         }
-        if !rare_sql::restricts_principal(&self.policy, crate::masks_user_data(self.masks)) {
+
+        // Deployments, and services without masks, are exempt from the remaining checks.
+        let has_masked_data = crate::masks_user_data(self.masks);
+        if !rare_sql::restricts_principal(&self.policy, has_masked_data) {
             return None;
         }
 
         if let Some(name) = rare_sql::unresolved_relation(&analysis.facts) {
-            let refusal = builtin_denial(RARE_SQL_RULE, unknown_table_denial(name), epoch);
-            return Some((sqlstate::UNDEFINED_TABLE, refusal));
+            let denial = unknown_table_denial(name);
+            return Some((sqlstate::UNDEFINED_TABLE, builtin_denial(RARE_SQL_RULE, denial, epoch)));
         }
 
-        // Test suites and restores turn these checks off, in environments that are not protected.
-        if !self.policy.subject.is_protected {
-            return None;
+        // Test suites and restores turn constraint checks off, so that is refused only in a
+        // protected environment.
+        if self.policy.subject.is_protected
+            && let Some(variable) = analysis.skipped_check
+        {
+            let reason =
+                format!("the statement could break a constraint, because {variable} is off");
+            let next_step =
+                format!("run SET {variable} = 1 first, or make the change with `writ migrate`");
+            let denial = Denial { reason, next_step };
+            return Some((sqlstate::REFUSED, builtin_denial(RARE_SQL_RULE, denial, epoch)));
         }
-        let variable = analysis.skipped_check?;
-        let denial = Denial {
-            reason: format!("the statement could break a constraint, because {variable} is off"),
-            next_step: format!(
-                "run SET {variable} = 1 first, or make the change with `writ migrate`"
-            ),
-        };
-        Some((sqlstate::REFUSED, builtin_denial(RARE_SQL_RULE, denial, epoch)))
+
+        None
     }
 
-    /// Holds a deployment's statement if it has effects that the request does not name. Returns its data check.
+    /// Holds a deployment's statement if it has effects that the request does not name.
+    ///
+    /// If it is held only because it may destroy data, returns a query that tells whether that data
+    /// exists.
     fn apply_deployment_guard(
         &self,
         analysis: &StatementAnalysis,
         decision: &mut Arc<Decision>,
     ) -> Option<String> {
-        use StatementKind as K;
         let terms = self.policy.context.deployment()?;
         if decision.verdict != Verdict::Allow {
             return None;
         }
 
-        let facts = &analysis.facts;
-        let allowance = &terms.allowance;
-        let discards: Vec<&DiscardedData> = analysis
-            .discards
-            .iter()
-            .filter(|data| {
-                !allowance.allows_drop(&data.schema, &data.table, data.column.as_deref())
-            })
-            .collect();
+        let mut unapproved_discards = Vec::new();
+        for data in &analysis.discards {
+            if !terms.allowance.allows_drop(&data.schema, &data.table, data.column.as_deref()) {
+                unapproved_discards.push(data);
+            }
+        }
 
-        let only_uses_rows = facts
-            .kinds
-            .iter()
-            .all(|kind| matches!(kind, K::Select | K::Insert | K::Update | K::Delete));
-        let changes_privileges = facts.kinds.iter().any(|kind| matches!(kind, K::Grant | K::Role));
-        let unknown_node =
-            facts.opaque.iter().find(|reason| matches!(reason, OpaqueReason::UnknownNode(_)));
-
-        let effects = match unknown_node {
-            Some(reason) if !only_uses_rows => Err(reason.clone()),
-            _ => Ok(UnapprovedEffects {
-                destroyed: discards.iter().copied().map(discarded_data_name).collect(),
-                changes_privileges: changes_privileges && !allowance.may_grant,
-                is_unbounded: facts.kinds.contains(&K::Server),
-            }),
-        };
+        let may_grant = terms.allowance.may_grant;
+        let effects = unapproved_effects(&analysis.facts, &unapproved_discards, may_grant);
         let guarded = hold_unapproved_effects(terms, effects, Decision::clone(decision));
         *decision = Arc::new(guarded);
 
-        let has_only_drop_rule = decision.rules.iter().map(|rule| rule.as_str()).eq([DROP_RULE]);
-        if !has_only_drop_rule {
+        // Dropping an empty table or column destroys nothing, and needs no approval.
+        let is_held_only_for_drop =
+            matches!(decision.rules.as_slice(), [rule] if rule.as_str() == DROP_RULE);
+        if !is_held_only_for_drop {
             return None;
         }
-        let conditions: Vec<String> = discards.into_iter().map(data_exists_condition).collect();
+        let conditions: Vec<String> =
+            unapproved_discards.into_iter().map(data_exists_condition).collect();
         Some(format!("SELECT {} LIMIT 1", conditions.join(" OR ")))
     }
 
@@ -278,7 +279,9 @@ impl MysqlRequest<'_> {
 
     /// Words the refusal of an opaque statement as MySQL's tools expect it, and returns its SQLSTATE.
     fn refine_denial(&self, facts: &StatementFacts, decision: &mut Decision) -> SqlState {
-        if has_untrusted_call(facts) && self.policy.subject.actor.chain.is_empty() {
+        // A principal that acts for itself is told how to ask for approval of an untrusted call.
+        let acts_for_itself = self.policy.subject.actor.chain.is_empty();
+        if acts_for_itself && has_untrusted_call(facts) {
             suggest_approval_comment(decision);
         }
 
@@ -286,10 +289,13 @@ impl MysqlRequest<'_> {
             return sqlstate::REFUSED;
         }
 
+        // The server's own tables are not in the catalog, so they have OID 0.
+        let mut relations = facts.reads.iter().chain(&facts.writes);
+        let uses_only_server_tables =
+            facts.ddl.kinds.is_empty() && relations.all(|relation| relation.oid == 0);
         let is_plan = facts.kinds.contains(&StatementKind::Explain);
-        let uses_only_server_tables = facts.ddl.kinds.is_empty()
-            && facts.reads.iter().chain(&facts.writes).all(|relation| relation.oid == 0);
 
+        // The first reason why the statement is opaque determines the error.
         match (facts.opaque.first(), &mut decision.verdict) {
             (Some(OpaqueReason::Syntax(_)), _) => sqlstate::SYNTAX_ERROR,
             (Some(OpaqueReason::UnknownRelation(name)), Verdict::Deny(denial)) => {
@@ -300,14 +306,42 @@ impl MysqlRequest<'_> {
             (Some(OpaqueReason::Rewrite(_)), Verdict::Deny(denial))
                 if is_plan || uses_only_server_tables =>
             {
-                denial.next_step =
-                    "this needs a session in which nothing is masked; ask an administrator"
-                        .to_owned();
+                let advice =
+                    "this needs a session in which nothing is masked; ask an administrator";
+                denial.next_step = advice.to_owned();
                 sqlstate::REFUSED
             }
             _ => sqlstate::REFUSED,
         }
     }
+}
+
+/// Returns the effects of a statement that its deployment's request does not name, or the reason
+/// why they are unknown. `discards` has the data that the request does not allow it to drop.
+fn unapproved_effects(
+    facts: &StatementFacts,
+    discards: &[&DiscardedData],
+    may_grant: bool,
+) -> Result<UnapprovedEffects, OpaqueReason> {
+    use StatementKind as K;
+
+    // Unknown syntax could hide any effect, unless the statement only reads or changes rows.
+    let only_uses_rows = facts
+        .kinds
+        .iter()
+        .all(|kind| matches!(kind, K::Select | K::Insert | K::Update | K::Delete));
+    let unknown_node =
+        facts.opaque.iter().find(|reason| matches!(reason, OpaqueReason::UnknownNode(_)));
+    if !only_uses_rows && let Some(reason) = unknown_node {
+        return Err(reason.clone());
+    }
+
+    let changes_privileges = facts.kinds.iter().any(|kind| matches!(kind, K::Grant | K::Role));
+    Ok(UnapprovedEffects {
+        destroyed: discards.iter().copied().map(discarded_data_name).collect(),
+        changes_privileges: changes_privileges && !may_grant,
+        is_unbounded: facts.kinds.contains(&K::Server),
+    })
 }
 
 fn unknown_table_denial(name: &str) -> Denial {

@@ -7,9 +7,9 @@ use writ_model::{ColumnMasks, OpaqueReason, StatementFacts, StatementKind};
 
 use super::{Edit, StatementMasker, TableMasks, expressions, ignore_index_hint, refusal};
 use crate::analyzer::UsedTable;
-use crate::catalog::MysqlTable;
+use crate::catalog::{ForeignKey, MysqlTable, TableIndex};
 use crate::column_uses::columns_named;
-use crate::syntax::scan::{ChangeVerb, Clause};
+use crate::syntax::scan::{ChangeParts, ChangeVerb, Clause};
 
 /// Returns true if a statement changes or copies existing rows that have masked columns. The server then converts their
 /// values, and evaluates their checks, generated columns and index expressions.
@@ -24,43 +24,78 @@ pub(super) fn changes_masked_rows(facts: &StatementFacts, masks: &ColumnMasks) -
 }
 
 impl StatementMasker<'_, '_> {
+    /// Checks a change to the rows of `target`, which has the masked columns `masks`.
+    ///
+    /// Fails if the change would reveal masked values in a way that policy cannot approve.
     pub(super) fn check_change(
         &mut self,
-        used: &UsedTable<'_>,
+        target: &UsedTable<'_>,
         masks: &TableMasks,
     ) -> Result<(), OpaqueReason> {
         let analyzer = self.analyzer;
-        let table = used.table;
-        let tokens = analyzer.tokens;
         let Some(change) = &analyzer.scan.change else { return Ok(()) };
         if change.verb == ChangeVerb::Replace {
-            return Err(refusal(table, "REPLACE would overwrite them"));
+            return Err(refusal(target.table, "REPLACE would overwrite them"));
         }
 
-        // An assignment counts too: `Changed: 0` would confirm a guess. No qualifier and no alias is trusted here.
+        self.check_names_no_masked_column(target, masks)?;
+        self.collect_insertable_masks(target, masks);
+
+        // The violation of a constraint can reveal a masked value, so that needs an approval.
+        let is_insert = change.verb == ChangeVerb::Insert;
+        let assigned = analyzer.columns_at(target, &change.assigned);
+        let constraints = revealing_constraints(target.table, masks, &assigned, is_insert);
+        self.approvable.extend(constraints.map(OpaqueReason::Oracle));
+
+        // Only UPDATE and DELETE scan the existing rows.
+        if is_insert {
+            return Ok(());
+        }
+        self.hide_order_of_changed_rows(target, masks, change)
+    }
+
+    /// Fails if any token of a change could name a masked column of `target`. An assignment counts
+    /// too, because `Changed: 0` would confirm a guess.
+    fn check_names_no_masked_column(
+        &self,
+        target: &UsedTable<'_>,
+        masks: &TableMasks,
+    ) -> Result<(), OpaqueReason> {
+        let analyzer = self.analyzer;
         let table_name_tokens: BTreeSet<usize> =
-            analyzer.tables.iter().flat_map(|other| other.reference.name.tokens.clone()).collect();
+            analyzer.tables.iter().flat_map(|used| used.reference.name.tokens.clone()).collect();
         let may_name_column = |at: &usize| {
             !table_name_tokens.contains(at)
                 && analyzer.scan.place(*at).clause != Clause::InsertColumns
         };
-        let names =
-            (0..tokens.len()).filter(may_name_column).filter_map(|at| analyzer.possible_column(at));
-        let named_columns = names.flat_map(|name| columns_named(table, name));
-        if let Some(column) =
-            named_columns.chain(&used.columns).find(|column| masks.contains_key(*column))
-        {
-            return Err(refusal(table, &format!("a change to its rows cannot use {column}")));
+
+        // No qualifier and no alias is trusted here.
+        let positions = (0..analyzer.tokens.len()).filter(may_name_column);
+        let names = positions.filter_map(|at| analyzer.possible_column(at));
+        let named_columns = names.flat_map(|name| columns_named(target.table, name));
+        for column in named_columns.chain(&target.columns) {
+            if masks.contains_key(column) {
+                let reason = format!("a change to its rows cannot use {column}");
+                return Err(refusal(target.table, &reason));
+            }
         }
-        self.collect_insertable_masks(used, masks);
+        Ok(())
+    }
 
-        let is_insert = change.verb == ChangeVerb::Insert;
-        let assigned = analyzer.columns_at(used, &change.assigned);
-        let constraints = revealing_constraints(table, masks, &assigned, is_insert);
-        self.approvable.extend(constraints.map(OpaqueReason::Oracle));
+    /// Keeps an UPDATE or a DELETE from changing rows in the order of an index on masked columns.
+    fn hide_order_of_changed_rows(
+        &mut self,
+        target: &UsedTable<'_>,
+        masks: &TableMasks,
+        change: &ChangeParts,
+    ) -> Result<(), OpaqueReason> {
+        let analyzer = self.analyzer;
+        let tokens = analyzer.tokens;
+        let UsedTable { table, reference, .. } = target;
 
+        // The hint is empty if no usable index has a masked column.
         let hint = ignore_index_hint(table, masks);
-        if hint.is_empty() || is_insert {
+        if hint.is_empty() {
             return Ok(());
         }
 
@@ -68,27 +103,25 @@ impl StatementMasker<'_, '_> {
         let shows_order =
             (0..tokens.len()).any(|at| tokens.keyword(at) == "limit" || tokens.is_symbol(at, b':'));
         if shows_order && !analyzer.changes_one_row {
-            return Err(refusal(
-                table,
-                "LIMIT or := in a change would reveal their order; select the rows by their key",
-            ));
+            let reason =
+                "LIMIT or := in a change would reveal their order; select the rows by their key";
+            return Err(refusal(table, reason));
         }
 
-        let reference = &used.reference;
-        if change.verb == ChangeVerb::Update || !change.delete_targets.is_empty() {
+        // In an UPDATE or a multiple-table DELETE, the hint replaces the client's own hints.
+        let accepts_hint = change.verb == ChangeVerb::Update || !change.delete_targets.is_empty();
+        if accepts_hint {
             let hints_start = tokens.span(reference.tokens.start..reference.hints_start).end;
             let hints_end = tokens.span(reference.tokens.clone()).end;
             self.edits.push(Edit { range: hints_start..hints_end, sql: format!("{hint} ") });
             return Ok(());
         }
 
-        // A single-table DELETE takes no hint. It can only choose an index whose first column it may name.
-        let is_usable = |index: &crate::catalog::TableIndex| {
-            index.columns.iter().any(|column| masks.contains_key(column))
-                && index.columns.first().is_some_and(|column| used.columns.contains(column))
-        };
-        let has_hints = reference.hints_start < reference.tokens.end;
-        if has_hints || (!analyzer.changes_one_row && table.indexes.iter().any(is_usable)) {
+        // A single-table DELETE takes no hint, so it needs an approval if it may use such an index.
+        let has_client_hints = reference.hints_start < reference.tokens.end;
+        let may_scan_masked_index = !analyzer.changes_one_row
+            && table.indexes.iter().any(|index| is_usable_masked_index(index, target, masks));
+        if has_client_hints || may_scan_masked_index {
             let name = format!("{}.{}", table.schema, table.name);
             self.approvable.push(OpaqueReason::Comparison(name));
         }
@@ -113,59 +146,66 @@ impl StatementMasker<'_, '_> {
         );
     }
 
-    /// Finds foreign keys whose check would reveal whether a masked value exists.
-    pub(super) fn check_foreign_keys(&mut self, used: &UsedTable<'_>) {
-        let catalog = self.analyzer.catalog;
-        let Some(change) = &self.analyzer.scan.change else { return };
+    /// Finds foreign keys whose check would reveal whether a masked value exists. A change to
+    /// `target` that checks such a key needs an approval.
+    pub(super) fn check_foreign_keys(&mut self, target: &UsedTable<'_>) {
+        let analyzer = self.analyzer;
+        let Some(change) = &analyzer.scan.change else { return };
         let inserts = matches!(change.verb, ChangeVerb::Insert | ChangeVerb::Replace);
         let deletes = matches!(change.verb, ChangeVerb::Delete | ChangeVerb::Replace);
-
-        let assigned = self.analyzer.columns_at(used, &change.assigned);
+        let assigned = analyzer.columns_at(target, &change.assigned);
         let is_assigned =
             |name: &String| assigned.iter().any(|column| column.eq_ignore_ascii_case(name));
+
+        // The server checks the table's own keys for a new row, or if their columns are assigned.
+        for key in &target.table.foreign_keys {
+            let is_checked = inserts || key.columns.iter().any(is_assigned);
+            let (parent_schema, parent_name) = &key.parent;
+            if is_checked
+                && let Some(parent) = analyzer.catalog.table(parent_schema, parent_name)
+                && self.key_has_masked_column(key, target.table, parent)
+            {
+                self.approvable.push(OpaqueReason::Oracle(key.name.clone()));
+            }
+        }
+
+        // It checks the keys that refer to the table for a deleted row, or if the columns that they
+        // refer to are assigned.
+        for (child, key) in analyzer.catalog.references_to(target.table) {
+            let is_checked = deletes || key.parent_columns.iter().any(is_assigned);
+            if is_checked && self.key_has_masked_column(key, child, target.table) {
+                self.approvable.push(OpaqueReason::Oracle(key.name.clone()));
+            }
+        }
+    }
+
+    /// Returns true if a foreign key from `child` to `parent` has a masked column on either side.
+    fn key_has_masked_column(
+        &self,
+        key: &ForeignKey,
+        child: &MysqlTable,
+        parent: &MysqlTable,
+    ) -> bool {
         let has_masked_column = |table: &MysqlTable, names: &[String]| {
             let Some(masks) = self.masks_of(table) else { return false };
             let mut columns = names.iter().flat_map(|name| columns_named(table, name));
             columns.any(|column| masks.contains_key(column))
         };
-
-        // The server checks the table's own keys, and the keys that refer to the table.
-        let mut reasons = Vec::new();
-        for key in &used.table.foreign_keys {
-            let is_checked = inserts || key.columns.iter().any(is_assigned);
-            let (parent_schema, parent_name) = &key.parent;
-            if is_checked
-                && let Some(parent) = catalog.table(parent_schema, parent_name)
-                && (has_masked_column(used.table, &key.columns)
-                    || has_masked_column(parent, &key.parent_columns))
-            {
-                reasons.push(OpaqueReason::Oracle(key.name.clone()));
-            }
-        }
-        for (child, key) in catalog.references_to(used.table) {
-            let is_checked = deletes || key.parent_columns.iter().any(is_assigned);
-            if is_checked
-                && (has_masked_column(child, &key.columns)
-                    || has_masked_column(used.table, &key.parent_columns))
-            {
-                reasons.push(OpaqueReason::Oracle(key.name.clone()));
-            }
-        }
-
-        self.approvable.extend(reasons);
+        has_masked_column(child, &key.columns) || has_masked_column(parent, &key.parent_columns)
     }
 }
 
-/// Returns the constraints and generated columns that combine a written value with masked ones. Error 1062 quotes
-/// the whole key of an existing row.
+/// Returns the constraints and generated columns that combine a written value with masked ones,
+/// each as `name of schema.table`. `assigned` has the columns whose values the change replaces.
 fn revealing_constraints<'t>(
     table: &'t MysqlTable,
     masks: &'t TableMasks,
     assigned: &BTreeSet<String>,
-    inserts: bool,
+    is_insert: bool,
 ) -> impl Iterator<Item = String> + use<'t> {
+    // A generated column changes with its sources. It can only depend on earlier columns, so one
+    // pass finds all of them.
     let mut changed = assigned.clone();
-    // A generated column can only depend on earlier ones.
     for column in &table.columns {
         if !column.sources.is_disjoint(&changed) {
             changed.insert(column.name.clone());
@@ -176,15 +216,18 @@ fn revealing_constraints<'t>(
     let is_changed = |column: &String| changed.contains(column);
     let mut names = Vec::new();
 
-    for index in table.indexes.iter().filter(|index| index.is_unique) {
-        let is_probed = inserts || index.columns.iter().any(is_changed);
-        if is_probed && index.columns.iter().any(is_masked) {
+    // The error for a duplicate key (1062) quotes the whole key of an existing row.
+    for index in &table.indexes {
+        let is_written = is_insert || index.columns.iter().any(is_changed);
+        if index.is_unique && is_written && index.columns.iter().any(is_masked) {
             names.push(&index.name);
         }
     }
-    for (name, columns) in &table.checks {
+
+    // The server evaluates checks and generated columns on the real values, and they can fail.
+    for (check_name, columns) in &table.checks {
         if columns.iter().any(is_masked) && columns.iter().any(is_changed) {
-            names.push(name);
+            names.push(check_name);
         }
     }
     for column in &table.columns {
@@ -194,4 +237,11 @@ fn revealing_constraints<'t>(
     }
 
     names.into_iter().map(|name| format!("{name} of {}.{}", table.schema, table.name))
+}
+
+/// Returns true if `index` has a masked column, and the optimizer can choose it for a change to
+/// `target`. It can only choose an index whose first column the statement may name.
+fn is_usable_masked_index(index: &TableIndex, target: &UsedTable<'_>, masks: &TableMasks) -> bool {
+    index.columns.iter().any(|column| masks.contains_key(column))
+        && index.columns.first().is_some_and(|column| target.columns.contains(column))
 }

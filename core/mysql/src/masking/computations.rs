@@ -11,7 +11,7 @@ use super::{StatementMasker, expressions};
 use crate::analyzer::{StatementAnalyzer, UsedTable};
 use crate::catalog::TableColumn;
 use crate::column_uses::{is_wildcard, qualifier};
-use crate::syntax::lexer::TokenKind;
+use crate::syntax::lexer::{TokenKind, Tokens};
 use crate::syntax::scan::{Clause, QueryOutput, TokenPlace};
 use crate::syntax::tokens::before;
 use crate::syntax::words::{is_reserved, starts_select_list};
@@ -67,35 +67,47 @@ impl ComputationSearch {
 }
 
 impl RowComparisons {
+    /// Finds the clauses that compare rows without naming their columns, such as `DISTINCT`.
     fn of_statement(StatementAnalyzer { tokens, scan, .. }: &StatementAnalyzer<'_>) -> Self {
-        let mut found = Self::default();
+        let mut comparisons = Self::default();
         for at in scan.start..tokens.len() {
             let TokenPlace { clause, query, .. } = scan.place(at);
-            found.has_grouping |= clause == Clause::GroupBy || tokens.keyword(at) == "having";
-            match (clause, tokens.keyword(at)) {
+            let keyword = tokens.keyword(at);
+            if clause == Clause::GroupBy || keyword == "having" {
+                comparisons.has_grouping = true;
+            }
+
+            match (clause, keyword) {
                 (Clause::SelectList, "distinct" | "distinctrow" | "unique") => {
-                    found.distinct_queries.insert(query);
+                    comparisons.distinct_queries.insert(query);
                 }
+                // `GROUP BY 1` compares an item of the select list, as DISTINCT does.
                 (Clause::GroupBy, _) if tokens.kind(at) == TokenKind::Number => {
-                    found.distinct_queries.insert(query);
+                    comparisons.distinct_queries.insert(query);
                 }
                 (Clause::SelectList, _) if is_wildcard(tokens, at) => {
-                    found.has_distinct_wildcard |= found.distinct_queries.contains(&query)
+                    let is_distinct = comparisons.distinct_queries.contains(&query);
+                    comparisons.has_distinct_wildcard |= is_distinct;
                 }
-                (_, "union") if tokens.keyword(at + 1) == "all" => found.has_set_operator = true,
+                // UNION ALL is the only set operator that does not compare rows.
+                (_, "union") if tokens.keyword(at + 1) == "all" => {
+                    comparisons.has_set_operator = true;
+                }
                 (_, "union" | "except" | "intersect") => {
-                    found.has_set_operator = true;
-                    found.has_comparing_set_operator = true;
+                    comparisons.has_set_operator = true;
+                    comparisons.has_comparing_set_operator = true;
                 }
-                (_, "natural") => found.has_natural_join = true,
+                (_, "natural") => comparisons.has_natural_join = true,
                 _ => {}
             }
         }
-        found
+        comparisons
     }
 }
 
 impl StatementMasker<'_, '_> {
+    /// Returns the columns with a constant mask that the statement filters, joins, groups or
+    /// computes on. Such a computation would give a plausible but wrong answer.
     pub(super) fn computed_columns(&self) -> Vec<ColumnRef> {
         let mut computed = BTreeSet::new();
         let mut search = ComputationSearch {
@@ -104,29 +116,40 @@ impl StatementMasker<'_, '_> {
             token_visits: 0,
         };
 
-        for used in self.analyzer.tables.iter().filter(|used| !used.is_target) {
+        for used in &self.analyzer.tables {
+            // The target of a change is not replaced, so no mask is computed for it.
+            if used.is_target {
+                continue;
+            }
             let Some(masks) = self.masks_of(used.table) else { continue };
+
+            // This cache is valid for only one table reference.
             search.lists_with_key.clear();
 
-            for column in
-                used.table.columns.iter().filter(|column| used.columns.contains(&column.name))
-            {
+            for column in &used.table.columns {
                 let Some(mask) = masks.get(&column.name) else { continue };
-                if !expressions::is_constant(column, mask) {
+                let is_read = used.columns.contains(&column.name);
+                if !is_read || !expressions::is_constant(column, mask) {
                     continue;
                 }
 
                 let keeps_null = expressions::keeps_null(column, mask);
                 if self.is_computed_on(used, column, keeps_null, &mut search) {
-                    let schema = used.table.schema.clone();
-                    let relation = used.table.name.clone();
-                    computed.insert(ColumnRef { schema, relation, column: column.name.clone() });
+                    computed.insert(ColumnRef {
+                        schema: used.table.schema.clone(),
+                        relation: used.table.name.clone(),
+                        column: column.name.clone(),
+                    });
                 }
             }
         }
         computed.into_iter().collect()
     }
 
+    /// Returns true if the statement may compute on `column` of the table reference `used`.
+    /// A search that exceeds its limits also returns true.
+    ///
+    /// `keeps_null` is true if the column's mask is NULL exactly when its value is.
     fn is_computed_on(
         &self,
         used: &UsedTable<'_>,
@@ -134,7 +157,9 @@ impl StatementMasker<'_, '_> {
         keeps_null: bool,
         search: &mut ComputationSearch,
     ) -> bool {
-        let analyzer @ StatementAnalyzer { tokens, scan, tables, .. } = self.analyzer;
+        let StatementAnalyzer { tokens, scan, tables, .. } = self.analyzer;
+
+        // A natural join compares the columns that have the same name in two tables.
         if search.comparisons.has_natural_join {
             let owners = tables.iter().filter(|other| other.table.column(&column.name).is_some());
             if owners.count() > 1 {
@@ -149,22 +174,15 @@ impl StatementMasker<'_, '_> {
                 return true;
             }
 
-            let name_count = names.len();
+            let previous_name_count = names.len();
             for at in scan.start..tokens.len() {
-                let has_name = analyzer.column_token(at).is_some_and(|name| names.contains(name));
-                let position = if has_name && analyzer.owners_of(at)(used) {
-                    self.position_of_column(at)
-                } else if self.selects_all_columns(at, used) {
-                    selected_position(scan.place(at), None)
-                } else {
-                    continue;
-                };
-
-                let is_computed = match position {
+                let Some(column_use) = self.column_use_at(at, used, &names) else { continue };
+                let is_computed = match column_use {
                     ColumnPosition::Selected(alias) => {
                         names.extend(alias);
                         self.is_selection_computed_on(at, used, search)
                     }
+                    // Beside the primary key, the column does not affect the groups.
                     ColumnPosition::Grouped => !self.lists_primary_key(at, used, search),
                     ColumnPosition::NullTest => !keeps_null,
                     ColumnPosition::Harmless => false,
@@ -174,11 +192,34 @@ impl StatementMasker<'_, '_> {
                     return true;
                 }
             }
-            if names.len() == name_count {
+
+            // Without a new alias, every use of the column has been examined.
+            if names.len() == previous_name_count {
                 return false;
             }
         }
+
+        // The aliases are nested too deeply to follow.
         true
+    }
+
+    /// Returns how the token at `at` uses the column of `used` that has these names, or `None` if
+    /// the token does not refer to that column.
+    fn column_use_at(
+        &self,
+        at: usize,
+        used: &UsedTable<'_>,
+        names: &BTreeSet<String>,
+    ) -> Option<ColumnPosition> {
+        let analyzer = self.analyzer;
+        let has_name = analyzer.column_token(at).is_some_and(|name| names.contains(name));
+        if has_name && analyzer.owners_of(at)(used) {
+            Some(self.position_of_column(at))
+        } else if self.selects_all_columns(at, used) {
+            Some(selected_position(analyzer.scan.place(at), None))
+        } else {
+            None
+        }
     }
 
     fn selects_all_columns(&self, at: usize, used: &UsedTable<'_>) -> bool {
@@ -202,23 +243,35 @@ impl StatementMasker<'_, '_> {
         search: &mut ComputationSearch,
     ) -> bool {
         let StatementAnalyzer { scan, facts, .. } = self.analyzer;
-        let place = self.analyzer.scan.place(at);
-        let found = &search.comparisons;
+        let place = scan.place(at);
+        let comparisons = &search.comparisons;
 
-        let compares_items = found.has_grouping || !found.distinct_queries.is_empty();
+        // If the subquery is an item of the statement's result, any grouping may compare its value.
+        let compares_items = comparisons.has_grouping || !comparisons.distinct_queries.is_empty();
         if place.output == QueryOutput::ResultItem && compares_items {
             return true;
         }
 
-        let is_inner = place.output == QueryOutput::OuterQuery;
-        let is_lost =
-            is_inner && (scan.renames_columns || found.has_set_operator || found.has_natural_join);
-        // The protocol has no notice that could say that the stored values are masks.
+        // The search follows a value into an outer query by its name. A column list or a set
+        // operator can rename the value, and a natural join uses it without naming it.
+        let feeds_outer_query = place.output == QueryOutput::OuterQuery;
+        let may_lose_name =
+            scan.renames_columns || comparisons.has_set_operator || comparisons.has_natural_join;
+        if feeds_outer_query && may_lose_name {
+            return true;
+        }
+
+        // A change would store masks, and the protocol has no notice that could say so.
         let is_stored = scan.change.is_some() && !facts.writes.is_empty();
-        let is_compared = found.distinct_queries.contains(&place.query)
-            || found.has_comparing_set_operator
-            || (is_inner && found.has_distinct_wildcard);
-        is_lost || is_stored || (is_compared && !self.lists_primary_key(at, used, search))
+        if is_stored {
+            return true;
+        }
+
+        // Comparing whole rows is harmless only if the primary key already tells them apart.
+        let compares_rows = comparisons.distinct_queries.contains(&place.query)
+            || comparisons.has_comparing_set_operator
+            || (feeds_outer_query && comparisons.has_distinct_wildcard);
+        compares_rows && !self.lists_primary_key(at, used, search)
     }
 
     /// Returns true if the select list or the `GROUP BY` list around `at` has the table's unmasked primary key.
@@ -240,25 +293,21 @@ impl StatementMasker<'_, '_> {
         has_key
     }
 
-    fn find_primary_key_in_list(&self, at: usize, used: &UsedTable<'_>) -> bool {
+    /// Returns true if the select list or the `GROUP BY` list around `in_list` has every column of
+    /// the table's primary key, and none of those is masked.
+    fn find_primary_key_in_list(&self, in_list: usize, used: &UsedTable<'_>) -> bool {
         let analyzer = self.analyzer;
         let Some(primary_key) = used.table.primary_key() else { return false };
 
-        let list_place = analyzer.scan.place(at);
+        // The list consists of the tokens in the same clause of the same query.
+        let list_place = analyzer.scan.place(in_list);
         let is_in_list = |at: &usize| {
             let place = analyzer.scan.place(*at);
             place.clause == list_place.clause && place.query == list_place.query
         };
-        let lists_column = |at: usize, column: &str| {
-            analyzer.column_token(at).is_some_and(|name| name.eq_ignore_ascii_case(column))
-                && analyzer.owners_of(at)(used)
-                && matches!(
-                    self.position_of_column(at),
-                    ColumnPosition::Selected(_) | ColumnPosition::Grouped
-                )
-        };
 
         for column in &primary_key.columns {
+            // A masked key does not tell the rows apart.
             let is_masked =
                 self.masks_of(used.table).is_some_and(|masks| masks.contains_key(column));
             if is_masked {
@@ -266,8 +315,9 @@ impl StatementMasker<'_, '_> {
             }
 
             let mut list = (0..analyzer.tokens.len()).filter(is_in_list);
-            let is_listed =
-                list.any(|at| lists_column(at, column) || self.selects_all_columns(at, used));
+            let is_listed = list.any(|at| {
+                self.lists_column(at, column, used) || self.selects_all_columns(at, used)
+            });
             if !is_listed {
                 return false;
             }
@@ -275,71 +325,120 @@ impl StatementMasker<'_, '_> {
         true
     }
 
+    /// Returns true if the token at `at` is `column` of `used`, as a whole item of a select list or
+    /// of `GROUP BY`.
+    fn lists_column(&self, at: usize, column: &str, used: &UsedTable<'_>) -> bool {
+        let analyzer = self.analyzer;
+        analyzer.column_token(at).is_some_and(|name| name.eq_ignore_ascii_case(column))
+            && analyzer.owners_of(at)(used)
+            && matches!(
+                self.position_of_column(at),
+                ColumnPosition::Selected(_) | ColumnPosition::Grouped
+            )
+    }
+
+    /// Determines from the neighboring tokens how the statement uses the column named at `at`.
     fn position_of_column(&self, at: usize) -> ColumnPosition {
         let tokens = self.analyzer.tokens;
         let place = self.analyzer.scan.place(at);
-        let mut first = at;
-        while qualifier(tokens, first).is_some() {
-            first -= 2;
-        }
-        let previous = before(first);
+        let previous = before_qualified_name(tokens, at);
+        let next = at + 1;
 
-        let ends_item = |at: usize| {
-            matches!(tokens.kind(at), TokenKind::Symbol(b',' | b')') | TokenKind::End)
-                || self.analyzer.scan.place(at).clause == Clause::TableName
-        };
-        let is_counted = tokens.is_symbol(previous, b'(')
-            && tokens.keyword(before(previous)) == "count"
-            && tokens.is_symbol(at + 1, b')');
-        let is_null_test = tokens.has_keywords(at + 1, &["is", "null"])
-            || tokens.has_keywords(at + 1, &["is", "not", "null"]);
-        let follows_operator =
-            matches!(tokens.kind(previous), TokenKind::Symbol(symbol) if !b",()".contains(&symbol));
-        let follows_value = matches!(
-            tokens.kind(previous),
-            TokenKind::Name | TokenKind::String | TokenKind::Number | TokenKind::Symbol(b')')
-        );
-        let names_column =
-            |name: &str| self.analyzer.tables.iter().any(|used| used.table.column(name).is_some());
-        let follows_column = place.clause == Clause::SelectList
-            && self.analyzer.column_token(previous).is_some_and(names_column);
-        let starts_item = tokens.is_symbol(previous, b',')
-            || starts_select_list(tokens.keyword(previous))
-            || tokens.keyword(previous) == "by";
-
-        let alias = tokens.skip_phrase(at + 1, &["as"]);
-        let has_alias =
-            matches!(tokens.kind(alias), TokenKind::Name | TokenKind::Word | TokenKind::String)
-                && !is_reserved(tokens.keyword(alias))
-                && ends_item(alias + 1);
-
-        // Without AS, an alias follows its value directly.
-        if follows_value || (follows_column && !starts_item && ends_item(at + 1)) {
+        // An alias only has the same name as the column.
+        if self.is_alias_without_as(previous, at) {
             return ColumnPosition::Harmless;
         }
-        if is_counted || (is_null_test && !follows_operator) {
+        if depends_only_on_nullness(tokens, previous, next) {
             return ColumnPosition::NullTest;
         }
 
+        // Every other use is a computation, unless the column is a whole item of a list.
+        if !starts_list_item(tokens, previous) {
+            return ColumnPosition::Computed;
+        }
+        let after_direction = tokens.skip_keywords(next, &["asc", "desc"]);
         match place.clause {
-            Clause::OrderBy
-                if starts_item && ends_item(tokens.skip_keywords(at + 1, &["asc", "desc"])) =>
-            {
-                ColumnPosition::Harmless
-            }
-            Clause::SelectList if starts_item && has_alias => {
-                // An alias can also be a string.
-                let text = tokens.text(alias..alias + 1);
-                let name = text.trim_matches(['`', '\'', '"']).to_ascii_lowercase();
-                selected_position(place, Some(name))
-            }
-            Clause::SelectList if starts_item && ends_item(at + 1) => {
-                selected_position(place, None)
-            }
-            Clause::GroupBy if starts_item && ends_item(at + 1) => ColumnPosition::Grouped,
+            Clause::OrderBy if self.ends_list_item(after_direction) => ColumnPosition::Harmless,
+            Clause::GroupBy if self.ends_list_item(next) => ColumnPosition::Grouped,
+            Clause::SelectList => match self.alias_at(next) {
+                Some(alias) => selected_position(place, Some(alias)),
+                None if self.ends_list_item(next) => selected_position(place, None),
+                None => ColumnPosition::Computed,
+            },
             _ => ColumnPosition::Computed,
         }
     }
+
+    /// Returns true if the item of a list ends before the token at `at`.
+    fn ends_list_item(&self, at: usize) -> bool {
+        matches!(self.analyzer.tokens.kind(at), TokenKind::Symbol(b',' | b')') | TokenKind::End)
+            || self.analyzer.scan.place(at).clause == Clause::TableName
+    }
+
+    /// Returns true if the name at `at` is an alias that directly follows its value at `previous`.
+    fn is_alias_without_as(&self, previous: usize, at: usize) -> bool {
+        let analyzer = self.analyzer;
+        let follows_value = matches!(
+            analyzer.tokens.kind(previous),
+            TokenKind::Name | TokenKind::String | TokenKind::Number | TokenKind::Symbol(b')')
+        );
+        if follows_value {
+            return true;
+        }
+
+        // An unquoted word can also be a keyword, so it is a value only if it names a column.
+        let names_column =
+            |name: &str| analyzer.tables.iter().any(|used| used.table.column(name).is_some());
+        analyzer.scan.place(at).clause == Clause::SelectList
+            && analyzer.column_token(previous).is_some_and(names_column)
+            && !starts_list_item(analyzer.tokens, previous)
+            && self.ends_list_item(at + 1)
+    }
+
+    /// Returns the alias in lowercase, if `[AS] alias` starts at `at` and ends an item of a list.
+    fn alias_at(&self, at: usize) -> Option<String> {
+        let tokens = self.analyzer.tokens;
+        let alias = tokens.skip_phrase(at, &["as"]);
+        // An alias can also be a string.
+        let is_alias =
+            matches!(tokens.kind(alias), TokenKind::Name | TokenKind::Word | TokenKind::String)
+                && !is_reserved(tokens.keyword(alias))
+                && self.ends_list_item(alias + 1);
+        if !is_alias {
+            return None;
+        }
+        let text = tokens.text(alias..alias + 1);
+        Some(text.trim_matches(['`', '\'', '"']).to_ascii_lowercase())
+    }
+}
+
+/// Returns the position before the name that ends at `at`, such as `table.column`.
+fn before_qualified_name(tokens: &Tokens, at: usize) -> usize {
+    let mut first = at;
+    while qualifier(tokens, first).is_some() {
+        first -= 2;
+    }
+    before(first)
+}
+
+/// Returns true if an item of a list starts after the token at `previous`.
+fn starts_list_item(tokens: &Tokens, previous: usize) -> bool {
+    tokens.is_symbol(previous, b',')
+        || starts_select_list(tokens.keyword(previous))
+        || tokens.keyword(previous) == "by"
+}
+
+/// Returns true if the column between `previous` and `next` is only counted or tested for NULL.
+fn depends_only_on_nullness(tokens: &Tokens, previous: usize, next: usize) -> bool {
+    let is_counted = tokens.is_symbol(previous, b'(')
+        && tokens.keyword(before(previous)) == "count"
+        && tokens.is_symbol(next, b')');
+    let is_null_test = tokens.has_keywords(next, &["is", "null"])
+        || tokens.has_keywords(next, &["is", "not", "null"]);
+    // In `1 / column IS NULL`, the test applies to the result of the operator.
+    let follows_operator =
+        matches!(tokens.kind(previous), TokenKind::Symbol(symbol) if !b",()".contains(&symbol));
+    is_counted || (is_null_test && !follows_operator)
 }
 
 fn selected_position(place: TokenPlace, alias: Option<String>) -> ColumnPosition {

@@ -28,7 +28,8 @@ fn redacted_text(column: &TableColumn, mask: &ColumnMask) -> String {
     format!("'{text}'")
 }
 
-/// Returns a constant that the column could hold, or `None` if none is certain to be valid.
+/// Returns the SQL of a constant that the column could hold, or `None` if none is certain to be
+/// valid.
 pub(super) fn redacted_constant(
     column: &TableColumn,
     mask: &ColumnMask,
@@ -36,12 +37,15 @@ pub(super) fn redacted_constant(
 ) -> Option<String> {
     let constant = match column.family {
         TypeFamily::Text => return Some(redacted_text(column, mask)),
+        // The zero keeps the precision and scale of a type such as `decimal(10,2)`.
         TypeFamily::Number if column.type_name.starts_with("decimal(") => {
-            let digits = column.type_name.split(['(', ')']).nth(1)?;
-            return Some(format!("CAST(0 AS DECIMAL({digits}))"));
+            let precision_and_scale = column.type_name.split(['(', ')']).nth(1)?;
+            return Some(format!("CAST(0 AS DECIMAL({precision_and_scale}))"));
         }
         TypeFamily::Number if column.type_name.contains("int") => "0",
+        // The exponent makes this a floating-point literal.
         TypeFamily::Number => "0e0",
+        // MariaDB stores JSON as text.
         TypeFamily::Json if version.is_mariadb => r#"'"***"'"#,
         TypeFamily::Json => r#"CAST('"***"' AS JSON)"#,
         TypeFamily::Binary => "x''",
@@ -95,30 +99,36 @@ pub(super) fn keeps_null(column: &TableColumn, mask: &ColumnMask) -> bool {
     has_constant && (!column.is_nullable || !is_constant(column, mask))
 }
 
+/// Returns the SQL expression that computes the mask of `column`.
 pub(super) fn mask_sql(column: &TableColumn, mask: &ColumnMask, version: ServerVersion) -> String {
     let value = quote_name(&column.name);
-    let Some(constant) = redacted_constant(column, mask, version) else { return "NULL".to_owned() };
+    let Some(redacted) = redacted_constant(column, mask, version) else { return "NULL".to_owned() };
 
+    // The unused branch gives the NULL the type of the constant.
     if mask.kind == MaskKind::Null {
-        return format!("IF(TRUE, NULL, {constant})");
+        return format!("IF(TRUE, NULL, {redacted})");
     }
-    let Some(visible) = visible_part(column, mask) else { return constant };
 
+    // Only a partial mask on text shows anything of the value.
+    let Some(visible) = visible_part(column, mask) else { return redacted };
     let masked = match visible {
         // A string is redacted if its ends are more than half of it.
         VisiblePart::Ends { first, last } => {
-            let shown = usize::from(first) + usize::from(last);
-            let stars = "*".repeat(length_max(column).saturating_sub(shown).min(ASTERISK_COUNT));
-            format!(
-                "IF(CHAR_LENGTH({value}) < {}, {constant}, CONCAT(LEFT({value}, {first}), '{stars}', RIGHT({value}, {last})))",
-                shown * 2
-            )
+            let shown_length = usize::from(first) + usize::from(last);
+            let length_min = shown_length * 2;
+            let hidden_length_max = length_max(column).saturating_sub(shown_length);
+            let stars = "*".repeat(hidden_length_max.min(ASTERISK_COUNT));
+            let ends = format!("CONCAT(LEFT({value}, {first}), '{stars}', RIGHT({value}, {last}))");
+            format!("IF(CHAR_LENGTH({value}) < {length_min}, {redacted}, {ends})")
         }
+        // A string is redacted unless the text after its first `@` has the form of a host name.
         VisiblePart::Domain => {
             let host = format!("SUBSTRING({value}, LOCATE('@', {value}) + 1)");
-            format!(
-                "IF(LOCATE('@', {value}) > 0 AND CHAR_LENGTH({host}) < 256 AND LEFT({host}, 256) REGEXP '^[A-Za-z0-9.-]+$', CONCAT('***@', {host}), {constant})"
-            )
+            let is_address = format!(
+                "LOCATE('@', {value}) > 0 AND CHAR_LENGTH({host}) < 256 \
+                 AND LEFT({host}, 256) REGEXP '^[A-Za-z0-9.-]+$'"
+            );
+            format!("IF({is_address}, CONCAT('***@', {host}), {redacted})")
         }
     };
 

@@ -21,6 +21,7 @@ use crate::column_uses::is_wildcard;
 use crate::syntax::lexer::TokenKind;
 use crate::syntax::scan::{Clause, QueryOutput, TableReference};
 use crate::syntax::tokens::quote_name;
+use crate::syntax::words::starts_select_list;
 
 /// The column that stands for the server's counters. If it is masked, they are closed.
 pub const SERVER_COUNTERS_COLUMN: (&str, &str, &str) =
@@ -66,29 +67,24 @@ pub(crate) fn splice(sql: &[u8], mut edits: Vec<Edit>) -> Vec<u8> {
     result
 }
 
-/// Completes an analysis. The caller adds the SQL and its literals.
+/// Rewrites an analyzed statement so that it reads masks, and returns the result of the analysis.
+/// The caller adds the SQL and its literals.
 pub(crate) fn apply_masks(
     analyzer: StatementAnalyzer<'_>,
     masks: &ColumnMasks,
 ) -> StatementAnalysis {
-    let has_window_function =
-        (0..analyzer.tokens.len()).any(|at| analyzer.tokens.keyword(at) == "over");
-    let mut masker = StatementMasker {
-        analyzer: &analyzer,
-        masks,
-        edits: Vec::new(),
-        approvable: Vec::new(),
-        insertable_masks: BTreeSet::new(),
-        has_window_function,
-    };
+    // Collect the edits to the SQL, or the reason why the statement cannot be masked.
+    let mut masker = StatementMasker::new(&analyzer, masks);
     let refusal = if masks.is_empty() { None } else { masker.rewrite().err() };
     let is_unmaskable = refusal.is_some();
 
+    // A statement without edits is sent unchanged.
     let has_edits = !masker.edits.is_empty();
     let computed_on = if has_edits { masker.computed_columns() } else { Vec::new() };
     let StatementMasker { edits, approvable, insertable_masks, .. } = masker;
-    let masked_sql = has_edits.then(|| splice(&analyzer.tokens.sql, edits));
+    let masked_sql = if has_edits { Some(splice(&analyzer.tokens.sql, edits)) } else { None };
 
+    // Analyze the new SQL too, so that a fault in the rewrite cannot leak a value.
     let mut mask_reads_real_values = false;
     let mut rewrite_fault = None;
     if let Some(sql) = &masked_sql
@@ -100,13 +96,15 @@ pub(crate) fn apply_masks(
         }
     }
 
+    // In these cases the server handles real values, so its messages could quote them.
     let changes_masked_rows = changes::changes_masked_rows(&analyzer.facts, masks);
     let may_signal_masked_value =
         stored_code::may_signal_masked_value(&analyzer.facts, analyzer.catalog, masks);
-    let skipped_check = analyzer.find_skipped_constraint_check();
 
+    let skipped_check = analyzer.find_skipped_constraint_check();
     let StatementAnalyzer { mut facts, session, discards, trigger_inserts, .. } = analyzer;
-    facts.opaque.extend(refusal.into_iter().chain(approvable));
+    facts.opaque.extend(refusal);
+    facts.opaque.extend(approvable);
     StatementAnalysis {
         facts,
         masked_sql,
@@ -167,23 +165,38 @@ fn ignore_index_hint(table: &MysqlTable, masks: &TableMasks) -> String {
     }
 }
 
-impl<'m> StatementMasker<'m, '_> {
+impl<'m, 'a> StatementMasker<'m, 'a> {
+    fn new(analyzer: &'m StatementAnalyzer<'a>, masks: &'m ColumnMasks) -> Self {
+        let tokens = analyzer.tokens;
+        Self {
+            analyzer,
+            masks,
+            edits: Vec::new(),
+            approvable: Vec::new(),
+            insertable_masks: BTreeSet::new(),
+            has_window_function: (0..tokens.len()).any(|at| tokens.keyword(at) == "over"),
+        }
+    }
+
     fn masks_of(&self, table: &MysqlTable) -> Option<&'m TableMasks> {
         self.masks.masks_of_relation(&table.schema, &table.name)
     }
 
+    /// Collects the edits that mask the statement. Fails if the statement cannot be masked.
     fn rewrite(&mut self) -> Result<(), OpaqueReason> {
         let analyzer = self.analyzer;
-        // Policy can permit a function by its name and approve stored code. Nothing else that is opaque can run with masks.
-        let is_unknown = |reason: &&OpaqueReason| {
-            !matches!(reason, OpaqueReason::UntrustedFunction(_) | OpaqueReason::StoredCode(_))
-        };
-        if let Some(reason) = analyzer.facts.opaque.iter().find(is_unknown)
-            && masks_user_data(self.masks)
-        {
-            return Err(reason.clone());
+
+        // Policy can permit a function by its name and approve stored code. Nothing else that is
+        // opaque can run with masks.
+        for reason in &analyzer.facts.opaque {
+            let is_left_to_policy =
+                matches!(reason, OpaqueReason::UntrustedFunction(_) | OpaqueReason::StoredCode(_));
+            if !is_left_to_policy && masks_user_data(self.masks) {
+                return Err(reason.clone());
+            }
         }
 
+        // Values can also appear in the server's own data, and through views, plans and DDL.
         self.mask_server_activity()?;
         for indirect in &analyzer.indirect {
             self.check_indirect_use(indirect)?;
@@ -193,36 +206,44 @@ impl<'m> StatementMasker<'m, '_> {
         }
 
         for used in &analyzer.tables {
-            if used.is_target {
-                self.check_foreign_keys(used);
-            }
-
-            let Some(masks) = self.masks_of(used.table) else { continue };
-            if analyzer.scan.has_period_clause {
-                return Err(refusal(
-                    used.table,
-                    "FOR SYSTEM_TIME and FOR PORTION OF cannot be masked",
-                ));
-            }
-            if used.table.storage_order_columns().any(|column| masks.contains_key(column)) {
-                let name = format!("{}.{}", used.table.schema, used.table.name);
-                self.approvable.push(OpaqueReason::Comparison(name));
-            }
-
-            if used.is_target {
-                self.check_change(used, masks)?;
-            } else {
-                self.replace_table(used, masks);
-            }
+            self.mask_table(used)?;
         }
 
+        // Adapt the rest of the statement to the tables that were replaced.
         self.shorten_column_names();
         self.keep_result_names();
 
+        // The edits are UTF-8, which the server would misread in a latin1 session.
         if analyzer.names.is_latin1 && self.edits.iter().any(|edit| !edit.sql.is_ascii()) {
-            return Err(OpaqueReason::Rewrite(
-                "a table has a name outside ASCII, so the session must use utf8mb4".into(),
-            ));
+            let reason = "a table has a name outside ASCII, so the session must use utf8mb4";
+            return Err(OpaqueReason::Rewrite(reason.into()));
+        }
+        Ok(())
+    }
+
+    /// Replaces a reference to a table with masked columns, or checks it if the statement changes
+    /// its rows.
+    fn mask_table(&mut self, used: &UsedTable<'_>) -> Result<(), OpaqueReason> {
+        // A foreign key can lead to a masked column even if this table has none.
+        if used.is_target {
+            self.check_foreign_keys(used);
+        }
+
+        let Some(masks) = self.masks_of(used.table) else { return Ok(()) };
+        if self.analyzer.scan.has_period_clause {
+            return Err(refusal(used.table, "FOR SYSTEM_TIME and FOR PORTION OF cannot be masked"));
+        }
+
+        // A scan returns the rows in their storage order, which would compare masked values.
+        if used.table.storage_order_columns().any(|column| masks.contains_key(column)) {
+            let name = format!("{}.{}", used.table.schema, used.table.name);
+            self.approvable.push(OpaqueReason::Comparison(name));
+        }
+
+        if used.is_target {
+            self.check_change(used, masks)?;
+        } else {
+            self.replace_table(used, masks);
         }
         Ok(())
     }
@@ -236,66 +257,91 @@ impl<'m> StatementMasker<'m, '_> {
         self.hides(SERVER_STATISTICS_COLUMN) && self.hides(SERVER_COUNTERS_COLUMN)
     }
 
+    /// Refuses or restricts a statement that reads the server's own data, counters or process list.
     fn mask_server_activity(&mut self) -> Result<(), OpaqueReason> {
         let analyzer = self.analyzer;
-        let mut revealing_source = analyzer.server_data.as_deref();
-        if revealing_source.is_none() && lists_processes(analyzer) && self.hides_statistics() {
-            revealing_source = Some("the process list");
+        let reveals_data = |source: &str| {
+            let reason = format!("{source} can show masked values or the SQL of other sessions");
+            OpaqueReason::Rewrite(reason)
+        };
+
+        if let Some(source) = analyzer.server_data.as_deref() {
+            return Err(reveals_data(source));
         }
-        if let Some(source) = revealing_source {
-            return Err(OpaqueReason::Rewrite(format!(
-                "{source} can show masked values or the SQL of other sessions"
-            )));
+        // The process list is available only to a principal who may see statistics, such as a DBA.
+        if lists_processes(analyzer) && self.hides_statistics() {
+            return Err(reveals_data("the process list"));
         }
 
-        if let Some(source) = analyzer.server_counters.as_ref()
+        if let Some(source) = &analyzer.server_counters
             && self.hides(SERVER_COUNTERS_COLUMN)
         {
-            let words = match analyzer.plain_status_words.clone() {
-                Some(words) if !self.hides_statistics() => words,
-                _ => {
-                    return Err(OpaqueReason::Rewrite(format!(
-                        "{source} has counters that can reveal masked values"
-                    )));
-                }
-            };
-            let pattern = if words.len() > 1 { " AND Variable_name LIKE " } else { "" };
-            self.edits.push(Edit {
-                range: analyzer.tokens.span(words),
-                sql: format!("STATUS WHERE {STATISTICS_CONDITION}{pattern}"),
-            });
+            self.restrict_counters(source)?;
         }
 
+        // SHOW PROCESSLIST is replaced by a query that omits the literals of other sessions.
         if analyzer.shows_process_list {
-            let range = analyzer.tokens.span(0..analyzer.tokens.len());
+            let whole_statement = analyzer.tokens.span(0..analyzer.tokens.len());
             let sql = process_list::show_query(analyzer.catalog.version);
-            self.edits.push(Edit { range, sql });
+            self.edits.push(Edit { range: whole_statement, sql });
         }
         Ok(())
     }
 
-    fn check_indirect_use(&mut self, used: &IndirectUse<'_>) -> Result<(), OpaqueReason> {
-        let (IndirectUse::View(_, table, _)
-        | IndirectUse::Columns(table, _)
-        | IndirectUse::Plan(table)
-        | IndirectUse::Whole(_, table)) = used;
+    /// Restricts a plain `SHOW STATUS` to the counters that reveal no values. Fails for any other
+    /// `source` of counters, and if the principal may not see statistics.
+    fn restrict_counters(&mut self, source: &str) -> Result<(), OpaqueReason> {
+        let words = match self.analyzer.plain_status_words.clone() {
+            Some(words) if !self.hides_statistics() => words,
+            _ => {
+                let reason = format!("{source} has counters that can reveal masked values");
+                return Err(OpaqueReason::Rewrite(reason));
+            }
+        };
+
+        // The words are `STATUS` or `STATUS LIKE`. The client's pattern stays after the edit.
+        let like = if words.len() > 1 { " AND Variable_name LIKE " } else { "" };
+        self.edits.push(Edit {
+            range: self.analyzer.tokens.span(words),
+            sql: format!("STATUS WHERE {STATISTICS_CONDITION}{like}"),
+        });
+        Ok(())
+    }
+
+    /// Checks a use of a table that the rewrite cannot replace, such as one through a view.
+    /// Fails if that use can show a masked column.
+    fn check_indirect_use(&mut self, indirect: &IndirectUse<'_>) -> Result<(), OpaqueReason> {
+        let table = match indirect {
+            IndirectUse::View(_, table, _)
+            | IndirectUse::Columns(table, _)
+            | IndirectUse::Plan(table)
+            | IndirectUse::Whole(_, table) => table,
+        };
         let Some(masks) = self.masks_of(table) else { return Ok(()) };
         let is_masked = |column: &String| masks.contains_key(column);
 
-        match used {
+        match indirect {
+            // The statement may use any column.
             IndirectUse::Whole(reason, _) => Err(refusal(table, reason)),
-            // `replace_table` then leaves the masked columns out of the plan.
+
+            // A principal who may see statistics may also see plans. `replace_table` then leaves
+            // the masked columns out of the plan.
             IndirectUse::Plan(_) if !self.hides_statistics() => Ok(()),
             IndirectUse::Plan(_) => Err(refusal(table, crate::analyzer::PLAN_SHOWS_VALUES)),
+
+            // DDL looks only at the columns that it names.
             IndirectUse::Columns(_, columns) if columns.iter().any(is_masked) => {
                 Err(refusal(table, "the definition names one of them"))
             }
             IndirectUse::Columns(..) => Ok(()),
-            IndirectUse::View(view, _, columns) if columns.iter().any(is_masked) => {
-                Err(refusal(table, &format!("the view {view} reads them; query the table")))
-            }
-            // A hint cannot keep a view from returning its rows in the order of an index.
-            IndirectUse::View(view, ..) => {
+
+            IndirectUse::View(view, _, columns) => {
+                if columns.iter().any(is_masked) {
+                    let reason = format!("the view {view} reads them; query the table");
+                    return Err(refusal(table, &reason));
+                }
+
+                // A hint cannot keep a view from returning its rows in the order of an index.
                 let indexed_columns = table.indexes.iter().flat_map(|index| &index.columns);
                 let mut ordering_columns = indexed_columns.chain(&table.partition_columns);
                 if ordering_columns.any(is_masked) {
@@ -307,35 +353,36 @@ impl<'m> StatementMasker<'m, '_> {
     }
 
     /// Hides the parts of `information_schema` that describe the values of masked columns.
+    /// `reference` refers to the server's table `table_name`.
     fn mask_statistics(
         &mut self,
         reference: &TableReference,
-        name: &str,
+        table_name: &str,
     ) -> Result<(), OpaqueReason> {
-        let is_partitioned_by = |(schema, table, column, _)| {
-            self.analyzer
-                .catalog
-                .table(schema, table)
-                .is_some_and(|it| it.partition_columns.contains(column))
-        };
-        if let Some(query) = process_list::table_query(self.analyzer.catalog.version, name) {
+        // A table of server activity is replaced by a query that omits the literals of its SQL.
+        if let Some(query) = process_list::table_query(self.analyzer.catalog.version, table_name) {
             self.replace_reference(reference, &query);
         }
 
-        match name {
-            "partitions" if self.masks.iter().any(is_partitioned_by) => Err(OpaqueReason::Rewrite(
-                "information_schema.partitions counts the rows of masked values".into(),
-            )),
-            // mysqldump fails if it cannot read the histograms.
-            "column_statistics" if masks_user_data(self.masks) => {
-                self.replace_reference(
-                    reference,
-                    "SELECT * FROM information_schema.column_statistics LIMIT 0",
-                );
-                Ok(())
-            }
-            _ => Ok(()),
+        if table_name == "partitions" && self.masks_a_partition_column() {
+            let reason = "information_schema.partitions counts the rows of masked values";
+            return Err(OpaqueReason::Rewrite(reason.into()));
         }
+
+        // mysqldump fails if it cannot read the histograms, so it gets an empty result instead.
+        if table_name == "column_statistics" && masks_user_data(self.masks) {
+            let query = "SELECT * FROM information_schema.column_statistics LIMIT 0";
+            self.replace_reference(reference, query);
+        }
+        Ok(())
+    }
+
+    /// Returns true if any table is partitioned by a masked column.
+    fn masks_a_partition_column(&self) -> bool {
+        self.masks.iter().any(|(schema, table_name, column, _)| {
+            let table = self.analyzer.catalog.table(schema, table_name);
+            table.is_some_and(|table| table.partition_columns.contains(column))
+        })
     }
 
     fn replace_reference(&mut self, reference: &TableReference, query: &str) {
@@ -344,19 +391,52 @@ impl<'m> StatementMasker<'m, '_> {
         self.edits.push(Edit { range: self.analyzer.tokens.span(reference.tokens.clone()), sql });
     }
 
+    /// Replaces a reference to a table with a derived table that computes its masks.
     fn replace_table(&mut self, used: &UsedTable<'_>, masks: &TableMasks) {
         let UsedTable { reference, table, .. } = used;
+        let select_list = self.masked_select_list(used, masks);
+        let table_name = format!("{}.{}", quote_name(&table.schema), quote_name(&table.name));
+        let partition = self.analyzer.tokens.text(reference.partition.clone());
+
+        // Under LOCK TABLES, the table must have the alias with which it was locked. But MariaDB
+        // 10.11 can crash on a window function if a derived table has the same alias as its own
+        // table.
+        let suffix = if self.has_window_function { "_rows" } else { "" };
+        let inner_alias = quote_name(&format!("{}{suffix}", reference.alias));
+
+        // An index on a masked column would return the rows in the order of the real values.
+        let hint = ignore_index_hint(table, masks);
+
+        // A lock on the outer query alone would lock nothing, so the derived table repeats it.
+        let lowercase_alias = reference.alias.to_ascii_lowercase();
+        let row_lock = self.analyzer.scan.locks.iter().find(|lock| {
+            let covers_table = lock.aliases.is_empty() || lock.aliases.contains(&lowercase_alias);
+            lock.query == reference.query && covers_table
+        });
+        let lock_clause = row_lock.map_or("", |lock| &lock.sql);
+
+        let query = format!(
+            "SELECT {select_list} FROM {table_name} {partition} AS {inner_alias}{hint} {lock_clause}"
+        );
+        self.replace_reference(reference, &query);
+    }
+
+    /// Returns a select list of the table's columns, with a mask in place of each masked column.
+    fn masked_select_list(&self, used: &UsedTable<'_>, masks: &TableMasks) -> String {
+        let UsedTable { reference, table, .. } = used;
         let tokens = self.analyzer.tokens;
+        let version = self.analyzer.catalog.version;
         let has_wildcard =
             || reference.is_table_statement || (0..tokens.len()).any(|at| is_wildcard(tokens, at));
         // mysqldump marks its queries with this option.
         let is_dump = tokens.has_keywords(0, &["select", "sql_no_cache"]);
         let is_plan =
             self.analyzer.indirect.iter().any(|indirect| matches!(indirect, IndirectUse::Plan(_)));
-        let version = self.analyzer.catalog.version;
 
         let mut items: Vec<String> = Vec::new();
         for column in &table.columns {
+            // A `*` would select an invisible column from the derived table. Such a column is
+            // therefore listed only if the statement names it, and has no `*`.
             let is_listed =
                 !column.is_invisible || (used.columns.contains(&column.name) && !has_wildcard());
             if !is_listed {
@@ -368,40 +448,22 @@ impl<'m> StatementMasker<'m, '_> {
                 items.push(name);
                 continue;
             };
-            let sql = if is_plan {
+
+            let expression = if is_plan {
+                // A plan can show the values that an expression reads, so it gets a constant.
                 let constant = expressions::redacted_constant(column, mask, version);
                 constant.unwrap_or_else(|| "NULL".to_owned())
             } else if is_dump
-                && let Some(unique) = expressions::unique_mask_sql(table, column, masks)
+                && let Some(unique_mask) = expressions::unique_mask_sql(table, column, masks)
             {
-                unique
+                // A dump with equal values in a unique index could not be restored.
+                unique_mask
             } else {
                 expressions::mask_sql(column, mask, version)
             };
-            items.push(format!("{sql} AS {name}"));
+            items.push(format!("{expression} AS {name}"));
         }
-
-        // A lock on the outer query alone would lock nothing.
-        let alias = reference.alias.to_ascii_lowercase();
-        let lock = self.analyzer.scan.locks.iter().find(|lock| {
-            lock.query == reference.query
-                && (lock.aliases.is_empty() || lock.aliases.contains(&alias))
-        });
-
-        // Under LOCK TABLES, the table must have the alias with which it was locked. But MariaDB 10.11 can crash on a
-        // window function if a derived table has the same alias as its own table.
-        let suffix = if self.has_window_function { "_rows" } else { "" };
-        let query = format!(
-            "SELECT {} FROM {}.{} {} AS {}{} {}",
-            items.join(", "),
-            quote_name(&table.schema),
-            quote_name(&table.name),
-            tokens.text(reference.partition.clone()),
-            quote_name(&format!("{}{suffix}", reference.alias)),
-            ignore_index_hint(table, masks),
-            lock.map_or("", |lock| &lock.sql),
-        );
-        self.replace_reference(reference, &query);
+        items.join(", ")
     }
 
     /// Changes `database.table.column` to `table.column`, because a derived table belongs to no database.
@@ -424,39 +486,40 @@ impl<'m> StatementMasker<'m, '_> {
         }
     }
 
-    /// A result column without an alias is named after its SQL. Gives each changed one its original name.
+    /// Keeps the edits from changing the names of result columns. The server names a column without
+    /// an alias after its SQL, so each edited one gets its original SQL as an alias.
     fn keep_result_names(&mut self) {
-        let StatementAnalyzer { tokens, scan, .. } = self.analyzer;
+        let tokens = self.analyzer.tokens;
         if self.edits.is_empty() || tokens.keyword(0) != "select" {
             return;
         }
 
-        let is_in_list = |at: usize| {
-            scan.place(at).clause == Clause::SelectList
-                && scan.place(at).output == QueryOutput::Statement
-        };
-        let start = (1..)
-            .find(|at| !crate::syntax::words::starts_select_list(tokens.keyword(*at)))
-            .unwrap_or(1);
-        let end = tokens
-            .top_level(start..tokens.len())
-            .find(|at| !is_in_list(*at))
-            .unwrap_or(tokens.len());
-
-        for item in tokens.split_at_commas(start..end) {
+        for item in tokens.split_at_commas(self.result_select_list()) {
+            // An alias never ends with a parenthesis and is never a number.
+            let last_token = tokens.kind(item.end - 1);
+            let has_no_alias = matches!(last_token, TokenKind::Symbol(b')') | TokenKind::Number);
             let span = tokens.span(item.clone());
-            let has_no_alias =
-                matches!(tokens.kind(item.end - 1), TokenKind::Symbol(b')') | TokenKind::Number);
-            let is_changed = self.edits.iter().any(|edit| span.contains(&edit.range.start));
-            if !has_no_alias || !is_changed {
-                continue;
-            }
+            let is_edited = self.edits.iter().any(|edit| span.contains(&edit.range.start));
 
-            let to_ascii = |c: char| if c.is_ascii() && c != '\0' { c } else { '?' };
-            let name: String =
-                tokens.text(item).chars().map(to_ascii).take(ALIAS_BYTES_MAX).collect();
-            let sql = format!(" AS {} ", quote_name(name.trim_end()));
-            self.edits.push(Edit { range: span.end..span.end, sql });
+            if has_no_alias && is_edited {
+                let to_ascii = |c: char| if c.is_ascii() && c != '\0' { c } else { '?' };
+                let alias: String =
+                    tokens.text(item).chars().map(to_ascii).take(ALIAS_BYTES_MAX).collect();
+                let sql = format!(" AS {} ", quote_name(alias.trim_end()));
+                self.edits.push(Edit { range: span.end..span.end, sql });
+            }
         }
+    }
+
+    /// Returns the tokens of the first select list of a statement that starts with `SELECT`.
+    fn result_select_list(&self) -> Range<usize> {
+        let StatementAnalyzer { tokens, scan, .. } = self.analyzer;
+        let is_in_list = |at: usize| {
+            let place = scan.place(at);
+            place.clause == Clause::SelectList && place.output == QueryOutput::Statement
+        };
+        let start = (1..).find(|at| !starts_select_list(tokens.keyword(*at))).unwrap_or(1);
+        let end = tokens.top_level(start..tokens.len()).find(|at| !is_in_list(*at));
+        start..end.unwrap_or(tokens.len())
     }
 }

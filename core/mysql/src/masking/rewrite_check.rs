@@ -25,16 +25,19 @@ pub(crate) fn check_rewrite(
     sql: &[u8],
     masks: &ColumnMasks,
 ) -> Result<bool, String> {
-    let unreadable = || "it cannot be analyzed".to_owned();
-    let tokens = tokenize(sql, original.catalog.version, original.names.is_latin1)
-        .map_err(|_| unreadable())?;
+    const UNREADABLE: &str = "it cannot be analyzed";
+    let Ok(tokens) = tokenize(sql, original.catalog.version, original.names.is_latin1) else {
+        return Err(UNREADABLE.to_owned());
+    };
     let mut rewritten = StatementAnalyzer::new(&tokens, original.catalog, original.names);
     crate::statements::analyze_statement(&mut rewritten);
 
-    // A database can have a function of the same name as one that a mask calls.
-    let mut added_reasons = rewritten.facts.opaque.difference(&original.facts.opaque);
-    if added_reasons.any(|reason| !matches!(reason, OpaqueReason::UntrustedFunction(_))) {
-        return Err(unreadable());
+    // The rewrite must add nothing opaque. An untrusted function is the exception, because a
+    // database can have a function of the same name as one that a mask calls.
+    for added_reason in rewritten.facts.opaque.difference(&original.facts.opaque) {
+        if !matches!(added_reason, OpaqueReason::UntrustedFunction(_)) {
+            return Err(UNREADABLE.to_owned());
+        }
     }
     if table_ids(&rewritten.tables) != table_ids(&original.tables) {
         return Err("it names other tables".to_owned());
@@ -42,19 +45,27 @@ pub(crate) fn check_rewrite(
 
     let mut reads_real_values = false;
     for used in &rewritten.tables {
-        let Some(masks) = masks.masks_of_relation(&used.table.schema, &used.table.name) else {
+        let table = used.table;
+        let Some(table_masks) = masks.masks_of_relation(&table.schema, &table.name) else {
             continue;
         };
-        let reference = MaskedReference { analyzer: &rewritten, used, masks };
-        let fault = || unmasked_read(&used.table.schema, &used.table.name);
-        if !used.is_target {
-            let mask_reads_column = reference.check_derived_table().ok_or_else(fault)?;
+        let reference = MaskedReference { analyzer: &rewritten, used, masks: table_masks };
+
+        if used.is_target {
+            // The target of a change is not replaced, so its masked columns must not be read.
+            if !reference.names_no_masked_column() {
+                return Err(unmasked_read(&table.schema, &table.name));
+            }
+        } else {
+            // Any other reference must be alone in a derived table that computes its masks.
+            let Some(mask_reads_column) = reference.check_derived_table() else {
+                return Err(unmasked_read(&table.schema, &table.name));
+            };
             reads_real_values |= mask_reads_column;
-        } else if !reference.names_no_masked_column() {
-            return Err(fault());
         }
     }
 
+    // No use that may read every column, such as an unexplained name, may have a masked table.
     for indirect in &rewritten.indirect {
         if let IndirectUse::Whole(_, table) = indirect
             && masks.masks_of_relation(&table.schema, &table.name).is_some()
@@ -126,30 +137,38 @@ impl MaskedReference<'_, '_> {
         items.map(|item| self.check_item(item)).try_fold(false, |any, reads| Some(any | reads?))
     }
 
-    /// Returns `None` if an item of a select list reads a masked column outside its mask.
+    /// Checks one item of a derived table's select list.
+    ///
+    /// Returns `None` if the item reads a masked column outside its mask. Otherwise returns whether
+    /// it is a mask that is computed from the real value.
     fn check_item(&self, item: Range<usize>) -> Option<bool> {
         let Self { analyzer, used, masks } = self;
         let tokens = analyzer.tokens;
+
+        // A `*` would select the masked columns themselves.
         if item.clone().any(|at| is_wildcard(tokens, at)) {
             return None;
         }
 
-        let names = item.clone().filter_map(|at| analyzer.possible_column(at));
-        let mut named_columns = names.flat_map(|name| columns_named(used.table, name));
-        if !named_columns.any(|name| masks.contains_key(name)) {
+        // An item is safe if none of its identifiers can name a masked column.
+        let identifiers = item.clone().filter_map(|at| analyzer.possible_column(at));
+        let mut named_columns = identifiers.flat_map(|name| columns_named(used.table, name));
+        let may_read_masked_column = named_columns.any(|name| masks.contains_key(name));
+        if !may_read_masked_column {
             return Some(false);
         }
 
-        // The item must be exactly an unmasked column, or exactly the mask of a masked one.
-        let text = tokens.text(item);
+        // Any other item must be exactly an unmasked column, or exactly the mask of a masked one.
+        let item_sql = tokens.text(item);
         for column in &used.table.columns {
-            let name = quote_name(&column.name);
+            let quoted_name = quote_name(&column.name);
             if let Some(mask) = masks.get(&column.name) {
                 let expression = expressions::mask_sql(column, mask, analyzer.catalog.version);
-                if text == format!("{expression} AS {name}") {
-                    return Some(!expressions::is_constant(column, mask));
+                if item_sql == format!("{expression} AS {quoted_name}") {
+                    let reads_real_value = !expressions::is_constant(column, mask);
+                    return Some(reads_real_value);
                 }
-            } else if text == name {
+            } else if item_sql == quoted_name {
                 return Some(false);
             }
         }

@@ -19,29 +19,43 @@ use crate::syntax::scan::{CHANGE_QUERY, ChangeParts, ChangeVerb, TableReference}
 const CASCADE_DEPTH_MAX: usize = 15;
 
 impl<'a> StatementAnalyzer<'a> {
+    /// Records the kinds, the targets and the extent of an INSERT, REPLACE, UPDATE or DELETE.
     pub(super) fn read_change(&mut self, change: &ChangeParts) {
-        let kinds: &[_] = match change.verb {
-            ChangeVerb::Insert if change.is_upsert => {
-                &[StatementKind::Insert, StatementKind::Update]
-            }
-            ChangeVerb::Insert => &[StatementKind::Insert],
-            ChangeVerb::Replace => &[StatementKind::Insert, StatementKind::Delete],
-            ChangeVerb::Update => &[StatementKind::Update],
-            ChangeVerb::Delete => &[StatementKind::Delete],
-        };
-        self.facts.kinds.extend(kinds);
-
         let tokens = self.tokens;
-        self.facts.rows.upserts = change.is_upsert || change.verb == ChangeVerb::Replace;
-        self.facts.rows.has_returning =
+        let is_replace = change.verb == ChangeVerb::Replace;
+        let has_returning =
             tokens.top_level(0..tokens.len()).any(|at| tokens.keyword(at) == "returning");
-        // The server then reports neither the replaced rows nor their number.
-        self.facts.uncounted_changes |=
-            change.verb == ChangeVerb::Replace && self.facts.rows.has_returning;
+
+        self.facts.kinds.extend(kinds_of_change(change));
+        self.facts.rows.upserts = change.is_upsert || is_replace;
+        self.facts.rows.has_returning = has_returning;
+        // With RETURNING, the server reports neither the replaced rows nor their number.
+        if is_replace && has_returning {
+            self.facts.uncounted_changes = true;
+        }
+        // The change can store values that an earlier statement has read.
         if self.session.reads_earlier_values {
             self.facts.rows.retention = ValueRetention::Kept;
         }
 
+        self.write_targets(change);
+
+        // Every change has a target. If none was found, the statement was not understood.
+        let has_no_target = self.facts.writes.is_empty()
+            && self.facts.opaque.is_empty()
+            && !self.facts.kinds.contains(&StatementKind::Server)
+            && !self.lists_temporary_table();
+        if has_no_target {
+            let reason = syntax_error("the table or the column to change was not found");
+            self.facts.opaque.insert(reason);
+        }
+
+        self.forget_unread_targets(change);
+        self.facts.extent = self.find_extent(change);
+    }
+
+    /// Marks the table references that the change may write through, and records those writes.
+    fn write_targets(&mut self, change: &ChangeParts) {
         if self.system_tables.iter().any(|(reference, _)| self.is_target(change, reference, None)) {
             self.add_kind(StatementKind::Server);
         }
@@ -54,25 +68,17 @@ impl<'a> StatementAnalyzer<'a> {
         for (used, is_target) in self.tables.iter_mut().zip(target_flags) {
             used.is_target = is_target;
         }
+
         let tables = self.tables.clone();
         for target in tables.iter().filter(|used| used.is_target) {
             self.write_table(change, target);
         }
+    }
 
-        let is_temporary = |reference: &TableReference| {
-            matches!(self.resolve(&reference.name), ResolvedName::Temporary)
-        };
-        let has_no_target = self.facts.writes.is_empty()
-            && self.facts.opaque.is_empty()
-            && !self.facts.kinds.contains(&StatementKind::Server)
-            && !self.own_references().any(is_temporary);
-        if has_no_target {
-            let reason = syntax_error("the table or the column to change was not found");
-            self.facts.opaque.insert(reason);
-        }
-
-        self.forget_unread_targets(change);
-        self.facts.extent = self.find_extent(change);
+    /// Returns true if the change's own list of tables has a temporary table.
+    fn lists_temporary_table(&self) -> bool {
+        self.own_references()
+            .any(|reference| matches!(self.resolve(&reference.name), ResolvedName::Temporary))
     }
 
     /// Returns the variable that is off, if a table that the statement changes has a constraint which that disables.
@@ -97,43 +103,63 @@ impl<'a> StatementAnalyzer<'a> {
         })
     }
 
-    /// Returns true if the change may write through this reference. A name that is not certain counts for every table.
+    /// Returns true if the change may write through `reference`. A name that is not certain counts
+    /// for every table. `table` is `None` for a table of the server itself.
     fn is_target(
         &self,
         change: &ChangeParts,
         reference: &TableReference,
         table: Option<&MysqlTable>,
     ) -> bool {
+        // The tables of a subquery are only read.
         if reference.query != CHANGE_QUERY {
             return false;
         }
-        if self.own_references().count() == 1 {
+        let is_only_table = self.own_references().count() == 1;
+        if is_only_table {
             return true;
         }
 
-        let is_alias = |name: &str| {
-            !name.is_ascii()
-                || !reference.alias.is_ascii()
-                || self.scan.has_period_clause
-                || reference.alias.eq_ignore_ascii_case(name)
-        };
-        let assigns = |at: &usize| match (qualifier(self.tokens, *at), table) {
-            (Some(alias), _) => is_alias(alias),
-            (None, Some(table)) => {
-                let name = self.tokens.identifier(*at).unwrap_or_default();
-                columns_named(table, name).next().is_some()
-            }
-            (None, None) => self.tables.is_empty() || !self.is_column_of_own_table(*at),
-        };
-
         match change.verb {
             ChangeVerb::Insert | ChangeVerb::Replace => true,
-            ChangeVerb::Update => change.assigned.iter().any(assigns),
+            // An UPDATE of several tables writes those whose columns it assigns.
+            ChangeVerb::Update => {
+                change.assigned.iter().any(|at| self.may_assign_through(*at, reference, table))
+            }
+            // A DELETE of several tables names its targets. Without such a list, all count.
             ChangeVerb::Delete => {
-                change.delete_targets.is_empty()
-                    || change.delete_targets.iter().any(|target| is_alias(&target.name))
+                let targets = &change.delete_targets;
+                targets.is_empty()
+                    || targets.iter().any(|target| self.may_be_alias_of(&target.name, reference))
             }
         }
+    }
+
+    /// Returns true if the assigned column at `at` may belong to `reference`.
+    fn may_assign_through(
+        &self,
+        at: usize,
+        reference: &TableReference,
+        table: Option<&MysqlTable>,
+    ) -> bool {
+        match (qualifier(self.tokens, at), table) {
+            (Some(alias), _) => self.may_be_alias_of(alias, reference),
+            (None, Some(table)) => {
+                let name = self.tokens.identifier(at).unwrap_or_default();
+                columns_named(table, name).next().is_some()
+            }
+            // The columns of the server's tables are not known, so any other name may be one.
+            (None, None) => self.tables.is_empty() || !self.is_column_of_own_table(at),
+        }
+    }
+
+    /// Returns true if `name` may stand for `reference`. The server's case folding outside ASCII is
+    /// not known, and neither is an alias after a period clause.
+    fn may_be_alias_of(&self, name: &str, reference: &TableReference) -> bool {
+        !name.is_ascii()
+            || !reference.alias.is_ascii()
+            || self.scan.has_period_clause
+            || reference.alias.eq_ignore_ascii_case(name)
     }
 
     fn is_column_of_own_table(&self, at: usize) -> bool {
@@ -156,56 +182,85 @@ impl<'a> StatementAnalyzer<'a> {
             .collect()
     }
 
-    fn write_table(&mut self, change: &ChangeParts, used: &UsedTable<'a>) {
-        let table = used.table;
-        let assigned = self.columns_at(used, &change.assigned);
-        let columns = match (change.verb, &change.inserted) {
+    /// Records a write to `target`, with its effects through views, triggers and foreign keys.
+    fn write_table(&mut self, change: &ChangeParts, target: &UsedTable<'a>) {
+        // An UPDATE, or an INSERT with a column list, writes only the columns that it names.
+        let assigned = self.columns_at(target, &change.assigned);
+        let written_columns = match (change.verb, &change.inserted) {
             (ChangeVerb::Update, _) => assigned.clone(),
-            (ChangeVerb::Insert, Some(inserted)) => &self.columns_at(used, inserted) | &assigned,
+            (ChangeVerb::Insert, Some(positions)) => {
+                let inserted = self.columns_at(target, positions);
+                inserted.union(&assigned).cloned().collect()
+            }
             (ChangeVerb::Insert, None) | (ChangeVerb::Replace | ChangeVerb::Delete, _) => {
-                table.column_names()
+                target.table.column_names()
             }
         };
-        merge_use(&mut self.facts.writes, relation_use(table, columns));
+        merge_use(&mut self.facts.writes, relation_use(target.table, written_columns));
 
-        let is_view = table.definition.is_some();
-        let mut written = vec![table];
-        if is_view {
-            // Any table that a view reads may be the one that it writes.
-            let read_tables = self
-                .facts
-                .reads
-                .iter()
-                .filter_map(|read| self.catalog.table(&read.schema, &read.name));
-            written = read_tables.filter(|table| self.is_read_by_view(table)).collect();
-            for &table in &written {
-                let write = relation_use(table, table.column_names());
-                merge_use(&mut self.facts.writes, RelationUse { through_view: true, ..write });
-                self.indirect.push(IndirectUse::Whole("it is changed through a view", table));
-            }
-        }
+        let is_view = target.table.definition.is_some();
+        let written_tables =
+            if is_view { self.write_tables_of_views() } else { vec![target.table] };
 
-        let has_only_views = written.iter().all(|table| table.definition.is_some());
-        let has_nontransactional_table =
-            written.iter().any(|table| table.definition.is_none() && !table.is_transactional);
+        // The changes count as measured only if they reach known tables that can all roll back.
+        let has_only_views = written_tables.iter().all(|table| table.definition.is_some());
+        let has_nontransactional_table = written_tables
+            .iter()
+            .any(|table| table.definition.is_none() && !table.is_transactional);
         self.facts.uncounted_changes |= has_only_views || has_nontransactional_table;
 
-        for table in written {
-            let mut triggers = TriggerEffects::default();
-            triggers.collect(table, &self.facts.kinds, self.catalog);
-            triggers.add_to_facts(&mut self.facts);
-            self.trigger_inserts.extend(triggers.inserts);
-            for TriggerChange { table, deletes, assigned } in triggers.changes {
-                self.add_cascades(table, deletes, &assigned, &mut BTreeSet::new(), &[]);
-            }
+        for table in written_tables {
+            self.add_trigger_effects(table);
 
-            // A view can give any name to a column.
-            let assigned =
-                if is_view && !assigned.is_empty() { &table.column_names() } else { &assigned };
+            // A view can give any name to a column, so an assignment may change any of them.
+            let may_change_any = is_view && !assigned.is_empty();
+            let changed = if may_change_any { &table.column_names() } else { &assigned };
             let deletes = self.facts.kinds.contains(&StatementKind::Delete);
-            let rows = self.add_cascades(table, deletes, assigned, &mut BTreeSet::new(), &[]);
-            self.facts.cascade_rows = self.facts.cascade_rows.max(rows);
+            let cascade_rows = self.start_cascades(table, deletes, changed);
+            self.facts.cascade_rows = self.facts.cascade_rows.max(cascade_rows);
         }
+    }
+
+    /// Records a write to each table that the statement reads through a view, and returns them.
+    /// Any table that a view reads may be the one that it writes.
+    fn write_tables_of_views(&mut self) -> Vec<&'a MysqlTable> {
+        let catalog = self.catalog;
+        let mut tables = Vec::new();
+        for read in &self.facts.reads {
+            if let Some(table) = catalog.table(&read.schema, &read.name)
+                && self.is_read_by_view(table)
+            {
+                tables.push(table);
+            }
+        }
+
+        for &table in &tables {
+            let write = relation_use(table, table.column_names());
+            merge_use(&mut self.facts.writes, RelationUse { through_view: true, ..write });
+            self.indirect.push(IndirectUse::Whole("it is changed through a view", table));
+        }
+        tables
+    }
+
+    /// Records the writes of the triggers that the change fires on `table`, and their cascades.
+    fn add_trigger_effects(&mut self, table: &'a MysqlTable) {
+        let mut triggers = TriggerEffects::default();
+        triggers.collect(table, &self.facts.kinds, self.catalog);
+        triggers.add_to_facts(&mut self.facts);
+        self.trigger_inserts.extend(triggers.inserts);
+        for TriggerChange { table, deletes, assigned } in triggers.changes {
+            self.start_cascades(table, deletes, &assigned);
+        }
+    }
+
+    /// Calls [`Self::add_cascades`] for a table that no other cascade has led to.
+    fn start_cascades(
+        &mut self,
+        table: &'a MysqlTable,
+        deletes: bool,
+        assigned: &BTreeSet<String>,
+    ) -> u32 {
+        self.add_cascades(table, deletes, assigned, &mut BTreeSet::new(), &[])
     }
 
     fn is_read_by_view(&self, table: &MysqlTable) -> bool {
@@ -214,8 +269,11 @@ impl<'a> StatementAnalyzer<'a> {
             .any(|it| matches!(it, IndirectUse::View(_, read, _) if read.oid == table.oid))
     }
 
-    /// Adds the tables that foreign key actions change. Returns their estimated rows for each row of `parent`.
-    /// `ancestors` has the tables through which the change has reached `parent`.
+    /// Adds the tables that foreign key actions change. Returns their estimated rows for each row
+    /// of `parent`.
+    ///
+    /// The change deletes rows of `parent` if `deletes` is true, and sets its `assigned` columns.
+    /// `seen` has the keys already followed, and `ancestors` has the tables that led to `parent`.
     fn add_cascades(
         &mut self,
         parent: &'a MysqlTable,
@@ -225,42 +283,46 @@ impl<'a> StatementAnalyzer<'a> {
         ancestors: &[u32],
     ) -> u32 {
         let path = [ancestors, &[parent.oid]].concat();
-        let mut rows = 0_u32;
+        let mut total_rows = 0_u32;
         for (child, key) in self.catalog.references_to(parent) {
-            let is_assigned =
+            // The child changes only if the key has an ON DELETE or ON UPDATE action that applies.
+            let changes_key =
                 key.parent_columns.iter().any(|column| may_change(parent, column, assigned));
-            let has_action = (deletes && key.acts_on_delete) || (is_assigned && key.acts_on_update);
+            let has_action = (deletes && key.acts_on_delete) || (changes_key && key.acts_on_update);
             if !has_action {
                 continue;
             }
 
-            let columns: BTreeSet<String> = key.columns.iter().cloned().collect();
-            let changed = if deletes { BTreeSet::new() } else { columns.clone() };
-            let write = RelationUse { through_view: true, ..relation_use(child, changed) };
+            let key_columns: BTreeSet<String> = key.columns.iter().cloned().collect();
+            let written_columns = if deletes { BTreeSet::new() } else { key_columns.clone() };
+            let write = RelationUse { through_view: true, ..relation_use(child, written_columns) };
             merge_use(&mut self.facts.writes, write);
 
-            // In a tree, the average is one child for each row, but one row can have all others below it.
+            // A delete that returns to a table on its path can remove that whole table. In a tree,
+            // the average is one child for each row, but one row can have all others below it.
             let deletes_children = deletes && key.deletes_rows;
             if deletes_children && path.contains(&child.oid) {
-                let table_rows = u32::try_from(child.row_estimate).unwrap_or(u32::MAX).max(1);
-                rows = rows.saturating_add(table_rows);
+                total_rows = total_rows.saturating_add(clamp_row_count(child.row_estimate));
                 continue;
             }
 
-            let is_new = path.len() <= CASCADE_DEPTH_MAX
-                && seen.insert((child.oid, &key.name, deletes_children));
-            let rows_below_child = if is_new {
-                self.add_cascades(child, deletes_children, &columns, seen, &path)
-            } else {
-                0
-            };
+            // Follow each key once, and no deeper than the server does.
+            let mut rows_per_child = 1_u32;
+            if path.len() <= CASCADE_DEPTH_MAX {
+                let is_new = seen.insert((child.oid, &key.name, deletes_children));
+                if is_new {
+                    let rows_below =
+                        self.add_cascades(child, deletes_children, &key_columns, seen, &path);
+                    rows_per_child = rows_below.saturating_add(1);
+                }
+            }
 
+            // The estimate assumes that the child's rows are spread evenly over the parent's.
             let average_children = child.row_estimate.div_ceil(parent.row_estimate.max(1));
-            let children = u32::try_from(average_children).unwrap_or(u32::MAX).max(1);
-            let rows_per_child = rows_below_child.saturating_add(1);
-            rows = rows.saturating_add(children.saturating_mul(rows_per_child));
+            let rows = clamp_row_count(average_children).saturating_mul(rows_per_child);
+            total_rows = total_rows.saturating_add(rows);
         }
-        rows
+        total_rows
     }
 
     /// Removes the read of a table that the change only writes, so that it needs no permission to read.
@@ -279,6 +341,7 @@ impl<'a> StatementAnalyzer<'a> {
             self.facts.reads.iter().filter(|it| !is_only_written(it)).cloned().collect();
     }
 
+    /// Returns the extent of the existing rows that the change can affect.
     fn find_extent(&mut self, change: &ChangeParts) -> WriteExtent {
         let tokens = self.tokens;
         let has_source_query =
@@ -289,44 +352,42 @@ impl<'a> StatementAnalyzer<'a> {
 
         let extent = match change.verb {
             _ if is_temporary => WriteExtent::Bounded,
+            // An upsert can change one existing row for each row of its query.
             ChangeVerb::Insert | ChangeVerb::Replace
                 if self.facts.rows.upserts && has_source_query =>
             {
                 WriteExtent::Filtered
             }
             ChangeVerb::Insert | ChangeVerb::Replace => WriteExtent::Bounded,
-            ChangeVerb::Update | ChangeVerb::Delete => {
-                let Some(start) =
-                    tokens.top_level(0..tokens.len()).find(|at| tokens.keyword(*at) == "where")
-                else {
-                    return WriteExtent::Everything;
-                };
-                let ends_condition = |at: &usize| match tokens.keyword(*at) {
-                    "order" | "limit" => true,
-                    "returning" => self.catalog.version.is_mariadb,
-                    _ => false,
-                };
-                let end = tokens
-                    .top_level(start..tokens.len())
-                    .find(ends_condition)
-                    .unwrap_or(tokens.len());
-
-                let tables = self
-                    .tables
-                    .iter()
-                    .filter(|used| used.reference.query == CHANGE_QUERY)
-                    .collect();
-                let is_single_table =
-                    self.own_references().count() == 1 && !self.has_derived_table(start);
-                let reader = ConditionReader { tokens, tables };
-                let (extent, rows) = reader.extent(start + 1..end, is_single_table);
-                self.changes_one_row = rows == 1;
-                extent
-            }
+            ChangeVerb::Update | ChangeVerb::Delete => self.find_extent_of_condition(),
         };
 
         // The rows of a cascade count towards the limits of changes that are not bounded.
         if self.facts.cascade_rows > 0 { extent.min(WriteExtent::Filtered) } else { extent }
+    }
+
+    /// Returns the extent of an UPDATE or a DELETE, and notes whether it changes only one row.
+    fn find_extent_of_condition(&mut self) -> WriteExtent {
+        let tokens = self.tokens;
+        let is_where = |at: &usize| tokens.keyword(*at) == "where";
+        let Some(where_at) = tokens.top_level(0..tokens.len()).find(is_where) else {
+            return WriteExtent::Everything;
+        };
+        let ends_condition = |at: &usize| match tokens.keyword(*at) {
+            "order" | "limit" => true,
+            "returning" => self.catalog.version.is_mariadb,
+            _ => false,
+        };
+        let next_clause = tokens.top_level(where_at..tokens.len()).find(ends_condition);
+        let condition = where_at + 1..next_clause.unwrap_or(tokens.len());
+
+        let tables = self.tables.iter().filter(|used| used.reference.query == CHANGE_QUERY);
+        let reader = ConditionReader { tokens, tables: tables.collect() };
+        let is_single_table =
+            self.own_references().count() == 1 && !self.has_derived_table(where_at);
+        let (extent, rows) = reader.extent(condition, is_single_table);
+        self.changes_one_row = rows == 1;
+        extent
     }
 
     /// Returns true if the change joins something that is not a table. Its columns could pass for the table's key.
@@ -334,6 +395,22 @@ impl<'a> StatementAnalyzer<'a> {
         use crate::syntax::scan::Clause;
         self.tokens.top_level(0..end).any(|at| self.scan.place(at).clause == Clause::TableList)
     }
+}
+
+/// Returns the kinds of statement that a change counts as.
+fn kinds_of_change(change: &ChangeParts) -> &'static [StatementKind] {
+    match change.verb {
+        ChangeVerb::Insert if change.is_upsert => &[StatementKind::Insert, StatementKind::Update],
+        ChangeVerb::Insert => &[StatementKind::Insert],
+        ChangeVerb::Replace => &[StatementKind::Insert, StatementKind::Delete],
+        ChangeVerb::Update => &[StatementKind::Update],
+        ChangeVerb::Delete => &[StatementKind::Delete],
+    }
+}
+
+/// Limits an estimated number of rows to the range from 1 to `u32::MAX`.
+fn clamp_row_count(rows: u64) -> u32 {
+    u32::try_from(rows).unwrap_or(u32::MAX).max(1)
 }
 
 /// Returns true if `column` is among the assigned ones, or is generated and could therefore follow them.

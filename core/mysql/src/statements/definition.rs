@@ -22,6 +22,7 @@ const ORDINARY_ENGINES: [&str; 6] = ["innodb", "myisam", "aria", "memory", "heap
 const REDEFINED: &str = "this change of its definition could reveal its values";
 
 impl<'a> StatementAnalyzer<'a> {
+    /// Reads a statement that starts with CREATE, ALTER, DROP, RENAME or TRUNCATE.
     pub(super) fn read_definition(&mut self) -> ReadResult {
         let tokens = self.tokens;
         let verb = match tokens.keyword(0) {
@@ -31,47 +32,48 @@ impl<'a> StatementAnalyzer<'a> {
             _ => StatementKind::Alter,
         };
 
-        let at = self.skip_definition_options();
-        let has_option = |word| (1..at).any(|at| tokens.keyword(at) == word);
-        let object = tokens.keyword(at);
-        let name = self.skip_existence_test(at + 1);
-        if matches!(object, "user" | "role") {
-            self.add_kind(StatementKind::Role);
-            return Ok(());
-        }
-
-        let kind = match object {
+        // The statement has the form `verb [options] kind [IF [NOT] EXISTS] name ...`.
+        let kind_at = self.skip_definition_options();
+        let name_at = self.skip_existence_test(kind_at + 1);
+        let has_option = |word| (1..kind_at).any(|at| tokens.keyword(at) == word);
+        let object_kind = match tokens.keyword(kind_at) {
+            // Accounts are not objects in a schema, so they have no DDL facts.
+            "user" | "role" => {
+                self.add_kind(StatementKind::Role);
+                return Ok(());
+            }
             "tables" => "table",
             "database" => "schema",
             other => other,
         };
-        self.facts.ddl.kinds.insert(kind.to_owned());
+        self.facts.ddl.kinds.insert(object_kind.to_owned());
+
+        // OR REPLACE drops an object that holds data, and merely redefines any other.
         let is_temporary = has_option("temporary");
         if has_option("replace") && !is_temporary {
-            let replacement = match kind {
-                "table" | "schema" | "sequence" => StatementKind::Drop,
-                _ => StatementKind::Alter,
-            };
+            let holds_data = matches!(object_kind, "table" | "schema" | "sequence");
+            let replacement = if holds_data { StatementKind::Drop } else { StatementKind::Alter };
             self.add_kind(replacement);
         }
 
-        match (kind, verb) {
-            ("table", _) if tokens.keyword(0) == "rename" => self.read_rename(name),
-            ("table", StatementKind::Create) => self.read_create_table(name, is_temporary),
-            ("table", StatementKind::Alter) => self.read_alter_table(name),
+        match (object_kind, verb) {
+            ("table", _) if tokens.keyword(0) == "rename" => self.read_rename(name_at),
+            ("table", StatementKind::Create) => self.read_create_table(name_at, is_temporary),
+            ("table", StatementKind::Alter) => self.read_alter_table(name_at),
             ("table" | "view" | "sequence", StatementKind::Drop) => {
-                self.read_drop_tables(name, is_temporary)
+                self.read_drop_tables(name_at, is_temporary)
             }
             ("sequence", _) if !is_temporary => {
-                let sequence = self.name_at(name)?;
+                let sequence = self.name_at(name_at)?;
                 self.define_table(verb, &sequence)?;
                 Ok(())
             }
-            ("index", _) => self.read_index(verb, name),
-            ("schema", _) => self.read_schema(verb, name),
+            ("index", _) => self.read_index(verb, name_at),
+            ("schema", _) => self.read_schema(verb, name_at),
             ("view" | "function" | "procedure" | "trigger" | "event", _) => {
-                self.read_stored_code(verb, kind, name)
+                self.read_stored_code(verb, object_kind, name_at)
             }
+            // Any other definition counts as a change to the server.
             _ => {
                 self.add_kind(StatementKind::Server);
                 Err(self.unsupported(1))
@@ -134,30 +136,35 @@ impl<'a> StatementAnalyzer<'a> {
         kind: StatementKind,
         name: &ObjectName,
     ) -> Result<Option<&'a MysqlTable>, OpaqueReason> {
+        let full_name = self.full_name(name);
         match self.resolve(name) {
-            ResolvedName::Temporary if kind != StatementKind::Create => {
-                self.define_temporary(kind, name)
-            }
             ResolvedName::Table(table) => {
-                self.define(kind, self.full_name(name));
+                self.define(kind, full_name);
                 merge_use(&mut self.facts.writes, relation_use(table, BTreeSet::new()));
+
+                // DDL that discards the rows counts as writing every column.
                 if self.discards_named_tables() {
                     merge_use(&mut self.facts.writes, relation_use(table, table.column_names()));
                     self.discard(table, None);
                 }
                 return Ok(Some(table));
             }
-            // A table that the catalog lacks could have masked columns.
-            ResolvedName::Unknown
-                if matches!(kind, StatementKind::Alter | StatementKind::Maintenance)
-                    && self.facts.ddl.moves.is_empty() =>
-            {
-                self.define(kind, self.full_name(name));
-                self.add_unknown_table(name);
+            ResolvedName::Unknown => {
+                self.define(kind, full_name);
+
+                // A table that the catalog lacks could have masked columns.
+                let uses_rows = matches!(kind, StatementKind::Alter | StatementKind::Maintenance);
+                let follows_rename = !self.facts.ddl.moves.is_empty();
+                if uses_rows && !follows_rename {
+                    self.add_unknown_table(name);
+                }
             }
-            ResolvedName::Unknown | ResolvedName::Temporary | ResolvedName::System(..) => {
-                self.define(kind, self.full_name(name))
+            // CREATE makes a permanent table even if a temporary one has the same name.
+            ResolvedName::Temporary if kind == StatementKind::Create => {
+                self.define(kind, full_name)
             }
+            ResolvedName::Temporary => self.define_temporary(kind, name),
+            ResolvedName::System(..) => self.define(kind, full_name),
         }
         Ok(None)
     }
@@ -194,137 +201,138 @@ impl<'a> StatementAnalyzer<'a> {
         }
     }
 
-    /// Checks the column definitions and options of `table`, which are in `range`.
-    fn read_table_body(&mut self, table: &ObjectName, range: Range<usize>) -> ReadResult {
+    /// Checks the column definitions and options of `table`, which are the tokens in `body`.
+    ///
+    /// Fails for anything with which the table could show the rows of another table, or a file.
+    fn read_table_body(&mut self, table: &ObjectName, body: Range<usize>) -> ReadResult {
         let tokens = self.tokens;
-        collect_calls_in_definition(tokens, range.clone(), &mut self.facts);
+        collect_calls_in_definition(tokens, body.clone(), &mut self.facts);
 
-        // A column can be named `engine`, but its definition is in parentheses or follows one of these words.
-        let is_column = |at: usize| match tokens.keyword(before(at)) {
-            _ if at == range.start => false,
-            "add" | "column" | "change" | "drop" | "alter" => true,
-            // This word is not reserved, so it can also be the value of an option.
-            "modify" => {
-                tokens.keyword(0) == "alter"
-                    && (at - 1 == range.start || tokens.is_symbol(at - 2, b','))
-            }
-            _ => false,
-        };
-        let has_column_list =
-            tokens.is_symbol(range.start, b'(') && tokens.keyword(range.start + 1) != "partition";
-        let list_end = if has_column_list { tokens.skip_group(range.start) } else { range.start };
-        let column_list = range.start..list_end;
-
-        for at in range.clone() {
-            let value = if tokens.is_symbol(at + 1, b'=') { at + 2 } else { at + 1 };
-            let is_option = !column_list.contains(&at)
-                && !is_column(at)
-                && !matches!(tokens.kind(at + 1), TokenKind::Symbol(b',' | b')') | TokenKind::End);
+        for at in body.clone() {
+            // The `=` between an option and its value is optional.
+            let value_at = if tokens.is_symbol(at + 1, b'=') { at + 2 } else { at + 1 };
 
             match tokens.keyword(at) {
-                "engine" if is_option => {
-                    let engine = tokens.text(value..value + 1).to_ascii_lowercase();
-                    if !ORDINARY_ENGINES.contains(&engine.trim_matches(['\'', '"', '`'])) {
+                // A column can be named `engine` too.
+                "engine" if is_table_option(tokens, at, &body) => {
+                    let written_value = tokens.text(value_at..value_at + 1).to_ascii_lowercase();
+                    let engine = written_value.trim_matches(['\'', '"', '`']);
+                    if !ORDINARY_ENGINES.contains(&engine) {
                         return Err(OpaqueReason::UnknownNode("this storage engine".into()));
                     }
                 }
+                // DATA DIRECTORY and INDEX DIRECTORY name a path on the server.
                 "directory"
-                    if tokens.kind(value) == TokenKind::String
-                        && matches!(tokens.keyword(before(at)), "data" | "index") =>
+                    if matches!(tokens.keyword(before(at)), "data" | "index")
+                        && tokens.kind(value_at) == TokenKind::String =>
                 {
                     return Err(OpaqueReason::UnknownNode("a table's DIRECTORY".into()));
                 }
+                // These forms take rows from another table or from a file.
                 "union" | "select" | "table" => return Err(self.unsupported(2)),
                 "import" if tokens.keyword(at + 1) == "tablespace" => {
                     return Err(self.unsupported(2));
                 }
-                "references" => {
-                    let mut parent = self.name_at(at + 1)?;
-                    parent.schema = parent.schema.or_else(|| table.schema.clone());
-                    if let ResolvedName::Table(table) = self.resolve(&parent) {
-                        let key_end = tokens.skip_group(parent.tokens.end);
-                        self.use_named_columns(table, parent.tokens.end..key_end);
-                        let order_columns = table.storage_order_columns().cloned().collect();
-                        self.indirect.push(IndirectUse::Columns(table, order_columns));
-                    }
-                }
+                "references" => self.read_referenced_table(table, at + 1)?,
                 _ => {}
             }
         }
         Ok(())
     }
 
+    /// Records the columns that a foreign key of `child` uses in the parent named at `at`.
+    fn read_referenced_table(&mut self, child: &ObjectName, at: usize) -> ReadResult {
+        let mut parent_name = self.name_at(at)?;
+        parent_name.schema = parent_name.schema.or_else(|| child.schema.clone());
+        if let ResolvedName::Table(parent) = self.resolve(&parent_name) {
+            let key_start = parent_name.tokens.end;
+            let key_end = self.tokens.skip_group(key_start);
+            self.use_named_columns(parent, key_start..key_end);
+            let order_columns = parent.storage_order_columns().cloned().collect();
+            self.indirect.push(IndirectUse::Columns(parent, order_columns));
+        }
+        Ok(())
+    }
+
+    /// Reads `CREATE TABLE`, whose table is named at `at`.
     fn read_create_table(&mut self, at: usize, is_temporary: bool) -> ReadResult {
         let tokens = self.tokens;
         let name = self.name_at(at)?;
-        let full_name = self.full_name(&name);
-        let (schema, table) = &full_name;
-        let is_ascii = schema.is_ascii() && name.name.is_ascii();
-
-        if !is_temporary {
+        if is_temporary {
+            self.create_temporary_table(&name)?;
+        } else {
+            let full_name = self.full_name(&name);
             self.define_table(StatementKind::Create, &name)?;
             self.facts.ddl.creates.insert(full_name);
-        } else if !is_ascii && self.catalog.ignores_name_case {
-            // The server folds such names in its own way, so it may take this one for another table's.
-            return Err(OpaqueReason::UnknownNode(
-                "a temporary table with a name outside ASCII".into(),
-            ));
-        } else if self.shadows_table(schema, table) {
-            return Err(OpaqueReason::UnknownNode(
-                "a temporary table with the name of another table".into(),
-            ));
-        } else {
-            self.define_temporary(StatementKind::Create, &name);
-            // OR REPLACE drops the old table even if the statement then fails.
-            if tokens.keyword(1) == "or" {
-                self.session.drops.push(full_name.clone());
-            }
-            self.session.creates = Some(full_name);
-            self.facts.rows.retention = ValueRetention::Kept;
         }
 
-        let starts_query = |at: &usize| match tokens.keyword(*at) {
-            "select" | "table" => true,
-            "with" => {
-                !matches!(tokens.keyword(at + 1), "parser" | "system")
-                    || tokens.keyword(at + 2) == "as"
-                    || tokens.is_symbol(at + 2, b'(')
-            }
-            "values" => !matches!(tokens.keyword(at + 1), "less" | "in"),
-            _ => false,
-        };
-        let Some(mut query_start) = (name.tokens.end..tokens.len()).find(starts_query) else {
-            return self.read_table_body(&name, name.tokens.end..tokens.len());
+        // The definitions can be followed by a query that fills the table.
+        let body_start = name.tokens.end;
+        let query_word = (body_start..tokens.len()).find(|at| starts_source_query(tokens, *at));
+        let Some(mut query_start) = query_word else {
+            return self.read_table_body(&name, body_start..tokens.len());
         };
         // The query can be in parentheses.
         while tokens.is_symbol(query_start - 1, b'(') {
             query_start -= 1;
         }
 
-        self.read_table_body(&name, name.tokens.end..query_start)?;
+        self.read_table_body(&name, body_start..query_start)?;
         self.read_expressions(StatementKind::Select, query_start);
         Ok(())
     }
 
+    /// Records a new temporary table. Fails if its name could be confused with another table's.
+    fn create_temporary_table(&mut self, name: &ObjectName) -> ReadResult {
+        let full_name = self.full_name(name);
+        let (schema, table) = &full_name;
+
+        // The server folds such names in its own way, so it may take this one for another table's.
+        let is_ascii = schema.is_ascii() && name.name.is_ascii();
+        if !is_ascii && self.catalog.ignores_name_case {
+            let description = "a temporary table with a name outside ASCII";
+            return Err(OpaqueReason::UnknownNode(description.into()));
+        }
+        if self.shadows_table(schema, table) {
+            let description = "a temporary table with the name of another table";
+            return Err(OpaqueReason::UnknownNode(description.into()));
+        }
+
+        self.define_temporary(StatementKind::Create, name);
+        // OR REPLACE drops the old table even if the statement then fails.
+        if self.tokens.keyword(1) == "or" {
+            self.session.drops.push(full_name.clone());
+        }
+        self.session.creates = Some(full_name);
+        self.facts.rows.retention = ValueRetention::Kept;
+        Ok(())
+    }
+
+    /// Reads `ALTER TABLE`, whose table is named at `at`.
     fn read_alter_table(&mut self, at: usize) -> ReadResult {
         let tokens = self.tokens;
         let name = self.name_at(at)?;
         let body = name.tokens.end..tokens.len();
-        let table = self.define_table(StatementKind::Alter, &name)?;
-        if let Some(table) = table {
+
+        let catalog_table = self.define_table(StatementKind::Alter, &name)?;
+        if let Some(table) = catalog_table {
             self.find_discards_of_alter(table, body.clone());
         }
         self.read_table_body(&name, body.clone())?;
 
-        let Some(table) = table else {
-            let renames = body.clone().any(|at| tokens.keyword(at) == "rename");
-            if renames && self.facts.opaque.is_empty() {
+        // A rename cannot be tracked for a table outside the catalog, such as a temporary one. It
+        // makes the statement opaque, if nothing else has done so.
+        let Some(table) = catalog_table else {
+            let has_rename = body.clone().any(|at| tokens.keyword(at) == "rename");
+            if has_rename && self.facts.opaque.is_empty() {
                 return Err(self.unsupported(2));
             }
             return Ok(());
         };
         self.read_expressions_of_alter(table, body.clone());
 
+        // An action that only adds something uses the columns that it names. Any other action could
+        // reveal the values of every column.
         let actions = tokens.split_at_commas(body.clone());
         if actions.iter().all(|action| is_additive_action(tokens, action)) {
             self.use_named_columns(table, body.clone());
@@ -332,40 +340,51 @@ impl<'a> StatementAnalyzer<'a> {
             self.indirect.push(IndirectUse::Whole(REDEFINED, table));
         }
 
-        let mut new_name = (table.schema.clone(), table.name.clone());
+        self.read_renames_of_alter(table, body)
+    }
+
+    /// Records the new names that the actions in `body` give to `table` and to its columns.
+    fn read_renames_of_alter(&mut self, table: &'a MysqlTable, body: Range<usize>) -> ReadResult {
+        let tokens = self.tokens;
+        let mut table_name = (table.schema.clone(), table.name.clone());
         let mut renamed_columns = BTreeMap::new();
+
         for at in tokens.top_level(body) {
-            let column = self.column_after(at);
-            let new_column = match (tokens.keyword(at), tokens.keyword(at + 1)) {
-                ("change", _) => tokens.skip_qualifiers(column + 1),
-                ("rename", "column") => column + 2,
+            let old_column_at = self.column_after(at);
+            let new_column_at = match (tokens.keyword(at), tokens.keyword(at + 1)) {
+                // CHANGE [COLUMN] old new
+                ("change", _) => tokens.skip_qualifiers(old_column_at + 1),
+                // RENAME COLUMN old TO new
+                ("rename", "column") => old_column_at + 2,
                 ("rename", "index" | "key") => continue,
+                // RENAME [TO | AS | =] table
                 ("rename", _) => {
-                    let mut target = tokens.skip_keywords(at + 1, &["to", "as"]);
-                    if tokens.is_symbol(target, b'=') {
-                        target += 1;
+                    let mut target_at = tokens.skip_keywords(at + 1, &["to", "as"]);
+                    if tokens.is_symbol(target_at, b'=') {
+                        target_at += 1;
                     }
-                    let target_name = self.name_at(target)?;
-                    new_name = self.full_name(&target_name);
-                    self.define(StatementKind::Alter, new_name.clone());
+                    let target = self.name_at(target_at)?;
+                    table_name = self.full_name(&target);
+                    self.define(StatementKind::Alter, table_name.clone());
                     continue;
                 }
                 _ => continue,
             };
 
-            let written_name = tokens.identifier(column).unwrap_or_default();
-            for old in columns_named(table, written_name) {
-                if let Some(new) = tokens.exact_identifier(new_column)
-                    && *old != new
-                {
-                    renamed_columns.insert(old.clone(), new);
+            // The written name can match several columns. CHANGE can also keep a column's name.
+            let written_name = tokens.identifier(old_column_at).unwrap_or_default();
+            let Some(new_name) = tokens.exact_identifier(new_column_at) else { continue };
+            for old_name in columns_named(table, written_name) {
+                if *old_name != new_name {
+                    renamed_columns.insert(old_name.clone(), new_name.clone());
                 }
             }
         }
 
-        let is_table_renamed = (&new_name.0, &new_name.1) != (&table.schema, &table.name);
+        let (schema, name) = &table_name;
+        let is_table_renamed = *schema != table.schema || *name != table.name;
         if is_table_renamed || !renamed_columns.is_empty() {
-            self.add_rename(table, new_name, renamed_columns);
+            self.add_rename(table, table_name, renamed_columns);
         }
         Ok(())
     }
@@ -382,29 +401,35 @@ impl<'a> StatementAnalyzer<'a> {
         self.facts.ddl.moves.insert(RenamedRelation { oid: table.oid, schema, name, columns });
     }
 
+    /// Reads the list of `RENAME TABLE`, which starts at `at`.
     fn read_rename(&mut self, at: usize) -> ReadResult {
-        let mut new_names = BTreeSet::new();
-        for item in self.tokens.split_at_commas(at..self.tokens.len()) {
-            let old = self.name_at(item.start)?;
-            let new = self.name_at(old.tokens.end + 1)?;
-            if self.tokens.keyword(old.tokens.end) != "to" || new.tokens.end != item.end {
+        let tokens = self.tokens;
+        let mut introduced_names = BTreeSet::new();
+        for item in tokens.split_at_commas(at..tokens.len()) {
+            // Each item must be exactly `old TO new`.
+            let old_name = self.name_at(item.start)?;
+            let to_at = old_name.tokens.end;
+            let new_name = self.name_at(to_at + 1)?;
+            if tokens.keyword(to_at) != "to" || new_name.tokens.end != item.end {
                 return Err(self.unsupported(2));
             }
 
-            self.define(StatementKind::Alter, self.full_name(&new));
-            match self.resolve(&old) {
+            let new_full_name = self.full_name(&new_name);
+            self.define(StatementKind::Alter, new_full_name.clone());
+            match self.resolve(&old_name) {
                 ResolvedName::Table(table) => {
-                    self.define_table(StatementKind::Alter, &old)?;
-                    self.add_rename(table, self.full_name(&new), BTreeMap::new());
+                    self.define_table(StatementKind::Alter, &old_name)?;
+                    let renamed_columns = BTreeMap::new();
+                    self.add_rename(table, new_full_name.clone(), renamed_columns);
                 }
                 // A swap goes through a name that an earlier item has introduced.
-                ResolvedName::Unknown if new_names.contains(&self.full_name(&old)) => {}
-                ResolvedName::Unknown => self.add_unknown_table(&old),
+                ResolvedName::Unknown if introduced_names.contains(&self.full_name(&old_name)) => {}
+                ResolvedName::Unknown => self.add_unknown_table(&old_name),
                 ResolvedName::Temporary | ResolvedName::System(..) => {
                     return Err(self.unsupported(2));
                 }
             }
-            new_names.insert(self.full_name(&new));
+            introduced_names.insert(new_full_name);
         }
         Ok(())
     }
@@ -469,52 +494,68 @@ impl<'a> StatementAnalyzer<'a> {
         Ok(())
     }
 
-    /// Reads the definition of a view, a routine, a trigger or an event.
+    /// Reads DDL on a view, a routine, a trigger or an event. `kind` says which of these it is, and
+    /// `at` is the position of its name.
     fn read_stored_code(&mut self, verb: StatementKind, kind: &str, at: usize) -> ReadResult {
         let tokens = self.tokens;
-        let name = self.name_at(at)?;
-        let (schema, own_name) = self.full_name(&name);
-        if verb != StatementKind::Drop && kind != "view" {
-            let description = format!("{kind} {schema}.{own_name}");
+        let written_name = self.name_at(at)?;
+        let body = written_name.tokens.end..tokens.len();
+        let (schema, name) = self.full_name(&written_name);
+        let has_definition = verb != StatementKind::Drop;
+        let is_view = kind == "view";
+
+        // The body of a routine, a trigger or an event is not analyzed, so it is opaque.
+        if has_definition && !is_view {
+            let description = format!("{kind} {schema}.{name}");
             self.facts.ddl.code.insert(description.clone());
             self.facts.opaque.insert(OpaqueReason::StoredCode(description));
         }
+        // SONAME loads a shared library into the server.
         if (at..tokens.len()).any(|at| tokens.keyword(at) == "soname") {
             self.add_kind(StatementKind::Server);
         }
 
-        let defines_view = kind == "view" && verb != StatementKind::Drop;
-        let mut viewed = BTreeMap::new();
-        // A view's names are resolved in the default database, and a routine's in its own.
-        for named in (name.tokens.end..tokens.len()).filter_map(|at| tokens.object_name(at)) {
-            let in_own_schema = ObjectName {
-                schema: named.schema.clone().or_else(|| Some(schema.clone())),
-                ..named.clone()
-            };
-            for resolved in [self.resolve(&named), self.resolve(&in_own_schema)] {
-                let ResolvedName::Table(table) = resolved else { continue };
-                if defines_view {
-                    viewed.insert(table.oid, table);
-                }
-                let reason = "stored code that names it would see its real values";
-                self.indirect.push(IndirectUse::Whole(reason, table));
-            }
+        let named_tables = self.tables_named_in(body.clone(), &schema);
+        for &table in &named_tables {
+            let reason = "stored code that names it would see its real values";
+            self.indirect.push(IndirectUse::Whole(reason, table));
         }
 
         // Rules on reads apply to the author of a view.
-        let selects_all =
-            (at..tokens.len()).any(|at| is_wildcard(tokens, at) || tokens.keyword(at) == "table");
-        for table in viewed.into_values() {
-            let columns = if selects_all {
-                table.column_names()
-            } else {
-                named_columns(tokens, table, name.tokens.end..tokens.len())
-            };
-            merge_use(&mut self.facts.reads, relation_use(table, columns));
+        if has_definition && is_view {
+            let selects_all = (at..tokens.len())
+                .any(|at| is_wildcard(tokens, at) || tokens.keyword(at) == "table");
+            let distinct_tables: BTreeMap<u32, &MysqlTable> =
+                named_tables.into_iter().map(|table| (table.oid, table)).collect();
+            for table in distinct_tables.into_values() {
+                let columns = if selects_all {
+                    table.column_names()
+                } else {
+                    named_columns(tokens, table, body.clone())
+                };
+                merge_use(&mut self.facts.reads, relation_use(table, columns));
+            }
         }
 
-        self.define(verb, (schema, own_name));
+        self.define(verb, (schema, name));
         Ok(())
+    }
+
+    /// Returns each table that a name in `body` could refer to, perhaps more than once. A view's
+    /// names are resolved in the default database, and a routine's in `own_schema`.
+    fn tables_named_in(&self, body: Range<usize>, own_schema: &str) -> Vec<&'a MysqlTable> {
+        let mut tables = Vec::new();
+        for name in body.filter_map(|at| self.tokens.object_name(at)) {
+            let in_own_schema = ObjectName {
+                schema: name.schema.clone().or_else(|| Some(own_schema.to_owned())),
+                ..name.clone()
+            };
+            for resolved in [self.resolve(&name), self.resolve(&in_own_schema)] {
+                let ResolvedName::Table(table) = resolved else { continue };
+                tables.push(table);
+            }
+        }
+        tables
     }
 
     pub(super) fn read_maintenance(&mut self) -> ReadResult {
@@ -538,6 +579,43 @@ impl<'a> StatementAnalyzer<'a> {
 fn named_columns(tokens: &Tokens, table: &MysqlTable, range: Range<usize>) -> BTreeSet<String> {
     let names = range.filter_map(|at| tokens.identifier(at));
     names.flat_map(|name| columns_named(table, name)).cloned().collect()
+}
+
+/// Returns true if the word at `at` in a table's `body` is an option with a value, and not the name
+/// of a column. A column's definition is in parentheses, or follows a word such as `ADD`.
+fn is_table_option(tokens: &Tokens, at: usize, body: &Range<usize>) -> bool {
+    let has_column_list =
+        tokens.is_symbol(body.start, b'(') && tokens.keyword(body.start + 1) != "partition";
+    let is_in_column_list = has_column_list && at < tokens.skip_group(body.start);
+
+    let follows_column_action = match tokens.keyword(before(at)) {
+        _ if at == body.start => false,
+        "add" | "column" | "change" | "drop" | "alter" => true,
+        // This word is not reserved, so it can also be the value of an option.
+        "modify" => {
+            tokens.keyword(0) == "alter" && (at - 1 == body.start || tokens.is_symbol(at - 2, b','))
+        }
+        _ => false,
+    };
+
+    let has_value = !matches!(tokens.kind(at + 1), TokenKind::Symbol(b',' | b')') | TokenKind::End);
+    has_value && !is_in_column_list && !follows_column_action
+}
+
+/// Returns true if the word at `at` starts the query that fills a new table.
+fn starts_source_query(tokens: &Tokens, at: usize) -> bool {
+    match tokens.keyword(at) {
+        "select" | "table" => true,
+        // WITH PARSER and WITH SYSTEM VERSIONING are options, unless that word is a CTE's name.
+        "with" => {
+            !matches!(tokens.keyword(at + 1), "parser" | "system")
+                || tokens.keyword(at + 2) == "as"
+                || tokens.is_symbol(at + 2, b'(')
+        }
+        // VALUES LESS THAN and VALUES IN define a partition.
+        "values" => !matches!(tokens.keyword(at + 1), "less" | "in"),
+        _ => false,
+    }
 }
 
 /// Returns true if an action of `ALTER TABLE` redefines nothing that the table already has.

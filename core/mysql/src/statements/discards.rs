@@ -27,25 +27,28 @@ impl StatementAnalyzer<'_> {
         }
     }
 
-    /// Reads the actions of `ALTER TABLE`, which are in `body`.
+    /// Records the rows and columns of `table` that `ALTER TABLE` discards. Its actions are the
+    /// tokens in `body`.
     pub(super) fn find_discards_of_alter(&mut self, table: &MysqlTable, body: Range<usize>) {
+        const OBJECTS_WITHOUT_DATA: [&str; 7] =
+            ["index", "key", "primary", "foreign", "check", "constraint", "default"];
         let tokens = self.tokens;
+
         for at in tokens.top_level(body) {
             match (tokens.keyword(at), tokens.keyword(at + 1)) {
+                // These actions remove whole rows.
                 ("drop" | "truncate" | "discard" | "exchange", "partition" | "tablespace") => {
                     self.discard(table, None)
                 }
+                // Dropping system versioning removes the historical rows.
                 ("drop", "system") if tokens.keyword(at + 2) == "versioning" => {
                     self.discard(table, None)
                 }
-                (
-                    "drop",
-                    "index" | "key" | "primary" | "foreign" | "check" | "constraint" | "default",
-                ) => {}
+                ("drop", object) if OBJECTS_WITHOUT_DATA.contains(&object) => {}
+                // Any other DROP removes a column, because the word COLUMN is optional.
                 ("drop", _) => {
-                    let name = self.column_after(at);
-                    for column in columns_named(table, tokens.identifier(name).unwrap_or_default())
-                    {
+                    let name = tokens.identifier(self.column_after(at)).unwrap_or_default();
+                    for column in columns_named(table, name) {
                         self.discard(table, Some(column));
                     }
                 }

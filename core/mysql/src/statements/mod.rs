@@ -13,33 +13,54 @@ use writ_model::{OpaqueReason, StatementKind};
 
 pub use self::session::{BEHAVIOR_VARIABLES, SUPPORTED_SQL_MODES, UTF8_CHARACTER_SETS};
 use crate::analyzer::{IndirectUse, StatementAnalyzer, mark_unknown};
-use crate::syntax::lexer::{TokenKind, syntax_error};
+use crate::syntax::lexer::{TokenKind, Tokens, syntax_error};
 
 /// The result of reading a statement. An error makes all of it opaque.
 type ReadResult = Result<(), OpaqueReason>;
 
+/// Analyzes the tokens of `analyzer`, and fills in its facts and session effects.
 pub(crate) fn analyze_statement(analyzer: &mut StatementAnalyzer<'_>) {
     let tokens = analyzer.tokens;
     if let Err(reason) = analyzer.read_statement() {
         mark_unknown(&mut analyzer.facts, reason);
     }
+
+    // The remaining checks apply to every kind of statement.
     if tokens.limits_examined_rows() {
         mark_unknown(&mut analyzer.facts, OpaqueReason::UnknownNode("LIMIT ROWS EXAMINED".into()));
     }
     analyzer.check_server_files();
+    record_session_state_uses(analyzer);
 
-    let count = |kind| (0..tokens.len()).filter(|at| tokens.kind(*at) == kind).count();
-    let parameter_count = count(TokenKind::Symbol(b'?'));
-    let has_user_variable = count(TokenKind::UserVariable) > 0;
-    let has_system_variable = count(TokenKind::SystemVariable) > 0;
-    let has_semicolon = count(TokenKind::Symbol(b';')) > 0;
+    let parameter_count = count_tokens(tokens, TokenKind::Symbol(b'?'));
     analyzer.facts.parameters = u32::try_from(parameter_count).unwrap_or(u32::MAX);
+    if !analyzer.scan.locks.is_empty() {
+        analyzer.facts.session.insert(SessionEffect::RowLocks);
+    }
 
-    // The host of an account looks like a variable.
+    // Only the body of stored code has semicolons. The server refuses a second statement too.
+    let has_semicolon = count_tokens(tokens, TokenKind::Symbol(b';')) > 0;
+    let is_stored_code = !analyzer.facts.ddl.code.is_empty();
+    if has_semicolon && !is_stored_code {
+        analyzer.facts = writ_model::StatementFacts { statements: 2, ..Default::default() };
+        mark_unknown(&mut analyzer.facts, syntax_error("a query can have only one statement"));
+    }
+
+    // The affected rows are the only measurement that this engine has.
+    analyzer.facts.rows.is_unmeasurable = analyzer.facts.uncounted_changes;
+}
+
+/// Records whether the statement uses variables or other values of its session.
+fn record_session_state_uses(analyzer: &mut StatementAnalyzer<'_>) {
+    let has_user_variable = count_tokens(analyzer.tokens, TokenKind::UserVariable) > 0;
+    let has_system_variable = count_tokens(analyzer.tokens, TokenKind::SystemVariable) > 0;
+
+    // In DDL and in GRANT, the host of an account looks like a variable.
     let is_grant = analyzer.facts.kinds.contains(&StatementKind::Grant);
     let is_ddl = !analyzer.facts.ddl.kinds.is_empty();
     analyzer.session.uses_variables = has_user_variable && !is_ddl && !is_grant;
 
+    // The body of stored code reads nothing until it runs.
     let calls_session_function = analyzer.facts.functions.iter().any(|function| {
         let name = function.rsplit('.').next().unwrap_or_default();
         matches!(name, "last_insert_id" | "found_rows" | "row_count" | "lastval")
@@ -48,21 +69,14 @@ pub(crate) fn analyze_statement(analyzer: &mut StatementAnalyzer<'_>) {
     analyzer.session.reads_session_values =
         !is_stored_code && (has_system_variable || calls_session_function);
 
+    // A variable can keep the values that the statement reads.
     if has_user_variable && !analyzer.facts.reads.is_empty() {
         analyzer.facts.rows.retention = ValueRetention::Kept;
     }
-    if !analyzer.scan.locks.is_empty() {
-        analyzer.facts.session.insert(SessionEffect::RowLocks);
-    }
+}
 
-    // Only the body of stored code has semicolons. The server refuses a second statement too.
-    if has_semicolon && !is_stored_code {
-        analyzer.facts = writ_model::StatementFacts { statements: 2, ..Default::default() };
-        mark_unknown(&mut analyzer.facts, syntax_error("a query can have only one statement"));
-    }
-
-    // The affected rows are the only measurement that this engine has.
-    analyzer.facts.rows.is_unmeasurable = analyzer.facts.uncounted_changes;
+fn count_tokens(tokens: &Tokens, kind: TokenKind) -> usize {
+    (0..tokens.len()).filter(|at| tokens.kind(*at) == kind).count()
 }
 
 impl StatementAnalyzer<'_> {
@@ -81,16 +95,26 @@ impl StatementAnalyzer<'_> {
         words.contains(&self.tokens.keyword(at)) || self.tokens.is_symbol(at, b'(')
     }
 
+    /// Reads the statement according to its first word. An error makes all of it opaque.
     fn read_statement(&mut self) -> ReadResult {
         let tokens = self.tokens;
-        let is_table_maintenance = matches!(
-            tokens.keyword(tokens.skip_keywords(1, &["local", "no_write_to_binlog"])),
-            "table" | "tables"
-        );
+        if tokens.len() == 0 {
+            self.add_kind(StatementKind::Empty);
+            return Ok(());
+        }
 
-        match tokens.keyword(0) {
-            _ if tokens.len() == 0 => self.add_kind(StatementKind::Empty),
-            "select" if self.read_edge_call() => {}
+        // The edge itself answers a few queries of the form `SELECT * FROM writ.NAME()`.
+        let verb = tokens.keyword(0);
+        let is_edge_call = verb == "select" && self.read_edge_call();
+        if is_edge_call {
+            return Ok(());
+        }
+
+        // ANALYZE is maintenance if TABLE follows it, and otherwise a form of EXPLAIN.
+        let object_at = tokens.skip_keywords(1, &["local", "no_write_to_binlog"]);
+        let is_table_maintenance = matches!(tokens.keyword(object_at), "table" | "tables");
+
+        match verb {
             _ if self.starts_query_or_change(0) => self.read_query_or_change(0),
             "do" => self.read_expressions(StatementKind::Select, 1),
             "analyze" | "optimize" | "check" | "repair" if is_table_maintenance => {
@@ -107,21 +131,28 @@ impl StatementAnalyzer<'_> {
             "kill" => self.read_kill()?,
             "create" | "alter" | "drop" | "truncate" | "rename" => self.read_definition()?,
             "grant" | "revoke" => self.read_grant(),
+
+            // These run SQL that the edge cannot see.
             "call" => {
                 self.add_kind(StatementKind::Call);
                 return Err(OpaqueReason::DynamicSql("CALL".into()));
             }
-            word @ ("prepare" | "execute" | "deallocate") => {
-                return Err(OpaqueReason::DynamicSql(word.to_uppercase()));
+            "prepare" | "execute" | "deallocate" => {
+                return Err(OpaqueReason::DynamicSql(verb.to_uppercase()));
             }
+
+            // These administer the server.
             "flush" | "reset" | "purge" | "install" | "uninstall" | "shutdown" | "restart"
             | "change" | "stop" | "clone" | "binlog" => {
                 self.add_kind(StatementKind::Server);
                 return Err(self.unsupported(1));
             }
+
+            // These are valid statements that the analysis does not support.
             "load" => return Err(OpaqueReason::UnknownNode("LOAD DATA".into())),
             "handler" | "xa" | "checksum" | "help" | "signal" | "get" | "import" | "cache"
             | "backup" => return Err(self.unsupported(1)),
+
             _ => return Err(syntax_error("the statement does not start with a supported keyword")),
         }
 
@@ -169,36 +200,43 @@ impl StatementAnalyzer<'_> {
         }
     }
 
+    /// Reads `EXPLAIN`, `DESCRIBE`, or `ANALYZE` before a statement.
     fn read_explain(&mut self) -> ReadResult {
         let tokens = self.tokens;
-        let mut at = tokens.skip_keywords(1, &["analyze", "extended", "partitions"]);
-        let executes = (0..at).any(|at| tokens.keyword(at) == "analyze");
-        if tokens.keyword(at) == "format" && tokens.is_symbol(at + 1, b'=') {
-            at += 3;
-        }
 
-        if !self.starts_query_or_change(at) {
-            // `DESCRIBE table [column]` shows a definition.
-            let is_definition = at == 1
-                && !executes
-                && tokens.keyword(1) != "for"
-                && tokens.object_name(1).is_some_and(|name| tokens.len() <= name.tokens.end + 1);
+        // Skip the options. With ANALYZE, the server runs the statement that it explains.
+        let options_end = tokens.skip_keywords(1, &["analyze", "extended", "partitions"]);
+        let executes = (0..options_end).any(|at| tokens.keyword(at) == "analyze");
+        let has_format =
+            tokens.keyword(options_end) == "format" && tokens.is_symbol(options_end + 1, b'=');
+        // `FORMAT = name` has three tokens.
+        let statement_start = if has_format { options_end + 3 } else { options_end };
+
+        // Without a statement, only `DESCRIBE table [column]` is supported. It shows a definition.
+        if !self.starts_query_or_change(statement_start) {
             self.add_kind(StatementKind::Select);
-            return if is_definition { Ok(()) } else { Err(self.unsupported(1)) };
+            let has_options = statement_start > 1 || executes;
+            if has_options || !self.is_table_description() {
+                return Err(self.unsupported(1));
+            }
+            return Ok(());
         }
 
         self.add_kind(StatementKind::Explain);
-        self.read_query_or_change(at);
+        self.read_query_or_change(statement_start);
+        let is_change = self.scan.change.is_some();
         if executes {
-            self.facts.uncounted_changes |= self.scan.change.is_some();
+            // The result is a plan, so the server does not report the changed rows.
+            self.facts.uncounted_changes |= is_change;
         } else {
+            // A statement that is only planned changes no rows.
             self.facts.extent = WriteExtent::Bounded;
             self.facts.cascade_rows = 0;
             self.facts.uncounted_changes = false;
         }
 
         // For a row that is found by its key, a plan and its warnings print the row's values.
-        let only_plans_a_query = !executes && self.scan.change.is_none();
+        let only_plans_a_query = !executes && !is_change;
         for used in &self.tables {
             let indirect = if only_plans_a_query {
                 IndirectUse::Plan(used.table)
@@ -208,5 +246,13 @@ impl StatementAnalyzer<'_> {
             self.indirect.push(indirect);
         }
         Ok(())
+    }
+
+    /// Returns true if only `table [column]` follows the first word. `EXPLAIN FOR CONNECTION` is
+    /// not of that form.
+    fn is_table_description(&self) -> bool {
+        let tokens = self.tokens;
+        tokens.keyword(1) != "for"
+            && tokens.object_name(1).is_some_and(|table| tokens.len() <= table.tokens.end + 1)
     }
 }

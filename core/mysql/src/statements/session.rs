@@ -154,31 +154,45 @@ impl StatementAnalyzer<'_> {
         Ok(())
     }
 
+    /// Reads `LOCK TABLES name lock_type, ...` or `UNLOCK TABLES`.
     pub(super) fn read_table_locks(&mut self) -> ReadResult {
+        // The list of tables follows the two words `LOCK TABLES`.
+        const LIST_START: usize = 2;
         let tokens = self.tokens;
+        let verb = tokens.keyword(0);
         if !matches!(tokens.keyword(1), "table" | "tables") {
             return Err(self.unsupported(1));
         }
+        self.session.has_table_locks = Some(verb == "lock");
 
-        self.session.has_table_locks = Some(tokens.keyword(0) == "lock");
-        if tokens.keyword(0) == "unlock" {
+        // UNLOCK TABLES releases all locks, so it has no list.
+        if verb == "unlock" {
             self.add_kind(StatementKind::Transaction);
-            return if tokens.len() == 2 { Ok(()) } else { Err(self.unsupported(1)) };
+            if tokens.len() != LIST_START {
+                return Err(self.unsupported(1));
+            }
+            return Ok(());
         }
 
         self.add_kind(StatementKind::Lock);
         // A read lock blocks other sessions' writes too.
         self.facts.session.insert(SessionEffect::TableLocks);
 
-        for item in tokens.split_at_commas(2..tokens.len()) {
-            let name = tokens
-                .object_name(item.start)
-                .ok_or_else(|| syntax_error("a table's name was expected"))?;
-            let writes = (name.tokens.end..item.end).any(|at| tokens.keyword(at) == "write");
+        for item in tokens.split_at_commas(LIST_START..tokens.len()) {
+            let Some(name) = tokens.object_name(item.start) else {
+                return Err(syntax_error("a table's name was expected"));
+            };
+            let is_write_lock = (name.tokens.end..item.end).any(|at| tokens.keyword(at) == "write");
+
             match self.resolve(&name) {
+                // A lock counts as a read or a write of the table, but of none of its columns.
                 ResolvedName::Table(table) => {
-                    let uses = if writes { &mut self.facts.writes } else { &mut self.facts.reads };
-                    merge_use(uses, relation_use(table, BTreeSet::new()));
+                    let table_use = relation_use(table, BTreeSet::new());
+                    if is_write_lock {
+                        merge_use(&mut self.facts.writes, table_use);
+                    } else {
+                        merge_use(&mut self.facts.reads, table_use);
+                    }
                 }
                 ResolvedName::System(..) => self.add_kind(StatementKind::Server),
                 ResolvedName::Temporary => {}
@@ -198,11 +212,15 @@ impl StatementAnalyzer<'_> {
         Ok(())
     }
 
+    /// Reads a statement that starts with `SET`.
     pub(super) fn read_set(&mut self) -> ReadResult {
+        const AFTER_SET: usize = 1;
         let tokens = self.tokens;
-        let first = tokens.skip_keywords(1, &["session", "local"]);
-        match tokens.keyword(first) {
-            "transaction" if self.has_only_words(first) => {
+        let subject_at = tokens.skip_keywords(AFTER_SET, &["session", "local"]);
+
+        match tokens.keyword(subject_at) {
+            // SET TRANSACTION takes only keywords, such as READ ONLY.
+            "transaction" if self.has_only_words(subject_at) => {
                 self.add_kind(StatementKind::Set);
                 self.note_read_write_option();
                 Ok(())
@@ -211,15 +229,17 @@ impl StatementAnalyzer<'_> {
                 self.add_kind(StatementKind::SetRole);
                 Err(self.unsupported(2))
             }
+            // SET PASSWORD and SET DEFAULT ROLE change an account.
             "password" | "default" => {
                 self.add_kind(StatementKind::Role);
                 Err(self.unsupported(2))
             }
+            // Any other form is a list of assignments, whose values are expressions.
             _ => {
-                for assignment in tokens.split_at_commas(1..tokens.len()) {
+                for assignment in tokens.split_at_commas(AFTER_SET..tokens.len()) {
                     self.read_assignment(assignment)?;
                 }
-                self.read_expressions(StatementKind::Set, 1);
+                self.read_expressions(StatementKind::Set, AFTER_SET);
 
                 // Budgets and limits apply to a subquery.
                 if !self.tables.is_empty() {
@@ -230,46 +250,56 @@ impl StatementAnalyzer<'_> {
         }
     }
 
+    /// Reads one item of `SET`. Fails unless a client may set that variable for its own session.
     fn read_assignment(&mut self, item: Range<usize>) -> ReadResult {
         let tokens = self.tokens;
-        let mut at = item.start;
-        if tokens.kind(at) == TokenKind::SystemVariable {
-            at += 1;
-        }
-        if tokens.kind(at) == TokenKind::UserVariable {
+
+        // The `@@` before a system variable is a token of its own.
+        let has_prefix = tokens.kind(item.start) == TokenKind::SystemVariable;
+        let start = if has_prefix { item.start + 1 } else { item.start };
+
+        // A client may set any user variable.
+        if tokens.kind(start) == TokenKind::UserVariable {
             return Ok(());
         }
 
-        match tokens.identifier(at) {
+        // A scope can precede the name, as in `SESSION name` or `@@session.name`.
+        let name_at = match tokens.identifier(start) {
             Some("global" | "persist" | "persist_only") => {
                 self.add_kind(StatementKind::Server);
                 return Err(OpaqueReason::UnknownNode("SET GLOBAL".into()));
             }
-            Some("session" | "local") if tokens.is_symbol(at + 1, b'.') => at += 2,
-            Some("session" | "local") => at += 1,
-            _ => {}
+            Some("session" | "local") if tokens.is_symbol(start + 1, b'.') => start + 2,
+            Some("session" | "local") => start + 1,
+            _ => start,
+        };
+        let name = tokens.identifier(name_at).unwrap_or_default();
+        let operator_at = name_at + 1;
+
+        let assignment = tokens.text(operator_at..item.end);
+        if let Some(description) = unsupported_literal(name, &assignment) {
+            return Err(OpaqueReason::UnknownNode(description));
         }
 
-        let name = tokens.identifier(at).unwrap_or_default();
-        let is_assigned = matches!(tokens.kind(at + 1), TokenKind::Symbol(b'=' | b':'));
-        if let Some(value) = unsupported_literal(name, &tokens.text(at + 1..item.end)) {
-            return Err(OpaqueReason::UnknownNode(value));
-        }
-
+        let has_operator = matches!(tokens.kind(operator_at), TokenKind::Symbol(b'=' | b':'));
         match name {
-            "names" | "charset" | "character" if !is_assigned => {
+            // Only SET NAMES and SET CHARACTER SET have no `=` or `:=`.
+            "names" | "charset" | "character" if !has_operator => {
                 self.facts.session.insert(SessionEffect::Names);
             }
-            _ if !is_assigned => return Err(self.unsupported(2)),
+            _ if !has_operator => return Err(self.unsupported(2)),
+            // Any value that is not plainly true may make the session read-write.
             "transaction_read_only" | "tx_read_only" => {
-                let value = tokens.text(at + 2..item.end).to_ascii_lowercase();
+                let value = tokens.text(operator_at + 1..item.end).to_ascii_lowercase();
                 let is_read_only = matches!(value.as_str(), "1" | "on" | "true");
                 if !is_read_only {
                     self.facts.session.insert(SessionEffect::ReadWrite);
                 }
             }
+            _ if HARMLESS_VARIABLES.contains(&name) => {}
             // The edge does not offer session tracking, so these have no effect.
-            _ if HARMLESS_VARIABLES.contains(&name) || name.starts_with("session_track_") => {}
+            _ if name.starts_with("session_track_") => {}
+            // The edge must query the new values of these variables.
             _ if CHECKED_VARIABLES.contains(&name) || BEHAVIOR_VARIABLES.contains(&name) => {
                 self.facts.session.insert(SessionEffect::Names);
             }
@@ -280,62 +310,96 @@ impl StatementAnalyzer<'_> {
         Ok(())
     }
 
+    /// Reads `SHOW [modifiers] subject ... [WHERE filter]`.
     pub(super) fn read_show(&mut self) -> ReadResult {
         let tokens = self.tokens;
-        let at =
-            tokens.skip_keywords(1, &["full", "extended", "session", "local", "global", "storage"]);
-        let filter =
-            (at..tokens.len()).find(|at| tokens.keyword(*at) == "where").unwrap_or(tokens.len());
-        let is_count = tokens.keyword(at) == "count"
-            && tokens.is_symbol(at + 2, b'*')
-            && tokens.len() == at + 5;
-        if !is_count && (at..filter).any(|at| tokens.is_symbol(at, b'(')) {
-            return Err(self.unsupported(at + 1));
+        let modifiers = ["full", "extended", "session", "local", "global", "storage"];
+        let subject_at = tokens.skip_keywords(1, &modifiers);
+        let where_at = (subject_at..tokens.len()).find(|at| tokens.keyword(*at) == "where");
+        let filter_start = where_at.unwrap_or(tokens.len());
+        self.check_show_expressions(subject_at, filter_start)?;
+
+        let subject = tokens.keyword(subject_at);
+        match subject {
+            // Messages can quote values that an earlier statement has read.
+            "warnings" | "errors" | "count" => {
+                self.session.reads_earlier_values = true;
+                self.session.shows_messages = subject != "count";
+            }
+
+            // Definitions, settings and a few counters reveal nothing about any row.
+            "create" if can_show_create(tokens.keyword(subject_at + 1)) => {}
+            "status" if self.has_harmless_status_pattern(subject_at) => {}
+            _ if SHOWN_DEFINITIONS.contains(&subject) => {}
+
+            _ if SHOWN_COUNTERS.contains(&subject) => self.read_show_counters(subject_at),
+            _ if SHOWN_ACTIVITY.contains(&subject) => self.read_show_activity(subject_at),
+            _ => return Err(self.unsupported(subject_at + 1)),
         }
+
+        // The edge runs a listing of triggers on the main login, but only if it has no filter.
+        let is_about_triggers =
+            subject == "triggers" || tokens.has_keywords(subject_at, &["create", "trigger"]);
+        self.session.shows_triggers = is_about_triggers && where_at.is_none();
+
+        self.read_expressions(StatementKind::Select, filter_start);
+        Ok(())
+    }
+
+    /// Fails if `SHOW` has a parenthesis before its filter, or a subquery in its filter.
+    fn check_show_expressions(&self, subject_at: usize, filter_start: usize) -> ReadResult {
+        let tokens = self.tokens;
+
+        // `COUNT(*) WARNINGS`, which has five tokens, is the only form with a parenthesis.
+        let is_count = tokens.keyword(subject_at) == "count"
+            && tokens.is_symbol(subject_at + 2, b'*')
+            && tokens.len() == subject_at + 5;
+        if !is_count && (subject_at..filter_start).any(|at| tokens.is_symbol(at, b'(')) {
+            return Err(self.unsupported(subject_at + 1));
+        }
+
         // Some of these crash MariaDB.
         let starts_query =
             |at: usize| matches!(tokens.keyword(at), "select" | "with" | "table" | "values");
-        if (filter..tokens.len()).any(starts_query) {
+        if (filter_start..tokens.len()).any(starts_query) {
             return Err(OpaqueReason::UnknownNode("a subquery in SHOW".into()));
         }
-
-        let pattern = tokens.text(at + 1..tokens.len()).to_ascii_lowercase();
-        let is_harmless_pattern = tokens.len() == at + 3
-            && (pattern.starts_with("like 'ssl_") || pattern == "like 'uptime'");
-        match tokens.keyword(at) {
-            word @ ("warnings" | "errors" | "count") => {
-                self.session.reads_earlier_values = true;
-                self.session.shows_messages = word != "count";
-            }
-            "create" if can_show_create(tokens.keyword(at + 1)) => {}
-            "status" if is_harmless_pattern => {}
-            word if SHOWN_DEFINITIONS.contains(&word) => {}
-            word if SHOWN_COUNTERS.contains(&word) => {
-                self.server_counters = Some(format!("SHOW {}", word.to_uppercase()));
-                self.add_system_read(SERVER_COUNTERS_COLUMN.0, SERVER_COUNTERS_COLUMN.1);
-                let has_pattern =
-                    tokens.keyword(at + 1) == "like" && tokens.kind(at + 2) == TokenKind::String;
-                let statement_end = if has_pattern { at + 3 } else { at + 1 };
-                let words_end = if has_pattern { at + 2 } else { at + 1 };
-                let is_plain = word == "status" && tokens.len() == statement_end;
-                self.plain_status_words = is_plain.then_some(at..words_end);
-            }
-            word if SHOWN_ACTIVITY.contains(&word) => {
-                if word == "processlist" && tokens.len() == at + 1 {
-                    self.shows_process_list = true;
-                } else {
-                    self.server_data = Some(format!("SHOW {}", word.to_uppercase()));
-                }
-                self.add_system_read(SERVER_DATA_COLUMN.0, SERVER_DATA_COLUMN.1);
-            }
-            _ => return Err(self.unsupported(at + 1)),
-        }
-
-        self.session.shows_triggers = filter == tokens.len()
-            && (tokens.keyword(at) == "triggers"
-                || tokens.has_keywords(at, &["create", "trigger"]));
-        self.read_expressions(StatementKind::Select, filter);
         Ok(())
+    }
+
+    /// Returns true if `STATUS` at `at` is followed only by a pattern for TLS or for the uptime.
+    fn has_harmless_status_pattern(&self, at: usize) -> bool {
+        let tokens = self.tokens;
+        let pattern = tokens.text(at + 1..tokens.len()).to_ascii_lowercase();
+        tokens.len() == at + 3 && (pattern.starts_with("like 'ssl_") || pattern == "like 'uptime'")
+    }
+
+    /// Records a `SHOW` of the server's counters, whose subject is at `at`.
+    fn read_show_counters(&mut self, at: usize) {
+        let tokens = self.tokens;
+        let subject = tokens.keyword(at);
+        self.server_counters = Some(format!("SHOW {}", subject.to_uppercase()));
+        self.add_system_read(SERVER_COUNTERS_COLUMN.0, SERVER_COUNTERS_COLUMN.1);
+
+        // Masking can restrict only `STATUS` and `STATUS LIKE 'pattern'`.
+        let has_pattern =
+            tokens.keyword(at + 1) == "like" && tokens.kind(at + 2) == TokenKind::String;
+        let statement_end = if has_pattern { at + 3 } else { at + 1 };
+        let words_end = if has_pattern { at + 2 } else { at + 1 };
+        let is_plain = subject == "status" && tokens.len() == statement_end;
+        self.plain_status_words = is_plain.then_some(at..words_end);
+    }
+
+    /// Records a `SHOW` of the server's activity, whose subject is at `at`.
+    fn read_show_activity(&mut self, at: usize) {
+        let tokens = self.tokens;
+        let subject = tokens.keyword(at);
+        if subject == "processlist" && tokens.len() == at + 1 {
+            self.shows_process_list = true;
+        } else {
+            self.server_data = Some(format!("SHOW {}", subject.to_uppercase()));
+        }
+        self.add_system_read(SERVER_DATA_COLUMN.0, SERVER_DATA_COLUMN.1);
     }
 
     /// Returns true if the statement is a call that the edge answers.

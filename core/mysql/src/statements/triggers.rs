@@ -32,7 +32,7 @@ pub(super) struct TriggerEffects<'a> {
 }
 
 impl<'a> TriggerEffects<'a> {
-    /// Adds the triggers that these kinds of change fire on `table`.
+    /// Adds the triggers that these kinds of change fire on `table`, and those that they fire.
     pub(super) fn collect(
         &mut self,
         table: &'a MysqlTable,
@@ -44,13 +44,16 @@ impl<'a> TriggerEffects<'a> {
             if !is_fired {
                 continue;
             }
+
+            // Each trigger is examined once, which also ends a cycle of triggers.
             let is_new = self.fired.insert((&table.schema, name));
             if !is_new {
                 continue;
             }
 
-            // A body that cannot be read may write any table.
-            let Ok(tokens) = tokenize(body.as_bytes(), catalog.version, false) else {
+            // A body that cannot be read may write any table, also one that cannot roll back.
+            let is_latin1 = false;
+            let Ok(tokens) = tokenize(body.as_bytes(), catalog.version, is_latin1) else {
                 self.may_outlast_rollback = true;
                 continue;
             };
@@ -59,16 +62,20 @@ impl<'a> TriggerEffects<'a> {
                 continue;
             };
 
-            for (table, kinds) in writes {
-                self.may_outlast_rollback |= !table.is_transactional;
-                if kinds.iter().all(|kind| *kind == StatementKind::Insert) {
-                    self.inserts.insert(indirect_write(table));
+            for (target, target_kinds) in writes {
+                self.may_outlast_rollback |= !target.is_transactional;
+
+                let only_adds_rows = target_kinds.iter().all(|kind| *kind == StatementKind::Insert);
+                if only_adds_rows {
+                    self.inserts.insert(indirect_write(target));
                 } else {
-                    let deletes = kinds.contains(&StatementKind::Delete);
+                    let deletes = target_kinds.contains(&StatementKind::Delete);
                     let assigned = assigned_names(&tokens);
-                    self.changes.push(TriggerChange { table, deletes, assigned });
+                    self.changes.push(TriggerChange { table: target, deletes, assigned });
                 }
-                self.collect(table, &kinds, catalog);
+
+                // The write fires the target's own triggers.
+                self.collect(target, &target_kinds, catalog);
             }
         }
     }
@@ -119,35 +126,42 @@ fn may_hide_change_in_string(tokens: &Tokens) -> bool {
     })
 }
 
-/// Returns each table that a body may write. Returns `None` if it calls a procedure, or if a target is not known.
+/// Returns each table that the body of a trigger may write, with the kinds of change. A name
+/// without a schema is in `default_schema`. Returns `None` if the writes cannot be determined.
 fn find_writes<'a>(
     tokens: &Tokens,
-    schema: &str,
+    default_schema: &str,
     catalog: &'a MysqlCatalog,
 ) -> Option<Vec<(&'a MysqlTable, ChangeKinds)>> {
+    // The first can end a change halfway, and the second can hide one from the loop below.
     if tokens.limits_examined_rows() || may_hide_change_in_string(tokens) {
         return None;
     }
 
     let mut writes = Vec::new();
     for at in 0..tokens.len() {
+        // A procedure can write any table.
         if tokens.keyword(at) == "call" {
             return None;
         }
         let Some((target_tokens, kinds)) = read_change_head(tokens, at) else { continue };
 
+        // Every name of a table among these tokens counts as a target.
         let mut has_target = false;
         for name_start in target_tokens {
-            if tokens.is_symbol(before(name_start), b'.') {
+            let is_inside_name = tokens.is_symbol(before(name_start), b'.');
+            if is_inside_name {
                 continue;
             }
             let Some(name) = tokens.object_name(name_start) else { continue };
-            let table_schema = name.schema.as_deref().unwrap_or(schema);
-            if let Some(table) = catalog.table(table_schema, &name.name) {
+            let schema = name.schema.as_deref().unwrap_or(default_schema);
+            if let Some(table) = catalog.table(schema, &name.name) {
                 writes.push((table, kinds.iter().copied().collect()));
                 has_target = true;
             }
         }
+
+        // The change writes a table that the catalog lacks.
         if !has_target {
             return None;
         }
@@ -160,28 +174,37 @@ fn read_change_head(
     tokens: &Tokens,
     at: usize,
 ) -> Option<(Range<usize>, &'static [StatementKind])> {
-    use StatementKind as K;
-    let find_end = |word: &str| {
-        let is_end = |it: &usize| tokens.is_symbol(*it, b';') || tokens.keyword(*it) == word;
-        tokens.top_level(at..tokens.len()).find(is_end).unwrap_or(tokens.len())
-    };
-    let inserted_table = || {
-        let modifiers = ["low_priority", "delayed", "high_priority", "ignore", "into"];
-        let name = tokens.skip_keywords(at + 1, &modifiers);
-        name..name + 1
-    };
+    use StatementKind::{Delete, Insert, Update};
+    let after_verb = at + 1;
 
     match tokens.keyword(at) {
-        // These two are also functions.
-        "insert" | "replace" if tokens.is_symbol(at + 1, b'(') => None,
-        "insert" if tokens.keyword(find_end("update")) == "update" => {
-            Some((inserted_table(), &[K::Insert, K::Update]))
+        // INSERT() and REPLACE() are also functions.
+        "insert" | "replace" if tokens.is_symbol(after_verb, b'(') => None,
+        // With ON DUPLICATE KEY UPDATE, an INSERT also updates.
+        "insert" if tokens.keyword(find_word_or_end(tokens, at, "update")) == "update" => {
+            Some((insert_target(tokens, after_verb), &[Insert, Update]))
         }
-        "insert" => Some((inserted_table(), &[K::Insert])),
-        "replace" => Some((inserted_table(), &[K::Insert, K::Delete])),
+        "insert" => Some((insert_target(tokens, after_verb), &[Insert])),
+        "replace" => Some((insert_target(tokens, after_verb), &[Insert, Delete])),
+
+        // ON DUPLICATE KEY UPDATE and FOR UPDATE do not start a change.
         "update" if matches!(tokens.keyword(before(at)), "key" | "for") => None,
-        "update" => Some((at + 1..find_end("set"), &[K::Update])),
-        "delete" => Some((at + 1..find_end("where"), &[K::Delete])),
+        // An UPDATE or a DELETE can have several targets before its next clause.
+        "update" => Some((after_verb..find_word_or_end(tokens, at, "set"), &[Update])),
+        "delete" => Some((after_verb..find_word_or_end(tokens, at, "where"), &[Delete])),
         _ => None,
     }
+}
+
+/// Returns the position of `word` in the statement that starts at `start`, or else its end.
+fn find_word_or_end(tokens: &Tokens, start: usize, word: &str) -> usize {
+    let is_match = |at: &usize| tokens.is_symbol(*at, b';') || tokens.keyword(*at) == word;
+    tokens.top_level(start..tokens.len()).find(is_match).unwrap_or(tokens.len())
+}
+
+/// Returns the first token of the name of the table that an INSERT or a REPLACE writes.
+fn insert_target(tokens: &Tokens, after_verb: usize) -> Range<usize> {
+    let modifiers = ["low_priority", "delayed", "high_priority", "ignore", "into"];
+    let name = tokens.skip_keywords(after_verb, &modifiers);
+    name..name + 1
 }

@@ -8,13 +8,16 @@ use std::ops::Range;
 use writ_model::OpaqueReason;
 
 use super::lexer::{ServerVersion, TokenKind, Tokens, syntax_error};
-use super::phrases::{check_unread_word, read_delete_targets};
+use super::phrases::{
+    check_unread_word, ends_character_set, is_whole_select_item, read_delete_targets,
+    starts_cte_list, starts_period,
+};
 use super::scan::{
     CHANGE_QUERY, ChangeParts, ChangeVerb, Clause, CteScope, QueryOutput, QueryScan, RowLock,
     TableReference, TokenPlace,
 };
 use super::tokens::before;
-use super::words::{is_never_a_name, starts_select_list};
+use super::words::is_never_a_name;
 
 /// The reserved words that can follow a table. Any other word there is its alias.
 const WORDS_AFTER_TABLE: [&str; 28] = [
@@ -62,26 +65,28 @@ struct Frame {
     end: usize,
 }
 
-/// Reads the tokens from `start` to the end.
+/// Finds the tables in the tokens from `start` to the end, and the clause of each token.
 pub(crate) fn find_tables(
     tokens: &Tokens,
     start: usize,
     version: ServerVersion,
 ) -> Result<QueryScan, OpaqueReason> {
+    // The finder has a frame for each open parenthesis, and this one for the statement itself.
     let place =
         TokenPlace { clause: Clause::Start, output: QueryOutput::Statement, query: CHANGE_QUERY };
+    let statement_frame = Frame {
+        place,
+        is_query: false,
+        expects_table: false,
+        is_table: false,
+        is_recursive: false,
+        end: tokens.len(),
+    };
     let mut finder = TableFinder {
         tokens,
         version,
         scan: QueryScan { start, ..QueryScan::default() },
-        frame: Frame {
-            place,
-            is_query: false,
-            expects_table: false,
-            is_table: false,
-            is_recursive: false,
-            end: tokens.len(),
-        },
+        frame: statement_frame,
         outer: Vec::new(),
         last_query: CHANGE_QUERY,
     };
@@ -145,49 +150,49 @@ impl TableFinder<'_> {
         Ok(())
     }
 
+    /// Reads the token at the current position, and any phrase that it starts.
     fn read_next(&mut self) -> Result<(), OpaqueReason> {
-        let at = self.position();
         let tokens = self.tokens;
+        let at = self.position();
+        let next = at + 1;
         let clause = self.frame.place.clause;
 
         match (tokens.kind(at), tokens.keyword(at)) {
             (TokenKind::Symbol(b'('), _) => self.open_frame(),
             (TokenKind::Symbol(b')'), _) => self.close_frame()?,
+            // A comma starts the next table, CTE or assignment.
             (TokenKind::Symbol(b','), _) => match clause {
-                Clause::TableList => self.enter(clause, at + 1),
-                Clause::With => self.read_cte_name(at + 1)?,
-                Clause::Assignments => self.read_assignment_target(at + 1),
+                Clause::TableList => self.enter(Clause::TableList, next),
+                Clause::With => self.read_cte_name(next)?,
+                Clause::Assignments => self.read_assignment_target(next),
                 _ => self.advance(),
             },
+
+            // These words start a query, even where a table is expected.
             (_, "select") => {
                 self.start_query();
-                self.enter(Clause::SelectList, at + 1);
+                self.enter(Clause::SelectList, next);
             }
             (_, "table") => {
                 self.start_query();
-                self.enter(Clause::Other, at + 1);
-                self.read_table(at, false)?;
+                self.enter(Clause::Other, next);
+                let may_have_alias = false;
+                self.read_table(at, may_have_alias)?;
                 self.check_table_statement()?;
             }
-            (_, "with")
-                if !matches!(tokens.keyword(at + 1), "rollup" | "cube" | "ties" | "query")
-                    || tokens.keyword(at + 2) == "as"
-                    || tokens.is_symbol(at + 2, b'(') =>
-            {
-                self.frame.is_recursive = tokens.keyword(at + 1) == "recursive";
-                self.read_cte_name(tokens.skip_phrase(at + 1, &["recursive"]))?;
+            (_, "with") if starts_cte_list(tokens, at) => {
+                self.frame.is_recursive = tokens.keyword(next) == "recursive";
+                self.read_cte_name(tokens.skip_phrase(next, &["recursive"]))?;
             }
+            // Elsewhere, VALUES is a function.
             (_, "values")
                 if self.frame.expects_table || matches!(clause, Clause::Start | Clause::With) =>
             {
-                self.enter(Clause::Other, at + 1);
+                self.enter(Clause::Other, next);
             }
+
             _ if self.frame.expects_table => self.read_table_factor()?,
-            (_, "insert" | "replace" | "update" | "delete")
-                if self.outer.is_empty()
-                    && self.scan.change.is_none()
-                    && (at == self.scan.start || clause == Clause::With) =>
-            {
+            (_, "insert" | "replace" | "update" | "delete") if self.may_start_change() => {
                 self.read_change()?;
             }
             (TokenKind::Word, _) => self.read_clause_keyword()?,
@@ -195,6 +200,13 @@ impl TableFinder<'_> {
         }
 
         Ok(())
+    }
+
+    /// Returns true at the start of the statement and after its CTEs, if it has no change yet.
+    fn may_start_change(&self) -> bool {
+        self.outer.is_empty()
+            && self.scan.change.is_none()
+            && (self.position() == self.scan.start || self.frame.place.clause == Clause::With)
     }
 
     /// Accepts only the server's grammar for `TABLE name`. The rewrite makes it a `SELECT`, after which more would be valid.
@@ -222,61 +234,57 @@ impl TableFinder<'_> {
         self.frame.place.query = self.last_query;
     }
 
+    /// Reads an unquoted word. If it starts a clause, enters that clause after its keywords.
     fn read_clause_keyword(&mut self) -> Result<(), OpaqueReason> {
-        let at = self.position();
         let tokens = self.tokens;
-        let clause = self.frame.place.clause;
+        let at = self.position();
+        let next_word = tokens.keyword(at + 1);
+        let is_in_query = self.frame.is_query;
+        let is_in_table_list = self.frame.place.clause == Clause::TableList;
         let is_in_change = self.outer.is_empty() && self.scan.change.is_some();
 
         match tokens.keyword(at) {
-            "from" if self.frame.is_query => self.enter(Clause::TableList, at + 1),
+            // Outside a query, FROM and ORDER are part of a call such as EXTRACT or GROUP_CONCAT.
+            "from" if is_in_query => self.enter(Clause::TableList, at + 1),
+            "order" if is_in_query => self.enter(Clause::OrderBy, at + 2),
+            "group" if is_in_query && next_word == "by" => self.enter(Clause::GroupBy, at + 2),
             "join" => self.enter(Clause::TableList, at + 1),
-            "straight_join" if clause == Clause::TableList => self.enter(clause, at + 1),
+            // STRAIGHT_JOIN is also an option of SELECT.
+            "straight_join" if is_in_table_list => self.enter(Clause::TableList, at + 1),
             "union" | "except" | "intersect" => self.enter(Clause::Start, at + 1),
-            "order" if self.frame.is_query => self.enter(Clause::OrderBy, at + 2),
-            "group" if self.frame.is_query && tokens.keyword(at + 1) == "by" => {
-                self.enter(Clause::GroupBy, at + 2)
-            }
             "where" | "group" | "having" | "limit" | "into" => self.enter(Clause::Other, at + 1),
+            // WINDOW starts a clause only as `WINDOW name AS`.
             "window" if tokens.identifier(at + 1).is_some() && tokens.keyword(at + 2) == "as" => {
                 self.enter(Clause::Other, at + 2)
             }
+
+            // These clauses belong to a change.
             "returning" if is_in_change && self.version.is_mariadb => {
                 self.frame.place.query = CHANGE_QUERY;
                 self.end_cte_scopes();
                 self.enter(Clause::Other, at + 1);
             }
-            "set"
-                if is_in_change && !matches!(tokens.keyword(before(at)), "character" | "char") =>
-            {
+            "set" if is_in_change && !ends_character_set(tokens, at) => {
                 self.read_assignment_target(at + 1);
             }
-            "on" if tokens.has_keywords(at + 1, &["duplicate", "key", "update"]) => {
+            "on" if tokens.has_keywords(at, &["on", "duplicate", "key", "update"]) => {
                 if let Some(change) = &mut self.scan.change {
                     change.is_upsert = true;
                 }
                 self.end_cte_scopes();
                 self.read_assignment_target(at + 4);
             }
+
+            // FOR can precede a sequence, a lock mode or a period of time.
             "next" | "previous" if tokens.has_keywords(at + 1, &["value", "for"]) => {
                 self.read_sequence_name(at + 3)?
             }
-            "for" if matches!(tokens.keyword(at + 1), "update" | "share") => {
-                self.read_row_lock(at + 2)?
-            }
-            "lock" if tokens.has_keywords(at + 1, &["in", "share", "mode"]) => {
+            "for" if matches!(next_word, "update" | "share") => self.read_row_lock(at + 2)?,
+            "for" if is_in_table_list && starts_period(tokens, at) => self.read_period(),
+            "lock" if tokens.has_keywords(at, &["lock", "in", "share", "mode"]) => {
                 self.read_row_lock(at + 4)?
             }
-            "for"
-                if clause == Clause::TableList
-                    && (tokens.keyword(at + 1) == "system_time"
-                        || tokens.has_keywords(at + 1, &["portion", "of"])) =>
-            {
-                self.scan.has_period_clause = true;
-                // The FROM of a period starts no table list.
-                let period = if tokens.keyword(at + 1) == "portion" { at + 4 } else { at + 2 };
-                self.advance_to(tokens.skip_phrase(period, &["from"]), Clause::TableName);
-            }
+
             _ => {
                 check_unread_word(tokens, at)?;
                 self.advance();
@@ -286,30 +294,36 @@ impl TableFinder<'_> {
         Ok(())
     }
 
-    fn open_frame(&mut self) {
+    /// Advances past `FOR SYSTEM_TIME` or `FOR PORTION OF name`.
+    fn read_period(&mut self) {
         let at = self.position();
         let tokens = self.tokens;
+        self.scan.has_period_clause = true;
+        let words_end = if tokens.keyword(at + 1) == "portion" { at + 4 } else { at + 2 };
+        // The FROM of a period starts no table list.
+        self.advance_to(tokens.skip_phrase(words_end, &["from"]), Clause::TableName);
+    }
+
+    /// Advances past an opening parenthesis, and starts a frame for its content.
+    fn open_frame(&mut self) {
+        let tokens = self.tokens;
+        let at = self.position();
+        let previous_word = tokens.keyword(before(at));
         let outer = self.frame;
 
-        let previous = before(at);
-        let next = tokens.skip_group(at);
-        let starts_item =
-            tokens.is_symbol(previous, b',') || starts_select_list(tokens.keyword(previous));
-        let ends_item = matches!(tokens.kind(next), TokenKind::Symbol(b',') | TokenKind::End)
-            || matches!(tokens.keyword(next), "as" | "from");
-        let is_whole_item = starts_item && ends_item;
-
+        // The place of the parenthesis determines the clause in which its content starts, and what
+        // becomes of the result of a query there.
         let (clause, mut output) = match outer.place.clause {
+            // This is a derived table or a nested join.
             Clause::TableList if outer.expects_table => {
                 (Clause::TableList, QueryOutput::OuterQuery)
             }
-            Clause::Start => (Clause::Start, outer.place.output),
-            Clause::With if tokens.keyword(previous) == "as" => {
-                (Clause::Start, QueryOutput::OuterQuery)
-            }
-            Clause::With => (Clause::Start, outer.place.output),
-            _ if tokens.keyword(previous) == "exists" => (Clause::Other, QueryOutput::Existence),
-            Clause::SelectList if is_whole_item => {
+            // This is the definition of a CTE.
+            Clause::With if previous_word == "as" => (Clause::Start, QueryOutput::OuterQuery),
+            // Parentheses around a whole query do not change its use.
+            Clause::Start | Clause::With => (Clause::Start, outer.place.output),
+            _ if previous_word == "exists" => (Clause::Other, QueryOutput::Existence),
+            Clause::SelectList if is_whole_select_item(tokens, at) => {
                 (Clause::Other, outer.place.output.of_select_item())
             }
             _ => (Clause::Other, QueryOutput::Operand),
@@ -321,40 +335,48 @@ impl TableFinder<'_> {
             output = QueryOutput::Operand;
         }
 
+        // If the outer frame expected a table, this parenthesis is that table.
         self.advance();
         self.outer.push(Frame { expects_table: false, ..outer });
-        let place = TokenPlace { clause, output, ..outer.place };
+
         let is_table = clause == Clause::TableList;
+        let closing_parenthesis = tokens.skip_group(at) - 1;
         self.frame = Frame {
-            place,
+            place: TokenPlace { clause, output, ..outer.place },
             is_query: false,
             expects_table: is_table,
             is_table,
             is_recursive: false,
-            end: next - 1,
+            end: closing_parenthesis,
         };
     }
 
+    /// Advances past a closing parenthesis, and returns to the frame outside it.
     fn close_frame(&mut self) -> Result<(), OpaqueReason> {
         let at = self.position();
         let tokens = self.tokens;
-        let inner = self.frame;
-        self.frame =
-            self.outer.pop().ok_or_else(|| syntax_error("a parenthesis was not opened"))?;
+        let closed = self.frame;
+        let Some(outer) = self.outer.pop() else {
+            return Err(syntax_error("a parenthesis was not opened"));
+        };
+        self.frame = outer;
         self.advance();
 
+        let is_derived_table = closed.is_table && closed.is_query;
         match self.frame.place.clause {
             // A clause after a query in parentheses belongs to that query.
             Clause::Start => {
-                self.frame.place.query = inner.place.query;
-                self.frame.is_query = inner.is_query;
+                self.frame.place.query = closed.place.query;
+                self.frame.is_query = closed.is_query;
             }
-            Clause::TableList if inner.is_table && inner.is_query => {
-                let alias = tokens.skip_phrase(at + 1, &["as"]);
-                if self.is_alias(alias) && tokens.is_symbol(alias + 1, b'(') {
-                    self.check_name(alias)?;
+            // A derived table can rename its columns, as in `(SELECT ...) AS alias (a, b)`.
+            Clause::TableList if is_derived_table => {
+                let alias_at = tokens.skip_phrase(at + 1, &["as"]);
+                let column_list_at = alias_at + 1;
+                if self.is_alias(alias_at) && tokens.is_symbol(column_list_at, b'(') {
+                    self.check_name(alias_at)?;
                     self.scan.renames_columns = true;
-                    self.advance_to(alias + 1, Clause::TableName);
+                    self.advance_to(column_list_at, Clause::TableName);
                     self.skip_name_list(Clause::TableName)?;
                 }
             }
@@ -424,54 +446,72 @@ impl TableFinder<'_> {
         Ok(())
     }
 
-    /// Reads the table at the current position. Its reference starts at `start`.
-    fn read_table(&mut self, start: usize, has_alias: bool) -> Result<(), OpaqueReason> {
-        let at = self.position();
+    /// Reads `name [PARTITION (...)] [[AS] alias] [index hints]` at the current position.
+    ///
+    /// The reference starts at `start`, which is before the name only for `TABLE name`.
+    fn read_table(&mut self, start: usize, may_have_alias: bool) -> Result<(), OpaqueReason> {
         let tokens = self.tokens;
-        let name =
-            tokens.object_name(at).ok_or_else(|| syntax_error("a table's name was expected"))?;
-        self.check_name(at)?;
+        let name_at = self.position();
+        let Some(name) = tokens.object_name(name_at) else {
+            return Err(syntax_error("a table's name was expected"));
+        };
+        self.check_name(name_at)?;
         self.frame.expects_table = false;
         self.advance_to(name.tokens.end, Clause::TableName);
+
         let partition = self.read_partitions()?;
-
-        let mut alias = name.name.clone();
-        let alias_at = tokens.skip_phrase(self.position(), &["as"]);
-        if has_alias && (alias_at > self.position() || self.is_alias(alias_at)) {
-            alias = tokens
-                .exact_identifier(alias_at)
-                .ok_or_else(|| syntax_error("an alias was expected"))?;
-            self.check_name(alias_at)?;
-            self.advance_to(alias_at + 1, Clause::TableName);
-        }
-
+        let written_alias = if may_have_alias { self.read_alias()? } else { None };
         let hints_start = self.position();
-        while matches!(tokens.keyword(self.position()), "use" | "ignore" | "force") {
-            let words = ["index", "key", "for", "join", "order", "group", "by"];
-            self.advance_to(tokens.skip_keywords(self.position() + 1, &words), Clause::TableName);
-            self.skip_name_list(Clause::TableName)?;
-        }
-
+        self.skip_index_hints()?;
         let end = self.position();
+
+        // In a list of tables, only a comma, a keyword or the end of the list can follow a table.
         let is_complete = matches!(
             tokens.kind(end),
             TokenKind::End | TokenKind::Symbol(b',' | b')') | TokenKind::Word
         );
-        if has_alias && (!is_complete || self.is_alias(end)) {
+        if may_have_alias && (!is_complete || self.is_alias(end)) {
             return Err(syntax_error("unexpected text after the name of a table"));
         }
 
-        let query = self.frame.place.query;
-        let is_table_statement = start < at;
+        // A table without an alias is referred to by its name.
+        let alias = written_alias.unwrap_or_else(|| name.name.clone());
         self.scan.tables.push(TableReference {
             name,
             alias,
             tokens: start..end,
             partition,
             hints_start,
-            query,
-            is_table_statement,
+            query: self.frame.place.query,
+            is_table_statement: start < name_at,
         });
+        Ok(())
+    }
+
+    /// Reads `[AS] alias`, if it is at the current position.
+    fn read_alias(&mut self) -> Result<Option<String>, OpaqueReason> {
+        let at = self.tokens.skip_phrase(self.position(), &["as"]);
+        let has_as = at > self.position();
+        if !has_as && !self.is_alias(at) {
+            return Ok(None);
+        }
+
+        let Some(alias) = self.tokens.exact_identifier(at) else {
+            return Err(syntax_error("an alias was expected"));
+        };
+        self.check_name(at)?;
+        self.advance_to(at + 1, Clause::TableName);
+        Ok(Some(alias))
+    }
+
+    /// Advances past any hints such as `USE INDEX FOR JOIN (name)`.
+    fn skip_index_hints(&mut self) -> Result<(), OpaqueReason> {
+        let tokens = self.tokens;
+        while matches!(tokens.keyword(self.position()), "use" | "ignore" | "force") {
+            let words = ["index", "key", "for", "join", "order", "group", "by"];
+            self.advance_to(tokens.skip_keywords(self.position() + 1, &words), Clause::TableName);
+            self.skip_name_list(Clause::TableName)?;
+        }
         Ok(())
     }
 
@@ -495,31 +535,37 @@ impl TableFinder<'_> {
         Ok(())
     }
 
-    fn read_row_lock(&mut self, mut end: usize) -> Result<(), OpaqueReason> {
-        let at = self.position();
+    /// Reads a locking clause. Its first words, such as `FOR UPDATE`, end before `mode_end`.
+    fn read_row_lock(&mut self, mode_end: usize) -> Result<(), OpaqueReason> {
         let tokens = self.tokens;
-        let lock_words = tokens.text(at..end);
+        let lock_mode = tokens.text(self.position()..mode_end);
 
+        // `OF alias, ...` limits the lock to some tables. Each name follows the OF or a comma.
         let mut aliases = Vec::new();
-        let mut has_more = tokens.keyword(end) == "of";
-        while has_more && let Some(name) = tokens.object_name(end + 1) {
-            self.check_name(end + 1)?;
+        let mut at = mode_end;
+        let mut expects_name = tokens.keyword(at) == "of";
+        while expects_name && let Some(name) = tokens.object_name(at + 1) {
+            self.check_name(at + 1)?;
             aliases.push(name.name.to_ascii_lowercase());
-            end = name.tokens.end;
-            has_more = tokens.is_symbol(end, b',');
+            at = name.tokens.end;
+            expects_name = tokens.is_symbol(at, b',');
         }
 
-        let options_end = match tokens.keyword(end) {
-            "nowait" => end + 1,
-            "wait" if tokens.kind(end + 1) == TokenKind::Number => end + 2,
-            _ if tokens.has_keywords(end, &["skip", "locked"]) => end + 2,
-            _ => end,
+        // The clause can end with NOWAIT, `WAIT seconds` or SKIP LOCKED.
+        let clause_end = match tokens.keyword(at) {
+            "nowait" => at + 1,
+            "wait" if tokens.kind(at + 1) == TokenKind::Number => at + 2,
+            "skip" if tokens.keyword(at + 1) == "locked" => at + 2,
+            _ => at,
         };
-        let sql = format!("{lock_words} {}", tokens.text(end..options_end));
-        self.scan.locks.push(RowLock { query: self.frame.place.query, sql, aliases });
-        self.enter(Clause::Other, options_end);
 
-        if tokens.is_symbol(options_end, b',') {
+        // Masking repeats this SQL inside a derived table, so it has no OF list.
+        let wait_option = tokens.text(at..clause_end);
+        let sql = format!("{lock_mode} {wait_option}");
+        self.scan.locks.push(RowLock { query: self.frame.place.query, sql, aliases });
+        self.enter(Clause::Other, clause_end);
+
+        if tokens.is_symbol(clause_end, b',') {
             return Err(syntax_error("a list cannot go on after a locking clause"));
         }
         Ok(())
@@ -542,6 +588,7 @@ impl TableFinder<'_> {
         }
     }
 
+    /// Reads the head of an INSERT, REPLACE, UPDATE or DELETE, whose verb is the current token.
     fn read_change(&mut self) -> Result<(), OpaqueReason> {
         let at = self.position();
         let tokens = self.tokens;
@@ -559,7 +606,7 @@ impl TableFinder<'_> {
             is_upsert: false,
         };
 
-        // QUICK is not reserved, so after any other verb it is a table.
+        // QUICK is not reserved, so it is a table after any verb other than DELETE.
         let modifiers: &[&str] = match verb {
             ChangeVerb::Insert | ChangeVerb::Replace => {
                 &["low_priority", "delayed", "high_priority", "ignore", "into"]
@@ -567,38 +614,44 @@ impl TableFinder<'_> {
             ChangeVerb::Update => &["low_priority", "ignore"],
             ChangeVerb::Delete => &["low_priority", "quick", "ignore"],
         };
-        let next = tokens.skip_keywords(at + 1, modifiers);
+        let modifiers_end = tokens.skip_keywords(at + 1, modifiers);
 
+        // UPDATE and DELETE have a list of tables, which later steps read. The others have one.
         self.frame.place.query = CHANGE_QUERY;
         match verb {
-            ChangeVerb::Update => self.enter(Clause::TableList, next),
+            ChangeVerb::Update => self.enter(Clause::TableList, modifiers_end),
             ChangeVerb::Delete => {
-                let (targets, table_list) = read_delete_targets(tokens, next)?;
+                let (targets, table_list_start) = read_delete_targets(tokens, modifiers_end)?;
                 change.delete_targets = targets;
-                self.enter(Clause::TableList, table_list);
+                self.enter(Clause::TableList, table_list_start);
             }
             ChangeVerb::Insert | ChangeVerb::Replace => {
-                self.enter(Clause::Start, next);
-                self.read_table(next, false)?;
-                let list = self.position();
-                let is_query =
-                    matches!(tokens.keyword(list + 1), "select" | "with" | "table" | "values")
-                        || tokens.is_symbol(list + 1, b'(');
-                if tokens.is_symbol(list, b'(') && !is_query {
-                    self.skip_name_list(Clause::InsertColumns)?;
-                    let is_column = |at: &usize| {
-                        tokens.identifier(*at).is_some() && !tokens.is_symbol(at + 1, b'.')
-                    };
-                    let columns: Vec<usize> = (list..self.position()).filter(is_column).collect();
-                    // With an empty list, the values can still fill every column.
-                    if !columns.is_empty() {
-                        change.inserted = Some(columns);
-                    }
-                }
+                self.enter(Clause::Start, modifiers_end);
+                let may_have_alias = false;
+                self.read_table(modifiers_end, may_have_alias)?;
+                change.inserted = self.read_insert_columns()?;
             }
         }
 
         self.scan.change = Some(change);
         Ok(())
+    }
+
+    /// Reads the column list of an INSERT, and returns the positions of its columns. Returns `None`
+    /// if the values can fill every column, which is also the case with an empty list.
+    fn read_insert_columns(&mut self) -> Result<Option<Vec<usize>>, OpaqueReason> {
+        let tokens = self.tokens;
+        let start = self.position();
+        let is_query = matches!(tokens.keyword(start + 1), "select" | "with" | "table" | "values")
+            || tokens.is_symbol(start + 1, b'(');
+        if !tokens.is_symbol(start, b'(') || is_query {
+            return Ok(None);
+        }
+
+        self.skip_name_list(Clause::InsertColumns)?;
+        let is_column =
+            |at: &usize| tokens.identifier(*at).is_some() && !tokens.is_symbol(at + 1, b'.');
+        let columns: Vec<usize> = (start..self.position()).filter(is_column).collect();
+        Ok(if columns.is_empty() { None } else { Some(columns) })
     }
 }

@@ -112,31 +112,38 @@ pub fn tokenize(
 
 /// Splits UTF-8 text at its semicolons. Each statement keeps its comments, and empty statements are left out.
 pub fn split_statements(text: &str, version: ServerVersion) -> Result<Vec<&str>, OpaqueReason> {
-    tokenize(text.as_bytes(), version, false)?;
+    // This pass finds unclosed comments and parentheses, which the loop below would accept.
+    let is_latin1 = false;
+    tokenize(text.as_bytes(), version, is_latin1)?;
 
-    let mut lexer = Lexer::new(text.as_bytes(), version, false);
+    // Token offsets refer to the SQL without comments, so track the offsets in `text` here.
+    let mut lexer = Lexer::new(text.as_bytes(), version, is_latin1);
     let mut statements = Vec::new();
-    let mut start = 0;
-    let mut has_token = false;
+    let mut statement_start = 0;
+    let mut statement_has_token = false;
     while !lexer.rest.is_empty() {
-        let position = text.len() - lexer.rest.len();
-        let count = lexer.tokens.list.len();
+        let token_index = lexer.tokens.list.len();
+        let token_start = text.len() - lexer.rest.len();
         lexer.read_next()?;
+        let token_end = text.len() - lexer.rest.len();
 
-        let Some(token) = lexer.tokens.list.get(count) else { continue };
+        // Whitespace and comments add no token.
+        let Some(token) = lexer.tokens.list.get(token_index) else { continue };
         if token.kind != TokenKind::Symbol(b';') {
-            has_token = true;
+            statement_has_token = true;
             continue;
         }
-        if has_token {
-            statements.extend(text.get(start..position).map(str::trim));
+
+        if statement_has_token && let Some(statement) = text.get(statement_start..token_start) {
+            statements.push(statement.trim());
         }
-        has_token = false;
-        start = text.len() - lexer.rest.len();
+        statement_start = token_end;
+        statement_has_token = false;
     }
 
-    if has_token {
-        statements.extend(text.get(start..).map(str::trim));
+    // The last statement needs no semicolon.
+    if statement_has_token && let Some(statement) = text.get(statement_start..) {
+        statements.push(statement.trim());
     }
     Ok(statements)
 }
@@ -151,6 +158,42 @@ fn is_word_byte(byte: &u8) -> bool {
 
 fn count_leading(bytes: &[u8], test: impl Fn(&u8) -> bool) -> usize {
     bytes.iter().take_while(|byte| test(byte)).count()
+}
+
+/// Parses the version at the start of an executable comment, which has five or six digits. Returns
+/// the version and the number of its digits, which are both 0 if there is none.
+fn parse_comment_version(bytes: &[u8]) -> (u32, usize) {
+    let digit_count = count_leading(bytes, u8::is_ascii_digit);
+    let length = if digit_count < 5 { 0 } else { digit_count.min(6) };
+    let digits = bytes.iter().take(length);
+    (digits.fold(0, |sum, digit| sum * 10 + u32::from(digit - b'0')), length)
+}
+
+/// Returns the length of the digits, the fraction and the exponent at the start of `bytes`.
+fn decimal_number_length(bytes: &[u8]) -> usize {
+    let after = |offset: usize| bytes.get(offset..).unwrap_or_default();
+    let digits_at = |offset: usize| count_leading(after(offset), u8::is_ascii_digit);
+
+    let mut end = digits_at(0);
+    if after(end).starts_with(b".") {
+        end += 1 + digits_at(end + 1);
+    }
+    let exponent_length = match after(end) {
+        [b'e' | b'E', b'0'..=b'9', ..] => 1 + digits_at(end + 1),
+        [b'e' | b'E', b'+' | b'-', b'0'..=b'9', ..] => 2 + digits_at(end + 2),
+        _ => 0,
+    };
+    end + exponent_length
+}
+
+/// Returns true if all of `word` is a number such as `0x1F` or `0b101`.
+fn is_hexadecimal_or_binary(word: &[u8]) -> bool {
+    match word {
+        [b'0', b'x' | b'b'] => false,
+        [b'0', b'x', digits @ ..] => digits.iter().all(u8::is_ascii_hexdigit),
+        [b'0', b'b', digits @ ..] => digits.iter().all(|digit| matches!(digit, b'0' | b'1')),
+        _ => false,
+    }
 }
 
 /// Returns the length of the quoted text at the start of `bytes`, with its quotes.
@@ -199,24 +242,32 @@ impl<'t> Lexer<'t> {
         self.tokens.list.last().map_or(TokenKind::End, |it| it.kind)
     }
 
+    /// Reads the next token, comment or byte of whitespace.
     fn read_next(&mut self) -> Result<(), OpaqueReason> {
         let follows_dot = self.last_kind() == TokenKind::Symbol(b'.');
         match self.rest {
-            [byte @ (b' ' | b'\t'..=b'\r'), rest @ ..] => {
+            // Whitespace is copied to the output.
+            [byte @ (b' ' | b'\t'..=b'\r'), after_byte @ ..] => {
                 self.tokens.sql.push(*byte);
-                self.rest = rest;
+                self.rest = after_byte;
             }
+
+            // `#` starts a line comment. So does `--` before a space, a control byte or the end.
             [b'#', ..] | [b'-', b'-'] | [b'-', b'-', ..=b' ' | 0x7f, ..] => {
-                self.skip_comment(count_leading(self.rest, |byte| *byte != b'\n'));
+                let line_length = count_leading(self.rest, |byte| *byte != b'\n');
+                self.skip_comment(line_length);
             }
             [b'/', b'*', ..] => self.read_block_comment()?,
+            // This ends an executable comment, whose content was read as SQL.
             [b'*', b'/', ..] if self.is_in_comment => {
                 self.is_in_comment = false;
-                self.skip_comment(2);
+                self.skip_comment(b"*/".len());
             }
+
             [b'\'' | b'"', ..] => self.push(TokenKind::String, quoted_length(self.rest)?)?,
             [b'`', ..] => self.push_identifier(TokenKind::Name, quoted_length(self.rest)?)?,
             [b'@', ..] => self.read_variable()?,
+            // After a dot, a digit starts a name instead of a number.
             [b'0'..=b'9', ..] if !follows_dot => self.read_number()?,
             [b'.', ..] => self.read_dot()?,
             [b'$', ..] => return Err(syntax_error("a name that starts with $ needs backticks")),
@@ -232,35 +283,36 @@ impl<'t> Lexer<'t> {
         self.tokens.sql.push(b' ');
     }
 
+    /// Reads a comment that starts with `/*`. If the server would execute its content, skips only
+    /// its opening marker, so that the content is read as SQL.
     fn read_block_comment(&mut self) -> Result<(), OpaqueReason> {
-        let marker_length = match self.after(2) {
-            [b'!', ..] => Some(3),
-            [b'M', b'!', ..] if self.version.is_mariadb => Some(4),
-            _ => None,
-        };
+        // `/*!` starts an executable comment. MariaDB also has a marker of its own.
+        let has_common_marker = self.rest.starts_with(b"/*!");
+        let has_mariadb_marker = self.version.is_mariadb && self.rest.starts_with(b"/*M!");
 
-        if let Some(marker_length) = marker_length {
+        if has_common_marker || has_mariadb_marker {
             if self.is_in_comment {
                 return Err(syntax_error("executable comments cannot be nested"));
             }
 
-            // A version has five or six digits.
-            let digit_count = count_leading(self.after(marker_length), u8::is_ascii_digit);
-            let version_length = if digit_count < 5 { 0 } else { digit_count.min(6) };
-            let digits = self.after(marker_length).iter().take(version_length);
-            let needed_version = digits.fold(0, |sum, digit| sum * 10 + u32::from(digit - b'0'));
+            // The marker can be followed by the lowest version that executes the comment.
+            let marker_length = if has_common_marker { b"/*!".len() } else { b"/*M!".len() };
+            let (needed_version, version_length) = parse_comment_version(self.after(marker_length));
 
-            let is_for_mysql = self.version.is_mariadb
-                && marker_length == 3
+            // MariaDB skips the comments that refer to MySQL 5.7 and later.
+            let is_only_for_mysql = self.version.is_mariadb
+                && has_common_marker
                 && MYSQL_ONLY_VERSIONS.contains(&needed_version);
-            if needed_version <= self.version.number && !is_for_mysql {
+            if needed_version <= self.version.number && !is_only_for_mysql {
                 self.is_in_comment = true;
                 self.skip_comment(marker_length + version_length);
                 return Ok(());
             }
         }
 
-        let Some(content_length) = self.after(2).windows(2).position(|pair| pair == b"*/") else {
+        // Any other comment is skipped up to its first `*/`.
+        let content = self.after(b"/*".len());
+        let Some(content_length) = content.windows(2).position(|pair| pair == b"*/") else {
             return Err(syntax_error("a comment is not closed"));
         };
         self.skip_comment(content_length + b"/**/".len());
@@ -281,71 +333,68 @@ impl<'t> Lexer<'t> {
         self.push(TokenKind::UserVariable, 1 + length)
     }
 
+    /// Reads a dot, which either qualifies a name or starts a number such as `.5`.
     fn read_dot(&mut self) -> Result<(), OpaqueReason> {
-        let touches_previous = self
-            .tokens
-            .list
-            .last()
-            .is_some_and(|token| token.end as usize == self.tokens.sql.len());
-        let follows_name = match self.last_kind() {
+        let next_byte = self.after(1).first();
+        let follows_name = self.is_last_token_a_name();
+
+        // Only an unquoted name that touches the dot makes the digits after it a name too.
+        if next_byte.is_some_and(u8::is_ascii_digit) {
+            let dot_offset = self.tokens.sql.len();
+            let touches_previous =
+                self.tokens.list.last().is_some_and(|token| token.end as usize == dot_offset);
+            if !follows_name || !touches_previous {
+                return self.read_number();
+            }
+            if self.tokens.sql.ends_with(b"`") {
+                return Err(syntax_error("a name that starts with a digit needs backticks"));
+            }
+        }
+
+        // MariaDB reads `.name` as a table of the default database, so a dot must follow a name.
+        // The exception is `*.*`, which stands for all objects in GRANT and REVOKE.
+        let is_all_objects = self.last_kind() == TokenKind::Symbol(b'*')
+            && next_byte == Some(&b'*')
+            && matches!(self.tokens.keyword(0), "grant" | "revoke");
+        if !follows_name && !is_all_objects {
+            return Err(syntax_error("a dot must follow a name"));
+        }
+        self.push(TokenKind::Symbol(b'.'), b".".len())
+    }
+
+    /// Returns true if the last token is an identifier, and not a reserved word.
+    fn is_last_token_a_name(&self) -> bool {
+        match self.last_kind() {
             TokenKind::Name => true,
             TokenKind::Word => {
                 !self.tokens.names.last().is_some_and(|word| super::words::is_reserved(word))
             }
             _ => false,
-        };
-
-        if self.after(1).first().is_some_and(u8::is_ascii_digit) {
-            // Only an unquoted name makes the digits after its dot a name too.
-            if !(touches_previous && follows_name) {
-                return self.read_number();
-            }
-            if self.tokens.sql.last() == Some(&b'`') {
-                return Err(syntax_error("a name that starts with a digit needs backticks"));
-            }
         }
-
-        let is_all_objects = self.last_kind() == TokenKind::Symbol(b'*')
-            && self.after(1).first() == Some(&b'*')
-            && matches!(self.tokens.keyword(0), "grant" | "revoke");
-        // MariaDB reads `.name` as a table of the default database.
-        if !follows_name && !is_all_objects {
-            return Err(syntax_error("a dot must follow a name"));
-        }
-        self.push(TokenKind::Symbol(b'.'), 1)
     }
 
+    /// Reads a number, or a name that starts with digits.
     fn read_number(&mut self) -> Result<(), OpaqueReason> {
-        let digits_at = |at: usize| count_leading(self.after(at), u8::is_ascii_digit);
-        let integer_end = digits_at(0);
-        let mut end = integer_end;
-        if self.after(end).starts_with(b".") {
-            end += 1 + digits_at(end + 1);
-        }
-        let exponent_length = match self.after(end) {
-            [b'e' | b'E', b'0'..=b'9', ..] => 1 + digits_at(end + 1),
-            [b'e' | b'E', b'+' | b'-', b'0'..=b'9', ..] => 2 + digits_at(end + 2),
-            _ => 0,
-        };
-        end += exponent_length;
+        let integer_length = count_leading(self.rest, u8::is_ascii_digit);
+        let decimal_length = decimal_number_length(self.rest);
+        let word_length = count_leading(self.rest, is_word_byte);
+        let word = self.rest.get(..word_length).unwrap_or_default();
 
-        let word_end = count_leading(self.rest, is_word_byte);
-        let is_in_base = |is_digit: fn(&u8) -> bool| {
-            word_end > 2 && count_leading(self.after(2), is_digit) == word_end - 2
+        let length = if is_hexadecimal_or_binary(word) {
+            word_length
+        } else if decimal_length == integer_length && word_length > integer_length {
+            // Digits without a fraction or an exponent can start a name, such as `2nd`.
+            return self.read_word();
+        } else {
+            decimal_length
         };
-        match self.rest {
-            [b'0', b'x', ..] if is_in_base(u8::is_ascii_hexdigit) => end = word_end,
-            [b'0', b'b', ..] if is_in_base(|byte| matches!(byte, b'0' | b'1')) => end = word_end,
-            // A name can start with digits.
-            _ if end == integer_end && word_end > integer_end => return self.read_word(),
-            _ => {}
-        }
 
         // MySQL drops `1.e` before a dot or a parenthesis, so `db 1.e.t` would name a table.
-        if self.after(end).first().is_some_and(|byte| is_word_byte(byte) || *byte == b'.') {
+        let next_byte = self.after(length).first();
+        if next_byte.is_some_and(|byte| is_word_byte(byte) || *byte == b'.') {
             return Err(syntax_error("a number must be followed by a space or an operator"));
         }
-        self.push(TokenKind::Number, end)
+        self.push(TokenKind::Number, length)
     }
 
     fn read_word(&mut self) -> Result<(), OpaqueReason> {

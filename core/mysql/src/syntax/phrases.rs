@@ -2,8 +2,9 @@
 
 use writ_model::OpaqueReason;
 
-use super::lexer::{Tokens, syntax_error};
+use super::lexer::{TokenKind, Tokens, syntax_error};
 use super::tokens::{ObjectName, before};
+use super::words::starts_select_list;
 
 /// Refuses a word that starts something which the finder has not read as such.
 pub(super) fn check_unread_word(tokens: &Tokens, at: usize) -> Result<(), OpaqueReason> {
@@ -25,15 +26,22 @@ pub(super) fn check_unread_word(tokens: &Tokens, at: usize) -> Result<(), Opaque
     }
 }
 
-/// Reads the head of a `DELETE`. Returns the targets of its multiple-table form, and the start of its table list.
+/// Reads the head of a `DELETE`. Returns the targets of its multiple-table form, and the start of
+/// its table list. The head starts at `start`, and has one of three forms:
+///
+/// - `targets FROM tables`
+/// - `FROM targets USING tables`
+/// - `FROM table`, which has no list of targets
 pub(super) fn read_delete_targets(
     tokens: &Tokens,
     start: usize,
 ) -> Result<(Vec<ObjectName>, usize), OpaqueReason> {
-    let first = tokens.skip_phrase(start, &["from"]);
-    let mut targets = Vec::new();
-    let mut at = first;
+    let starts_with_from = tokens.keyword(start) == "from";
+    let first_name_at = if starts_with_from { start + 1 } else { start };
 
+    // The targets are separated by commas, and each can end with `.*`.
+    let mut targets = Vec::new();
+    let mut at = first_name_at;
     while let Some(name) = tokens.object_name(at) {
         at = name.tokens.end;
         targets.push(name);
@@ -46,13 +54,40 @@ pub(super) fn read_delete_targets(
         at += 1;
     }
 
-    let starts_with_from = first > start;
-    let word_after_targets = if starts_with_from { "using" } else { "from" };
-    if tokens.keyword(at) == word_after_targets {
-        return Ok((targets, at + 1));
+    match tokens.keyword(at) {
+        "from" if !starts_with_from => Ok((targets, at + 1)),
+        "using" if starts_with_from => Ok((targets, at + 1)),
+        // Without USING, the name after FROM starts the table list.
+        _ if starts_with_from => Ok((Vec::new(), first_name_at)),
+        _ => Err(syntax_error("DELETE needs FROM")),
     }
-    if !starts_with_from {
-        return Err(syntax_error("DELETE needs FROM"));
-    }
-    Ok((Vec::new(), first))
+}
+
+/// Returns true if the `WITH` at `at` starts a list of CTEs, unlike `WITH ROLLUP`. A CTE can have
+/// the name of such an option, but `AS` or a column list then follows it.
+pub(super) fn starts_cte_list(tokens: &Tokens, at: usize) -> bool {
+    !matches!(tokens.keyword(at + 1), "rollup" | "cube" | "ties" | "query")
+        || tokens.keyword(at + 2) == "as"
+        || tokens.is_symbol(at + 2, b'(')
+}
+
+/// Returns true if the `SET` at `at` is part of `CHARACTER SET`.
+pub(super) fn ends_character_set(tokens: &Tokens, at: usize) -> bool {
+    matches!(tokens.keyword(before(at)), "character" | "char")
+}
+
+/// Returns true if the `FOR` at `at` starts `FOR SYSTEM_TIME` or `FOR PORTION OF`.
+pub(super) fn starts_period(tokens: &Tokens, at: usize) -> bool {
+    tokens.keyword(at + 1) == "system_time" || tokens.has_keywords(at + 1, &["portion", "of"])
+}
+
+/// Returns true if the parenthesis that opens at `at` is a whole item of its select list.
+pub(super) fn is_whole_select_item(tokens: &Tokens, at: usize) -> bool {
+    let previous = before(at);
+    let next = tokens.skip_group(at);
+    let starts_item =
+        tokens.is_symbol(previous, b',') || starts_select_list(tokens.keyword(previous));
+    let ends_item = matches!(tokens.kind(next), TokenKind::Symbol(b',') | TokenKind::End)
+        || matches!(tokens.keyword(next), "as" | "from");
+    starts_item && ends_item
 }

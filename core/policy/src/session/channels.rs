@@ -22,10 +22,10 @@ pub(crate) fn channel_denial(
     Some((rule, Denial { reason: reason.to_owned(), next_step: next_step.to_owned() }))
 }
 
-/// Each run has a session of its own. A `BEGIN` or a `SET` would seem to apply to the next run, and would not (E10).
+/// Returns the refusal if the console's query page does not accept the statement.
 fn console_refusal(channel: SessionChannel, facts: &StatementFacts) -> Option<ChannelRefusal> {
     use StatementKind as K;
-    let has_kind = |kinds: &[K]| facts.kinds.iter().any(|kind| kinds.contains(kind));
+    let has_any_kind = |kinds: &[K]| facts.kinds.iter().any(|kind| kinds.contains(kind));
 
     if facts.statements > 1 {
         return Some(ChannelRefusal {
@@ -35,11 +35,12 @@ fn console_refusal(channel: SessionChannel, facts: &StatementFacts) -> Option<Ch
         });
     }
 
-    let changes_session =
-        has_kind(&[K::SetRole, K::Transaction, K::Cursor, K::Prepare, K::Discard])
-            || !facts.settings.is_empty()
-            || (has_kind(&[K::Set]) && !facts.session.is_empty());
-    if changes_session {
+    // Each run has a session of its own. A `BEGIN` or a `SET` would seem to apply to the next run,
+    // and would not (E10).
+    let is_session_command =
+        has_any_kind(&[K::SetRole, K::Transaction, K::Cursor, K::Prepare, K::Discard]);
+    let is_set_with_effect = has_any_kind(&[K::Set]) && !facts.session.is_empty();
+    if is_session_command || is_set_with_effect || !facts.settings.is_empty() {
         return Some(ChannelRefusal {
             rule: "console.no-session-state",
             reason: "settings, transactions and cursors are not available on the query page, because each statement has a session of its own and commits at once",
@@ -48,12 +49,13 @@ fn console_refusal(channel: SessionChannel, facts: &StatementFacts) -> Option<Ch
     }
 
     match channel {
-        SessionChannel::Console if has_kind(&[K::CopyIn, K::CopyOut]) => Some(ChannelRefusal {
+        SessionChannel::Console if has_any_kind(&[K::CopyIn, K::CopyOut]) => Some(ChannelRefusal {
             rule: "console.no-copy",
             reason: "COPY is not available on the query page",
             next_step: "run a SELECT and choose Export CSV, or use a database client",
         }),
-        SessionChannel::ConsoleExport if facts.may_write() && !has_kind(&[K::Unknown]) => {
+        // A statement that cannot be analyzed is left to policy, which explains the cause.
+        SessionChannel::ConsoleExport if facts.may_write() && !has_any_kind(&[K::Unknown]) => {
             Some(ChannelRefusal {
                 rule: "console.export-reads-only",
                 reason: "an export runs its statement again, so the statement must not change anything",
@@ -64,12 +66,9 @@ fn console_refusal(channel: SessionChannel, facts: &StatementFacts) -> Option<Ch
     }
 }
 
-/// A call is one statement, and it leaves no state behind. Calls can therefore share a session.
+/// Returns the refusal if the MCP tool of `channel` does not accept the statement.
 fn mcp_tool_refusal(channel: SessionChannel, facts: &StatementFacts) -> Option<ChannelRefusal> {
     use StatementKind as K;
-    let is_stateful = |kind: &K| {
-        matches!(kind, K::Set | K::SetRole | K::Transaction | K::Cursor | K::Prepare | K::Discard)
-    };
 
     if facts.statements > 1 {
         return Some(ChannelRefusal {
@@ -79,7 +78,9 @@ fn mcp_tool_refusal(channel: SessionChannel, facts: &StatementFacts) -> Option<C
         });
     }
 
-    let leaves_state = facts.kinds.iter().any(is_stateful)
+    // Calls can share a session, so a call must leave no state behind.
+    let stateful_kinds = [K::Set, K::SetRole, K::Transaction, K::Cursor, K::Prepare, K::Discard];
+    let leaves_state = facts.kinds.iter().any(|kind| stateful_kinds.contains(kind))
         || !facts.settings.is_empty()
         || facts.affects_other_sessions();
     if leaves_state {
@@ -98,9 +99,11 @@ fn mcp_tool_refusal(channel: SessionChannel, facts: &StatementFacts) -> Option<C
         });
     }
 
-    // Policy explains a statement that cannot be analyzed, such as one with a syntax error.
+    // A statement that cannot be analyzed, such as one with a syntax error, is left to policy,
+    // which explains the cause.
     let is_query_tool = matches!(channel, SessionChannel::Query);
-    if is_query_tool && facts.may_write() && !facts.kinds.contains(&K::Unknown) {
+    let is_analyzed = !facts.kinds.contains(&K::Unknown);
+    if is_query_tool && is_analyzed && facts.may_write() {
         return Some(ChannelRefusal {
             rule: "mcp.read-only",
             reason: "the tool query is read-only",

@@ -27,8 +27,8 @@ pub(crate) fn session_limit_denial(
     })
 }
 
-/// Checks a statement in a read-only session. The server session is also read-only, and this check
-/// keeps the client from changing that.
+/// Returns the denial if a statement may not run in a read-only session. The server session is
+/// also read-only, and this check keeps the client from changing that.
 fn read_only_refusal(facts: &StatementFacts) -> Option<Denial> {
     let denial =
         |reason: String, next_step: &str| Some(Denial { reason, next_step: next_step.to_owned() });
@@ -39,6 +39,7 @@ fn read_only_refusal(facts: &StatementFacts) -> Option<Denial> {
             "do not use READ WRITE or change the read-only transaction settings",
         );
     }
+
     if facts.session.contains(&SessionEffect::TableLocks) {
         return denial(
             "this session is read-only by policy, and the lock would block other sessions' writes"
@@ -47,31 +48,33 @@ fn read_only_refusal(facts: &StatementFacts) -> Option<Denial> {
         );
     }
 
-    if let Some(why) = facts.opaque.first() {
-        let what = match why {
+    // Code that could not be analyzed might change anything.
+    if let Some(opaque_reason) = facts.opaque.first() {
+        let opaque_code = match opaque_reason {
             OpaqueReason::UntrustedFunction(name) => format!("function {name}"),
             other => other.detail().to_owned(),
         };
         return denial(
             format!(
-                "this session is read-only by policy, and Writ cannot verify that {what} makes no changes"
+                "this session is read-only by policy, and Writ cannot verify that {opaque_code} makes no changes"
             ),
             "remove it; this session runs only statements that are known to be read-only",
         );
     }
 
-    let changes = |kind: &&StatementKind| kind.is_modifying() || **kind == StatementKind::SetRole;
-    if let Some(kind) = facts.kinds.iter().find(changes) {
-        return denial(
-            format!("this session is read-only by policy: {} is not allowed", kind.as_str()),
-            "connect as a principal that may write, or ask a policy author",
-        );
+    for kind in &facts.kinds {
+        if kind.is_modifying() || *kind == StatementKind::SetRole {
+            return denial(
+                format!("this session is read-only by policy: {} is not allowed", kind.as_str()),
+                "connect as a principal that may write, or ask a policy author",
+            );
+        }
     }
 
-    // COMMIT PREPARED commits another session's changes.
-    let finishes_other = facts.kinds.contains(&StatementKind::Transaction)
+    // COMMIT PREPARED writes no table itself, but it commits another session's changes.
+    let finishes_prepared_transaction = facts.kinds.contains(&StatementKind::Transaction)
         && facts.session.contains(&SessionEffect::Definitions);
-    if !facts.writes.is_empty() || finishes_other {
+    if !facts.writes.is_empty() || finishes_prepared_transaction {
         return denial(
             "this session is read-only by policy, and the statement changes rows".into(),
             "connect as a principal that may write, or ask a policy author",

@@ -50,34 +50,46 @@ impl PolicyContext<'_> {
     }
 
     /// Returns true if the rows that a statement changes must be counted before they commit (E11).
+    /// The edge does this by running the statement in a transaction.
     #[must_use]
     pub fn measures_changes(&self, facts: &StatementFacts, limits: &Limits) -> bool {
         use StatementKind as K;
+        let has_any_kind = |kinds: &[K]| kinds.iter().any(|kind| facts.kinds.contains(kind));
+
+        // Deployments are never measured, and services only if they have a row limit.
         let is_service = self.subject.actor.principal.id.kind() == PrincipalKind::Service;
-        if (is_service && limits.rows_affected_max.is_none()) || self.context.deployment().is_some()
-        {
+        let is_unlimited_service = is_service && limits.rows_affected_max.is_none();
+        if is_unlimited_service || self.context.deployment().is_some() {
             return false;
         }
 
-        // Some commands cannot run in a transaction. The server puts several statements into one anyway.
+        // A procedure can commit, which it may not do in the edge's transaction.
+        if has_any_kind(&[K::Do, K::Call]) {
+            return false;
+        }
+
+        if facts.changes_rows() {
+            return true;
+        }
+
+        // Some commands cannot run in a transaction. This matters only for a single statement,
+        // because the server runs several statements in one transaction anyway.
         let is_utility =
             |kind: &K| kind.is_modifying() && !matches!(kind, K::Create | K::Alter | K::AlterNew);
-        let is_command = facts.statements == 1
-            && (facts.has_permanent_ddl() || facts.kinds.iter().any(is_utility));
+        let is_command = facts.has_permanent_ddl() || facts.kinds.iter().any(is_utility);
+        if is_command && facts.statements == 1 {
+            return false;
+        }
 
-        // A function that policy has permitted can change anything.
-        let has_expressions = [K::Select, K::CopyOut, K::Explain, K::Create, K::Alter, K::AlterNew]
-            .iter()
-            .any(|it| facts.kinds.contains(it));
-        let runs_unknown_code =
-            !facts.opaque.is_empty() && has_expressions && facts.prepares.is_empty() && !is_command;
-
-        // A procedure can commit, which it may not do in the edge's transaction.
-        let may_commit = [K::Do, K::Call].iter().any(|it| facts.kinds.contains(it));
-        (facts.changes_rows() || runs_unknown_code) && !may_commit
+        // An opaque function that policy has permitted can change anything, if it is executed.
+        let is_opaque = !facts.opaque.is_empty();
+        let has_expressions =
+            has_any_kind(&[K::Select, K::CopyOut, K::Explain, K::Create, K::Alter, K::AlterNew]);
+        is_opaque && has_expressions && facts.prepares.is_empty()
     }
 
-    /// Adds the session's limits, and denies a statement for which they could not be enforced.
+    /// Adds the session's limits to policy's `decision`, and denies a statement that breaks a rule
+    /// of the session. `role` is the session's role as reported by the database.
     pub fn apply_session_rules(
         &self,
         mut decision: Decision,
@@ -85,20 +97,24 @@ impl PolicyContext<'_> {
         role: &str,
     ) -> Decision {
         decision.limits.tighten(self.session.limits);
-        let delegated = self.context.delegated.as_deref();
-        if let Some(delegated) = delegated {
+        if let Some(delegated) = self.context.delegated.as_deref() {
             delegation::add_budget(&mut decision, self.subject.actor, delegated, facts);
         }
 
+        // The channel's refusal replaces even an earlier denial. The role and the limits are
+        // checked only for a statement that could otherwise run.
         let channel = self.context.channel;
         let is_denied = matches!(decision.verdict, Verdict::Deny(_));
         let mut refusal = channels::channel_denial(channel, facts);
         if refusal.is_none() && !is_denied {
-            refusal = roles::role_change_denial(self.session.role, role, facts).or_else(|| {
-                limit_checks::session_limit_denial(facts, &decision.limits, self.session.read_only)
-            });
+            refusal = roles::role_change_denial(self.session.role, role, facts);
+            if refusal.is_none() {
+                let read_only = self.session.read_only;
+                refusal = limit_checks::session_limit_denial(facts, &decision.limits, read_only);
+            }
         }
 
+        // The decision then names only the built-in rule that refused the statement.
         if let Some((rule, denial)) = refusal {
             decision.rules = rule.parse::<RuleId>().into_iter().collect();
             decision.verdict = Verdict::Deny(denial);

@@ -33,77 +33,92 @@ pub fn authorize_connection(
 ) -> Result<Limits, Denial> {
     let decision = policies.decide_connect(subject, context);
     match decision.verdict {
-        Verdict::Allow => match context.deployment() {
-            None => Ok(decision.limits),
-            Some(terms) if terms.database == subject.database.name => Ok(Limits::default()),
-            Some(terms) => Err(Denial {
-                reason: format!(
-                    "this deployment was approved only for the database {}",
-                    terms.database
-                ),
-                next_step: "run `writ migrate` for each database".into(),
-            }),
-        },
-        Verdict::Deny(denial) => Err(denial),
-        Verdict::Hold(_) => Err(Denial {
-            reason: "policy requires an approval to connect, which is not supported".into(),
-            next_step: "change the policy to permit Connect without approval".into(),
-        }),
+        Verdict::Allow => {}
+        Verdict::Deny(denial) => return Err(denial),
+        Verdict::Hold(_) => {
+            return Err(Denial {
+                reason: "policy requires an approval to connect, which is not supported".into(),
+                next_step: "change the policy to permit Connect without approval".into(),
+            });
+        }
     }
+
+    let Some(deployment) = context.deployment() else {
+        return Ok(decision.limits);
+    };
+
+    // A deployment runs without limits, but only on the database for which it was approved.
+    if deployment.database != subject.database.name {
+        return Err(Denial {
+            reason: format!(
+                "this deployment was approved only for the database {}",
+                deployment.database
+            ),
+            next_step: "run `writ migrate` for each database".into(),
+        });
+    }
+    Ok(Limits::default())
 }
 
-/// Returns the role to which the database maps `actor`, or `None` if it has no role mappings.
-///
-/// Any user can delegate to any agent, so a delegation gets the role of its person and never the agent's own.
+/// Returns the role to which the database maps `actor`, or `None` if the session keeps the role
+/// with which the edge logs in.
 pub fn mapped_role(
     database: &Database,
     actor: &Actor,
     delegated: Option<&DelegatedContext>,
 ) -> Result<Option<String>, Denial> {
-    if delegated.is_some_and(|context| context.delegation.deployment.is_some()) {
+    // Role mappings do not apply to a deployment.
+    let is_deployment = delegated.is_some_and(|context| context.delegation.deployment.is_some());
+    if is_deployment {
         return Ok(None);
     }
 
-    let person = match actor.chain.split_first() {
+    // Any user can delegate to any agent, so a delegation gets the role of its person and never
+    // the agent's own. That person is the first in the agent's chain.
+    let delegator = match actor.chain.split_first() {
         Some((principal, chain)) if delegated.is_some() => {
             Some(Actor { principal: principal.clone(), chain: chain.to_vec() })
         }
         _ => None,
     };
-    let actor = person.as_ref().unwrap_or(actor);
+    let role_holder = delegator.as_ref().unwrap_or(actor);
 
-    match resolve_role(&database.roles, actor) {
+    match resolve_role(&database.roles, role_holder) {
         RoleAssignment::Login => Ok(None),
         RoleAssignment::Role(role) => Ok(Some(role.to_owned())),
         RoleAssignment::Nobody => Err(Denial {
             reason: format!(
                 "database {} has no role mapped to {} or to its groups",
-                database.name, actor.principal.id
+                database.name, role_holder.principal.id
             ),
             next_step: "an administrator can map one with `writ databases add --role WHOM=ROLE`; *=ROLE sets the default".into(),
         }),
     }
 }
 
-/// Returns the rule ID and denial if the statement could run as a role other than `role`. `now` is
-/// the current role as reported by the database.
+/// Returns the rule ID and denial if the statement could run as a role other than the session's
+/// mapped role. `reported_role` is the current role according to the database.
 pub(crate) fn role_change_denial(
-    role: Option<&str>,
-    now: &str,
+    mapped_role: Option<&str>,
+    reported_role: &str,
     facts: &StatementFacts,
 ) -> Option<(&'static str, Denial)> {
-    let role = role?;
+    // A session without a mapped role has no role to keep.
+    let role = mapped_role?;
     let denial = |reason: String, next_step: &str| {
         Some((ROLE_RULE, Denial { reason, next_step: next_step.to_owned() }))
     };
 
     // The server's report is authoritative, whatever happened earlier on the connection.
-    if now != role {
+    if reported_role != role {
         return denial(
-            format!("this session acts as role {role}, but the database reports role {now}"),
+            format!(
+                "this session acts as role {role}, but the database reports role {reported_role}"
+            ),
             "connect again",
         );
     }
+
     if facts.kinds.contains(&StatementKind::SetRole) {
         return denial(
             format!("this session acts as role {role} and cannot switch roles"),
@@ -111,18 +126,22 @@ pub(crate) fn role_change_denial(
         );
     }
 
-    // These reasons describe fully analyzed statements. Other opaque code could switch to any role
-    // that the edge's login can assume.
-    let unknown = |why: &&OpaqueReason| {
-        use OpaqueReason as R;
-        !matches!(why, R::Oracle(_) | R::Comparison(_) | R::Replacement(_) | R::StoredCode(_))
-    };
-    let why = facts.opaque.iter().find(unknown)?;
-    denial(
-        format!(
-            "this session acts as role {role}, and Writ cannot verify that {} keeps that role",
-            why.detail()
-        ),
-        "remove it; this session runs only statements that are known not to change the role",
-    )
+    // Code that was not analyzed could switch to any role that the edge's login can assume.
+    if let Some(opaque_reason) = facts.opaque.iter().find(|reason| !is_fully_analyzed(reason)) {
+        return denial(
+            format!(
+                "this session acts as role {role}, and Writ cannot verify that {} keeps that role",
+                opaque_reason.detail()
+            ),
+            "remove it; this session runs only statements that are known not to change the role",
+        );
+    }
+
+    None
+}
+
+/// Returns true if `reason` describes a statement whose effects are all known.
+fn is_fully_analyzed(reason: &OpaqueReason) -> bool {
+    use OpaqueReason as R;
+    matches!(reason, R::Oracle(_) | R::Comparison(_) | R::Replacement(_) | R::StoredCode(_))
 }

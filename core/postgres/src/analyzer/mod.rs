@@ -48,26 +48,31 @@ pub(crate) struct Analyzer<'a> {
 }
 
 impl<'a> Analyzer<'a> {
+    /// Creates the state for one pass over a query string.
+    ///
+    /// With `masks`, the pass rewrites the parse tree. Without them, it only records facts.
     pub(crate) fn new(
         catalog: &'a Catalog,
         names: &'a NameContext,
         masks: Option<&'a ColumnMasks>,
     ) -> Self {
+        let resolver = NameResolver {
+            catalog,
+            names: Cow::Borrowed(names),
+            levels: Vec::new(),
+            ctes: Vec::new(),
+            qualifiers: PendingQualifiers::default(),
+            reads_all_scopes: false,
+            checks_rewrite: false,
+            comparisons: 0,
+            too_deep: false,
+            view_depth: 0,
+            view_expansions: 0,
+            views_seen: BTreeSet::new(),
+        };
+
         Self {
-            resolver: NameResolver {
-                catalog,
-                names: Cow::Borrowed(names),
-                levels: Vec::new(),
-                ctes: Vec::new(),
-                qualifiers: PendingQualifiers::default(),
-                reads_all_scopes: false,
-                checks_rewrite: false,
-                comparisons: 0,
-                too_deep: false,
-                view_depth: 0,
-                view_expansions: 0,
-                views_seen: BTreeSet::new(),
-            },
+            resolver,
             script: ScriptEffects::default(),
             collector: FactCollector::default(),
             code: CodeTracker::default(),
@@ -77,10 +82,14 @@ impl<'a> Analyzer<'a> {
     }
 
     /// Records a write to `columns` of a relation and of its partitions, parents and children.
+    /// `only` is true if the statement excludes the descendants with `ONLY`.
     pub(crate) fn record_write(&mut self, relation: &Relation, columns: &[String], only: bool) {
         let Self { resolver, script, collector, rewriter, clause, .. } = self;
-        if relation.is_system() && !clause.is_plan_only {
-            // UPDATE pg_settings is SET.
+        // EXPLAIN without ANALYZE only plans the write.
+        let is_executed = !clause.is_plan_only;
+
+        // A write to a system relation can change the session: UPDATE pg_settings acts as SET.
+        if is_executed && relation.is_system() {
             collector.mark_opaque(OpaqueReason::Session(format!(
                 "{}.{} is a system relation and cannot be written directly; use SET, ALTER or GRANT",
                 relation.schema, relation.name
@@ -88,23 +97,29 @@ impl<'a> Analyzer<'a> {
             collector.invalidate_name_resolution(script);
         }
 
+        // A write to a parent fires the triggers of its partitions, and partitions inherit the
+        // parent's triggers.
         for member in relatives_sharing_rows(resolver.catalog, relation, only) {
-            if !clause.is_plan_only {
+            if is_executed {
                 add_column_uses(&mut collector.writes, member, columns);
             }
-            // A write to a parent fires the triggers of its partitions, and partitions inherit the
-            // parent's. Rules affect plans too. `implicit_code` analyses those that are known.
-            let hidden = !resolver.catalog.is_implicit_code_loaded()
-                || (clause.is_plan_only && resolver.has_rules(member));
-            if member.has_triggers && hidden {
+
+            // `implicit_code` analyses the triggers and rules, provided that the snapshot has them.
+            // Rules affect even a statement that is only planned.
+            let is_code_unknown = !resolver.catalog.is_implicit_code_loaded();
+            let has_unanalyzed_code =
+                is_code_unknown || (!is_executed && resolver.has_rules(member));
+            if member.has_triggers && has_unanalyzed_code {
                 let name = format!("triggers of {}.{}", member.schema, member.name);
                 collector.mark_opaque(OpaqueReason::UntrustedFunction(name));
             }
         }
 
-        if clause.is_plan_only {
+        // A write that is only planned counts as a read of the relation, without any column.
+        if !is_executed {
             collector.record_read(relation, &[], only, resolver, clause);
-            if rewriter.masks.is_none() {
+            let is_rewriting = rewriter.masks.is_some();
+            if !is_rewriting {
                 self.record_view_reads(relation);
             }
             return;
@@ -123,11 +138,14 @@ impl<'a> Analyzer<'a> {
         self.clause.writing_view = false;
     }
 
-    /// Records a read of one column of an entry, or of all if `column` is `None`. Refuses reads of
-    /// a target's masked columns (see `mask`).
+    /// Records a read of one column of a FROM item or write target, or of all its columns if
+    /// `column` is `None`. Refuses reads of a target's masked columns (see `mask`).
     pub(crate) fn record_entry_read(&mut self, entry: &RangeEntry, column: Option<&str>) {
         let Self { resolver, collector, clause, .. } = self;
+        // The reads of a subquery, CTE or function were recorded where it was defined.
         let RangeSource::Relation { schema, name, columns, only } = &entry.source else { return };
+
+        // The snapshot omits some system relations. Only their sensitive columns are known.
         let Some(relation) = resolver.catalog.relation(schema, name) else {
             update_relation_uses(&mut collector.reads, schema, name, |used| {
                 if let Some(column) = column {
@@ -140,23 +158,27 @@ impl<'a> Analyzer<'a> {
             return;
         };
 
-        let wanted = match (column, columns) {
+        let read_columns = match (column, columns) {
             (Some(column), _) => vec![column.to_owned()],
             (None, Some(columns)) => columns.to_vec(),
             (None, None) => Vec::new(),
         };
-        collector.record_read(relation, &wanted, *only, resolver, clause);
+        collector.record_read(relation, &read_columns, *only, resolver, clause);
+
+        // The pass that checks a rewrite also lists the reads that the SQL makes directly.
         if let Some(references) = &mut collector.references
             && !resolver.is_inside_view()
         {
-            references.note_read(relation, &wanted, *only, entry.target);
+            references.note_read(relation, &read_columns, *only, entry.target);
         }
 
+        // The rewrite masks a relation by replacing it with a subselect. That is not possible for
+        // a target, so a read of a target's masked columns must be refused.
         if !entry.target {
             return;
         }
         let is_view = relation.kind == writ_model::RelationKind::View;
-        if is_view && self.may_read_columns_in_view_write(relation, &wanted) {
+        if is_view && self.may_read_columns_in_view_write(relation, &read_columns) {
             return;
         }
 
@@ -165,7 +187,7 @@ impl<'a> Analyzer<'a> {
         } else {
             "the statement reads masked columns of the table that it modifies"
         };
-        self.refuse_if_masked(relation, &wanted, reason);
+        self.refuse_if_masked(relation, &read_columns, reason);
     }
 }
 
@@ -244,38 +266,60 @@ impl FactCollector {
     ) -> ResolvedRelation<'a> {
         let schema = &relation.schemaname;
         let name = &relation.relname;
-        let mut found = resolver.names.resolve_relation_name(resolver.catalog, schema, name);
-        if resolver.is_inside_view() && found == ResolvedRelation::Unknown && schema.is_empty() {
-            found = resolver.resolve_if_unique_in_any_schema(name);
-        }
-        resolver.qualify_relation(relation, found, script, self, clause);
-        self.named_relations.extend(NamedRelation::new(found, name));
+        let is_unqualified = schema.is_empty();
 
-        let is_moved = script.names_changed && (schema.is_empty() || schema.starts_with("pg_temp"));
-        let is_new = script.is_new_relation(schema, name);
-        self.uses_stale_name |= is_moved;
-        if is_moved || (is_new && found != ResolvedRelation::Unknown) {
+        // A view's definition may omit a schema that is not on this session's search path.
+        let mut resolved = resolver.names.resolve_relation_name(resolver.catalog, schema, name);
+        if resolved == ResolvedRelation::Unknown && is_unqualified && resolver.is_inside_view() {
+            resolved = resolver.resolve_if_unique_in_any_schema(name);
+        }
+        resolver.qualify_relation(relation, resolved, script, self, clause);
+        self.named_relations.extend(NamedRelation::new(resolved, name));
+
+        // An earlier statement may have changed the search path or the temporary relations.
+        let depends_on_session = is_unqualified || schema.starts_with("pg_temp");
+        let is_stale = script.names_changed && depends_on_session;
+        self.uses_stale_name |= is_stale;
+
+        let exists = resolved != ResolvedRelation::Unknown;
+        if is_stale {
             self.record_stale_name(name);
-        } else if is_new {
-            return ResolvedRelation::Temporary;
-        } else if found == ResolvedRelation::Unknown {
-            let dot = if schema.is_empty() { "" } else { "." };
+        } else if script.is_new_relation(schema, name) {
+            // The relation that this statement creates is treated like a temporary one. If another
+            // relation has its name, the name could mean either.
+            if !exists {
+                return ResolvedRelation::Temporary;
+            }
+            self.record_stale_name(name);
+        } else if !exists {
+            let dot = if is_unqualified { "" } else { "." };
             self.mark_opaque(OpaqueReason::UnknownRelation(format!("{schema}{dot}{name}")));
         }
 
-        if found == ResolvedRelation::Temporary
-            && schema.is_empty()
+        if resolved == ResolvedRelation::Temporary {
+            self.check_temporary_relation_use(relation, resolver);
+        }
+        resolved
+    }
+
+    /// Reports the use of a temporary relation that hides a permanent one, or that has code.
+    fn check_temporary_relation_use(
+        &mut self,
+        relation: &pb::RangeVar,
+        resolver: &NameResolver<'_>,
+    ) {
+        let name = &relation.relname;
+        if relation.schemaname.is_empty()
             && resolver.names.has_permanent_relation(resolver.catalog, name)
         {
             self.rare_sql.insert(RareSql::HiddenRelation(name.clone()));
         }
-        if found == ResolvedRelation::Temporary && resolver.names.temp_with_code.contains(name) {
+        if resolver.names.temp_with_code.contains(name) {
             let why = format!(
                 "pg_temp.{name} is a temporary view, or a temporary table with user-defined code (triggers, rules, domains, defaults); make it permanent, or avoid it"
             );
             self.mark_opaque(OpaqueReason::Session(why));
         }
-        found
     }
 
     /// Records the use of a name whose meaning an earlier statement may have changed.
@@ -375,7 +419,8 @@ impl<'a> NameResolver<'a> {
 }
 
 impl Analyzer<'_> {
-    /// Records the implicit code that an expression node runs, apart from that of its children.
+    /// Records the code that an expression node runs without a function call, such as operators,
+    /// casts and column defaults. The node's children are not visited.
     fn record_node_implicit_code(&mut self, node: &NodeEnum) {
         match node {
             NodeEnum::AExpr(expression) => {
@@ -385,6 +430,7 @@ impl Analyzer<'_> {
                 self.record_operator(&expression.name);
             }
             NodeEnum::SubLink(link) => {
+                // `x IN (SELECT …)` names no operator, and compares with `=`.
                 if link.oper_name.is_empty() && link.testexpr.is_some() {
                     self.record_unqualified_operator("=");
                 }
@@ -392,17 +438,20 @@ impl Analyzer<'_> {
             }
             NodeEnum::SortBy(sort) => self.record_operator(&sort.use_op),
             NodeEnum::CaseExpr(case) => {
+                // `CASE x WHEN y` compares with `=`.
                 if case.arg.is_some() {
                     self.record_unqualified_operator("=");
                 }
                 self.code.record_coercion();
             }
+            // PostgreSQL can read `(x).name` as the call `name(x)`.
             NodeEnum::AIndirection(access) => {
                 for name in parse::strings(&access.indirection) {
                     self.record_dot_notation_call(&name);
                 }
             }
             NodeEnum::SetToDefault(_) => self.code.record_column_defaults_use(),
+            // These convert their arguments to a common type, which can run a cast.
             NodeEnum::CoalesceExpr(_) | NodeEnum::MinMaxExpr(_) | NodeEnum::AArrayExpr(_) => {
                 self.code.record_coercion();
             }
@@ -442,10 +491,12 @@ fn update_relation_uses(
 }
 
 impl Visitor for Analyzer<'_> {
+    /// Analyses one node of the parse tree, and its children.
     fn node(&mut self, node: &mut Node) {
         let Some(inner) = node.node.as_mut() else { return };
         match inner {
             NodeEnum::ColumnRef(column) => {
+                // The pass that checks a rewrite attributes each read to the current reference.
                 if let Some(references) = &mut self.collector.references {
                     let parts = parse::strings(&column.fields);
                     references.current =
@@ -456,11 +507,13 @@ impl Visitor for Analyzer<'_> {
                     references.current = None;
                 }
 
+                // In a rewriting pass, resolving the column can produce a replacement for it.
                 if let Some(replacement) = self.rewriter.replacement.take() {
                     *inner = replacement;
                     self.rewriter.is_changed = true;
                 }
             }
+            // The highest `$n` gives the number of parameters.
             NodeEnum::ParamRef(parameter) => {
                 let number = u32::try_from(parameter.number).unwrap_or_default();
                 self.collector.facts.parameters = self.collector.facts.parameters.max(number);
@@ -483,8 +536,10 @@ impl Visitor for Analyzer<'_> {
             other => {
                 self.record_syntax_as_old_server_call(other);
                 self.record_node_implicit_code(other);
-                if let Err(name) = visit_node_children(other, self) {
-                    self.collector.mark_opaque(OpaqueReason::UnknownNode(name.to_owned()));
+
+                // A kind of node that the visitor does not know makes the statement opaque.
+                if let Err(node_kind) = visit_node_children(other, self) {
+                    self.collector.mark_opaque(OpaqueReason::UnknownNode(node_kind.to_owned()));
                 }
             }
         }

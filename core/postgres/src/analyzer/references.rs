@@ -105,35 +105,56 @@ impl ColumnReferences {
         }
     }
 
+    /// Notes the write-back guards in the `value` that a SET list assigns to `column`. A guard has
+    /// the form `CASE WHEN … THEN column ELSE … END`, and so can keep the column's current value.
+    ///
     /// `position` is the index of the column's value, if `value` is a subquery with several.
     fn note_guard(&mut self, value: Option<&Node>, column: &str, position: usize) {
-        match value.and_then(|it| it.node.as_ref()) {
+        const SINGLE_VALUE: usize = 0;
+        let Some(value) = value else { return };
+
+        match &value.node {
             Some(NodeEnum::CaseExpr(case)) => {
                 for branch in &case.args {
-                    if let Some(NodeEnum::CaseWhen(branch)) = &branch.node
-                        && let Some(Node { node: Some(NodeEnum::ColumnRef(kept)) }) =
-                            branch.result.as_deref()
-                        && kept.fields.last().and_then(parse::as_string) == Some(column)
-                    {
-                        self.guards.insert(kept.location);
+                    if let Some(reference) = branch_that_keeps_column(branch, column) {
+                        self.guards.insert(reference.location);
                     }
                 }
-                self.note_guard(case.defresult.as_deref(), column, 0);
+                // The ELSE branch can contain another guard.
+                self.note_guard(case.defresult.as_deref(), column, SINGLE_VALUE);
             }
-            Some(NodeEnum::MultiAssignRef(part)) => {
-                let position = usize::try_from(part.colno - 1).unwrap_or(usize::MAX);
-                self.note_guard(part.source.as_deref(), column, position);
+            // In `SET (a, b) = (SELECT …)`, `colno` counts the columns from 1.
+            Some(NodeEnum::MultiAssignRef(assignment)) => {
+                let position = usize::try_from(assignment.colno - 1).unwrap_or(usize::MAX);
+                self.note_guard(assignment.source.as_deref(), column, position);
             }
-            Some(NodeEnum::SubLink(link)) => {
-                if let Some(Node { node: Some(NodeEnum::SelectStmt(select)) }) =
-                    link.subselect.as_deref()
-                    && let Some(Node { node: Some(NodeEnum::ResTarget(output)) }) =
-                        select.target_list.get(position)
-                {
-                    self.note_guard(output.val.as_deref(), column, 0);
-                }
+            Some(NodeEnum::SubLink(subquery)) => {
+                let output = subquery_output(subquery, position);
+                self.note_guard(output, column, SINGLE_VALUE);
             }
             _ => {}
         }
     }
+}
+
+/// Returns the reference if `branch` is `WHEN … THEN column`.
+fn branch_that_keeps_column<'n>(branch: &'n Node, column: &str) -> Option<&'n pb::ColumnRef> {
+    let Some(NodeEnum::CaseWhen(branch)) = &branch.node else { return None };
+    let Some(NodeEnum::ColumnRef(reference)) = &branch.result.as_deref()?.node else { return None };
+    let name = reference.fields.last().and_then(parse::as_string);
+    if name != Some(column) {
+        return None;
+    }
+    Some(reference)
+}
+
+/// Returns the expression at `position` in the select list of a subquery.
+fn subquery_output(subquery: &pb::SubLink, position: usize) -> Option<&Node> {
+    let Some(NodeEnum::SelectStmt(select)) = &subquery.subselect.as_deref()?.node else {
+        return None;
+    };
+    let Some(NodeEnum::ResTarget(output)) = &select.target_list.get(position)?.node else {
+        return None;
+    };
+    output.val.as_deref()
 }

@@ -262,32 +262,38 @@ impl EncodingSpec {
         }
     }
 
-    /// Decodes the non-ASCII character at the start of `bytes`, and returns it with its length.
-    fn decode_char(&self, by: &'static Encoding, bytes: &[u8]) -> Option<(char, usize)> {
-        let length = self.first_char_len(bytes);
-        let bytes = bytes.get(..length)?;
+    /// Decodes the non-ASCII character at the start of `input` as PostgreSQL does, and returns it
+    /// with its length in bytes. Returns `None` if PostgreSQL has no such character.
+    ///
+    /// `whatwg_encoding` is the closest encoding of the WHATWG standard, which differs in places.
+    fn decode_char(
+        &self,
+        whatwg_encoding: &'static Encoding,
+        input: &[u8],
+    ) -> Option<(char, usize)> {
+        let length = self.first_char_len(input);
+        let bytes = input.get(..length)?;
 
+        // A table lists codes that PostgreSQL maps differently. A code is the bytes, big-endian.
         let code = bytes.iter().fold(0_u32, |code, byte| code << 8 | u32::from(*byte));
-        let has_code =
-            |range: &&OverrideRange| (range.first_code..=range.last_code).contains(&code);
-        let overrides = DECODING_OVERRIDES.get(self.name).map(Vec::as_slice).unwrap_or_default();
-        if let Some(range) = overrides.iter().find(has_code) {
+        if let Some(range) = self.find_override(code) {
             let first_character = range.first_character?;
-            let character = char::from_u32(u32::from(first_character) + code - range.first_code)?;
+            let offset = code - range.first_code;
+            let character = char::from_u32(u32::from(first_character) + offset)?;
             return Some((character, length));
         }
 
-        let last = bytes.last().copied()?;
+        // In LATIN1, each byte is its own code point.
+        let last_byte = bytes.last().copied()?;
         if self.name == "LATIN1" {
-            return Some((char::from(last), length));
+            return Some((char::from(last_byte), length));
         }
-        // 8E and 8F stand before what has a byte more.
-        let is_euc_byte = |byte: &u8| *byte >= 0xa1 || matches!(*byte, 0x8e | 0x8f);
-        if self.name.starts_with("EUC") && !(last >= 0xa1 && bytes.iter().all(is_euc_byte)) {
+        if self.name.starts_with("EUC") && !Self::is_euc_sequence(bytes) {
             return None;
         }
 
-        let text = by.decode_without_bom_handling_and_without_replacement(bytes)?;
+        // The bytes must decode to exactly one character.
+        let text = whatwg_encoding.decode_without_bom_handling_and_without_replacement(bytes)?;
         let mut characters = text.chars();
         let character = characters.next()?;
         if characters.next().is_some() {
@@ -296,12 +302,23 @@ impl EncodingSpec {
 
         // The WHATWG code pages have control characters where Microsoft's and PostgreSQL's have
         // gaps.
-        if self.name.starts_with("WIN")
-            && last < FIRST_PRINTABLE_HIGH_BYTE
-            && character.is_control()
-        {
+        let is_high_control = last_byte < FIRST_PRINTABLE_HIGH_BYTE && character.is_control();
+        if self.name.starts_with("WIN") && is_high_control {
             return None;
         }
         Some((character, length))
+    }
+
+    /// Returns the range that contains `code`, if PostgreSQL's mapping of it is listed.
+    fn find_override(&self, code: u32) -> Option<&'static OverrideRange> {
+        let ranges = DECODING_OVERRIDES.get(self.name)?;
+        ranges.iter().find(|range| (range.first_code..=range.last_code).contains(&code))
+    }
+
+    /// Returns true if `bytes` has the form of a non-ASCII EUC character. Each byte is at least A1,
+    /// apart from the prefixes 8E and 8F.
+    fn is_euc_sequence(bytes: &[u8]) -> bool {
+        let Some((last, leading)) = bytes.split_last() else { return false };
+        *last >= 0xa1 && leading.iter().all(|byte| *byte >= 0xa1 || matches!(*byte, 0x8e | 0x8f))
     }
 }

@@ -78,6 +78,25 @@ fn has_cascade(command: &Node) -> bool {
     }
 }
 
+/// Returns the name of the new column, if the subcommand is ADD COLUMN.
+fn added_column_name(command: &pb::AlterTableCmd) -> Option<&str> {
+    match &command.def.as_deref()?.node {
+        Some(NodeEnum::ColumnDef(column)) if command.subtype() == T::AtAddColumn => {
+            Some(column.colname.as_str())
+        }
+        _ => None,
+    }
+}
+
+/// Removes the USING expression from an ALTER COLUMN … TYPE subcommand.
+fn remove_using_expression(command: &mut pb::AlterTableCmd) {
+    if let Some(definition) = command.def.as_deref_mut()
+        && let Some(NodeEnum::ColumnDef(new_column)) = &mut definition.node
+    {
+        new_column.raw_default = None;
+    }
+}
+
 fn subcommand_retention(command: &pb::AlterTableCmd) -> DataRetention {
     match command.subtype() {
         T::AtAddConstraint | T::AtAddColumn => {
@@ -92,70 +111,79 @@ fn subcommand_retention(command: &pb::AlterTableCmd) -> DataRetention {
 }
 
 impl Analyzer<'_> {
+    /// Analyses ALTER TABLE, and the statements that share its syntax, such as ALTER INDEX.
     pub(crate) fn analyze_alter_table(&mut self, alter: &mut pb::AlterTableStmt) {
         let Self { resolver, collector, clause, .. } = self;
         collector.add_kind(Kind::Alter, clause);
-        if collector.record_name_if_alter_index(alter.objtype(), alter.relation.as_ref(), resolver)
-        {
-            return collector.record_additive_ddl(clause);
+
+        // The snapshot does not include indexes, so only an index's name is recorded.
+        let object_type = alter.objtype();
+        let relation = alter.relation.as_ref();
+        let is_index = collector.record_name_if_alter_index(object_type, relation, resolver);
+        if is_index {
+            collector.record_additive_ddl(clause);
+            return;
         }
-        if alter.objtype() == pb::ObjectType::ObjectType && alter.cmds.iter().any(has_cascade) {
+
+        let is_composite_type = object_type == pb::ObjectType::ObjectType;
+        if is_composite_type && alter.cmds.iter().any(has_cascade) {
             let why = "ALTER TYPE … CASCADE changes tables that it does not name";
             collector.mark_opaque(OpaqueReason::DynamicSql(why.to_owned()));
         }
-        let relation = alter.relation.clone();
-        let found = self.record_altered_relation(relation.as_ref(), false);
-        // A constraint may name columns that the same or an earlier subcommand adds.
-        let mut added: Vec<String> = Vec::new();
+
+        let renames_columns = false;
+        let altered = self.record_altered_relation(relation, renames_columns);
+        let table = altered.as_ref();
+
+        let mut added_columns: Vec<String> = Vec::new();
         for command in &mut alter.cmds {
             let Some(NodeEnum::AlterTableCmd(command)) = command.node.as_mut() else { continue };
-            if let Some(NodeEnum::ColumnDef(column)) =
-                command.def.as_ref().and_then(|d| d.node.as_ref())
-                && command.subtype() == T::AtAddColumn
-            {
-                added.push(column.colname.clone());
-            }
-            let keeping = subcommand_retention(command);
-            self.with_retention(keeping, |walk| {
-                walk.record_subcommand_reads(found.as_ref(), command)
-            });
-            self.with_relation_scope(relation.as_ref(), keeping, |walk| {
-                if !added.is_empty() {
-                    walk.resolver.push_entry(RangeEntry {
-                        source: RangeSource::Known(added.clone()),
-                        ..RangeEntry::derived("")
-                    });
-                }
-                if let Some(definition) = command.def.as_deref_mut() {
-                    // Existing rows get values of this type.
-                    if let Some(NodeEnum::ColumnDef(column)) = definition.node.as_mut() {
-                        column.type_name.children(walk);
-                    }
-                    walk.analyze_table_element(definition);
-                }
-            });
-            if command.subtype() == T::AtAddInherit && found.is_none() {
-                self.collector.refuse_temp_inheritance();
-            }
-            if command.subtype() == T::AtAttachPartition {
-                self.record_attach_partition_reads(found.as_ref(), command);
-            }
-            if command.subtype() == T::AtDetachPartition {
-                self.record_detach_partition_reads(found.as_ref());
+            if let Some(name) = added_column_name(command) {
+                added_columns.push(name.to_owned());
             }
 
+            // Record what the subcommand reads from existing rows.
+            let retention = subcommand_retention(command);
+            self.with_retention(retention, |walk| walk.record_subcommand_reads(table, command));
+
+            // Analyse the column or constraint that the subcommand defines.
+            self.with_relation_scope(relation, retention, |walk| {
+                // A constraint may name columns that the same or an earlier subcommand adds.
+                if !added_columns.is_empty() {
+                    let source = RangeSource::Known(added_columns.clone());
+                    walk.resolver.push_entry(RangeEntry { source, ..RangeEntry::derived("") });
+                }
+
+                let Some(definition) = command.def.as_deref_mut() else { return };
+                // Existing rows get values of the column's type.
+                if let Some(NodeEnum::ColumnDef(column)) = definition.node.as_mut() {
+                    column.type_name.children(walk);
+                }
+                walk.analyze_table_element(definition);
+            });
+
+            match command.subtype() {
+                // A table that is not in the snapshot may be temporary.
+                T::AtAddInherit if table.is_none() => self.collector.refuse_temp_inheritance(),
+                T::AtAttachPartition => self.record_attach_partition_reads(table, command),
+                T::AtDetachPartition => self.record_detach_partition_reads(table),
+                _ => {}
+            }
+
+            // Record how the subcommand changes the catalog.
             let Self { resolver, script, collector, clause, .. } = self;
-            if let Some(relation) = &relation {
+            if let Some(relation) = relation {
                 script.record_implicit_names(relation, command, resolver, collector, clause);
             }
             script.record_subcommand_change(command, collector, clause);
         }
 
+        // With IF EXISTS, an unknown table is accepted if no subcommand could reveal its rows.
         if let Some(relation) = relation
             && alter.missing_ok
             && alter.cmds.iter().all(is_independent_of_rows)
         {
-            self.collector.accept_missing_table(&relation);
+            self.collector.accept_missing_table(relation);
         }
     }
 
@@ -191,43 +219,39 @@ impl Analyzer<'_> {
         self.record_unmaskable_read(Some(parent), &columns);
     }
 
-    /// Records the columns of existing rows that a subcommand reads.
+    /// Records the columns of existing rows that an ALTER TABLE subcommand reads. `table` is `None`
+    /// if the catalog snapshot does not have it.
     fn record_subcommand_reads(
         &mut self,
-        found: Option<&Relation>,
+        table: Option<&Relation>,
         command: &mut pb::AlterTableCmd,
     ) {
         if reads_no_row_values(command.subtype()) {
             return;
         }
 
-        let is_widening = if command.subtype() == T::AtAlterColumnType
-            && let Some(relation) = found
-            && let Some(column) = relation.column(&command.name)
+        // A change to a wider type cannot fail, so it reveals no value.
+        if command.subtype() == T::AtAlterColumnType
+            && let Some(table) = table
+            && let Some(column) = table.column(&command.name)
         {
             let definition = command.def.as_deref();
-            self.script.is_widening_type_change(relation, column, definition, &self.resolver)
-        } else {
-            false
-        };
-        if is_widening {
-            // The USING expression is only the column itself, so it does not count as a read.
-            if let Some(definition) = command.def.as_deref_mut()
-                && let Some(NodeEnum::ColumnDef(new_column)) = &mut definition.node
-            {
-                new_column.raw_default = None;
+            if self.script.is_widening_type_change(table, column, definition, &self.resolver) {
+                // The USING expression is only the column itself, so it does not count as a read.
+                remove_using_expression(command);
+                return;
             }
-            return;
         }
 
-        // A failed conversion or check shows the value that failed.
+        // A failed conversion or check shows the value that failed. If the subcommand does not
+        // name its columns, all of them count as read.
         let named_columns = match command.subtype() {
             T::AtAlterColumnType => Some(vec![command.name.clone()]),
             T::AtAddConstraint => constraint_columns(command.def.as_deref()),
             _ => None,
         };
-        let read_columns = named_columns.unwrap_or_else(|| all_columns(found));
-        self.record_unmaskable_read(found, &read_columns);
+        let read_columns = named_columns.unwrap_or_else(|| all_columns(table));
+        self.record_unmaskable_read(table, &read_columns);
     }
 }
 
@@ -241,14 +265,17 @@ impl FactCollector {
 }
 
 impl ScriptEffects {
+    /// Records whether an ALTER TABLE subcommand may change what the names in function bodies
+    /// refer to.
     fn record_subcommand_change(
         &mut self,
         command: &pb::AlterTableCmd,
         collector: &mut FactCollector,
         clause: &ClauseContext,
     ) {
-        // These read existing rows, so the functions that they run must be judged. They change no name.
-        let only_checks_rows = matches!(
+        // These subcommands change no name, so the functions that they run on existing rows can
+        // still be analysed.
+        let keeps_all_names = matches!(
             command.subtype(),
             T::AtAddConstraint
                 | T::AtValidateConstraint
@@ -260,7 +287,8 @@ impl ScriptEffects {
                 | T::AtSetTableSpace
                 | T::AtSetAccessMethod
         );
-        if only_checks_rows {
+
+        if keeps_all_names {
             collector.record_additive_ddl(clause);
         } else {
             self.record_redefinition(collector, clause);

@@ -17,49 +17,62 @@ use crate::syntax_tree::nodes::is_relation_kind;
 use crate::syntax_tree::parse;
 
 impl ScriptEffects {
-    /// Records a new relation. `if_absent` is true for IF NOT EXISTS.
+    /// Records that the statement creates a relation, and how that affects later name resolution.
     pub(crate) fn record_new_relation(
         &mut self,
         relation: &pb::RangeVar,
-        if_absent: bool,
+        if_not_exists: bool,
         resolver: &mut NameResolver<'_>,
         collector: &mut FactCollector,
         clause: &ClauseContext,
     ) {
-        let dot = if relation.schemaname.is_empty() { "" } else { "." };
-        let name = format!("{}{dot}{}", relation.schemaname, relation.relname);
-        collector.facts.defines.insert(name);
+        let name = &relation.relname;
+        let is_unqualified = relation.schemaname.is_empty();
+        let dot = if is_unqualified { "" } else { "." };
+        collector.facts.defines.insert(format!("{}{dot}{name}", relation.schemaname));
+
+        // EXPLAIN without ANALYZE creates nothing.
         if clause.is_plan_only {
             return;
         }
         collector.add_session_effect(SessionEffect::Definitions);
-        let temporary = relation.relpersistence == "t";
         qualify::refuse_numbered_temp_schema(collector, &relation.schemaname);
-        let schema = resolver.names.schema_of_new_relation(relation).to_owned();
-        let name = &relation.relname;
 
-        if relation.schemaname.is_empty() && !temporary {
+        // The schema is empty if the search path has none in which to create the relation.
+        let schema = resolver.names.schema_of_new_relation(relation).to_owned();
+        let has_schema = !schema.is_empty();
+        let is_temporary = schema == "pg_temp";
+        let is_permanent = has_schema && !is_temporary;
+
+        // A qualifier makes the server use the schema that was determined here.
+        let has_temporary_keyword = relation.relpersistence == "t";
+        if is_unqualified && !has_temporary_keyword {
             qualify::add_qualifier(resolver, relation.location, &schema, self, clause);
         }
-        if schema == "pg_temp" || schema.is_empty() {
+
+        if !is_permanent {
             collector.add_session_effect(SessionEffect::Names);
         }
-        if schema == "pg_temp" {
+        if is_temporary {
             check_temporary_name(name, resolver, collector);
         } else {
             self.changes_permanent = true;
         }
 
-        let exists = resolver.names.resolve_relation_name(resolver.catalog, &schema, name)
-            != ResolvedRelation::Unknown;
-        if if_absent && exists && !schema.is_empty() {
+        // IF NOT EXISTS does nothing if the relation exists.
+        let existing = resolver.names.resolve_relation_name(resolver.catalog, &schema, name);
+        let exists = existing != ResolvedRelation::Unknown;
+        if if_not_exists && exists && has_schema {
             return;
         }
 
         self.has_ddl = true;
         self.changed_names.insert(name.clone());
         collector.record_relation_shadowing(&schema, name, resolver, clause);
-        if !if_absent && !exists && schema != "pg_temp" && !schema.is_empty() {
+
+        // With IF NOT EXISTS, success does not prove that this statement created the relation.
+        let is_certainly_new = !if_not_exists && !exists;
+        if is_certainly_new && is_permanent {
             collector.facts.ddl.creates.insert((schema.clone(), name.clone()));
         }
         self.new_relation = Some((schema, name.clone()));
@@ -102,8 +115,8 @@ impl ScriptEffects {
         }
     }
 
-    /// Analyses DDL that only adds a schema or a type. Returns false
-    /// for other statements.
+    /// Analyses DDL that only adds a schema, a type or an enum label. Returns false, and records
+    /// nothing, for other statements.
     pub(crate) fn analyze_additive_ddl(
         &mut self,
         statement: &NodeEnum,
@@ -123,13 +136,19 @@ impl ScriptEffects {
                 collector.record_creation_schema(&create.type_name);
                 collector.facts.defines.insert(parse::strings(&create.type_name).join("."));
             }
+            // PostgreSQL stores a composite type as a relation.
             NodeEnum::CompositeTypeStmt(create) => {
                 collector.add_kind(Kind::Create, clause);
                 if let Some(relation) = &create.typevar {
-                    self.record_new_relation(relation, false, resolver, collector, clause);
+                    let if_not_exists = false;
+                    self.record_new_relation(relation, if_not_exists, resolver, collector, clause);
                 }
             }
-            NodeEnum::CreateRangeStmt(create) if multirange_name(&create.params).is_some() => {
+            NodeEnum::CreateRangeStmt(create) => {
+                let may_have_own_code = multirange_name(&create.params).is_none();
+                if may_have_own_code {
+                    return false;
+                }
                 collector.add_kind(Kind::Create, clause);
                 collector.record_creation_schema(&create.type_name);
                 collector.facts.defines.insert(parse::strings(&create.type_name).join("."));
@@ -145,6 +164,7 @@ impl ScriptEffects {
         true
     }
 
+    /// Analyses a DROP statement, and records the objects that it removes.
     pub(crate) fn analyze_drop(
         &mut self,
         drop: &pb::DropStmt,
@@ -152,19 +172,19 @@ impl ScriptEffects {
         collector: &mut FactCollector,
         clause: &ClauseContext,
     ) {
-        use pb::ObjectType as O;
+        // Dropping only the session's temporary relations counts the same as DISCARD TEMP.
         let statement_kind =
             if drops_only_temporary(drop, resolver) { Kind::Discard } else { Kind::Drop };
         collector.add_kind(statement_kind, clause);
 
         // PostgreSQL resolves all names before it drops anything.
-        let kind = drop.remove_type();
+        let object_type = drop.remove_type();
         let mut resolved_schemas = Vec::with_capacity(drop.objects.len());
         for (index, object) in drop.objects.iter().enumerate() {
             let schema = qualify::qualify_drop_or_comment_target(
                 resolver,
                 index,
-                kind,
+                object_type,
                 Some(object),
                 self,
                 collector,
@@ -176,23 +196,23 @@ impl ScriptEffects {
         for (object, resolved_schema) in drop.objects.iter().zip(resolved_schemas) {
             collector.record_object_name(Some(object));
             match &object.node {
-                Some(NodeEnum::List(list)) if is_relation_kind(kind) => {
-                    let parts = parse::strings(&list.items);
+                Some(NodeEnum::List(list)) if is_relation_kind(object_type) => {
+                    let name_parts = parse::strings(&list.items);
                     let resolved_schema = resolved_schema.unwrap_or_default();
-                    match parts.as_slice() {
-                        [name] => {
-                            self.record_relation_drop(&resolved_schema, name, resolver, collector)
-                        }
-                        [.., schema, name] => {
-                            self.record_relation_drop(schema, name, resolver, collector)
-                        }
-                        [] => {}
-                    }
+                    let (schema, name) = match name_parts.as_slice() {
+                        [name] => (&resolved_schema, name),
+                        [.., schema, name] => (schema, name),
+                        [] => continue,
+                    };
+                    self.record_relation_drop(schema, name, resolver, collector);
                 }
-                Some(NodeEnum::String(schema)) if kind == O::ObjectSchema => {
-                    let relations = resolver.catalog.relations().iter();
-                    let members = relations.filter(|relation| relation.schema == schema.sval);
-                    self.changed_names.extend(members.map(|relation| relation.name.clone()));
+                // The relations of a schema are dropped with it.
+                Some(NodeEnum::String(schema)) if object_type == pb::ObjectType::ObjectSchema => {
+                    for relation in resolver.catalog.relations() {
+                        if relation.schema == schema.sval {
+                            self.changed_names.insert(relation.name.clone());
+                        }
+                    }
                 }
                 _ => {}
             }

@@ -51,22 +51,26 @@ pub struct GuardedEffects {
     pub is_unbounded: bool,
 }
 
-/// Returns the effects of `text` that `allowance` does not cover. Fails if the text cannot be parsed.
+/// Returns the effects of a migration's SQL that `allowance` does not cover, such as dropped
+/// tables. Fails if the text cannot be parsed.
 pub fn guarded_effects(
     text: &str,
     catalog: &Catalog,
     names: &NameContext,
     allowance: &DeploymentAllowance,
 ) -> Result<GuardedEffects, OpaqueReason> {
+    // A text that is too large to parse usually consists of INSERTs, which are not guarded.
     let exceeds_limits = limits::check_and_estimate_depth(text).is_err();
-    let shortened = exceeds_limits.then(|| limits::strip_insert_statements(text));
-    let text = shortened.as_deref().unwrap_or(text);
-    if exceeds_limits && !may_have_guarded_statement(text) {
+    let without_inserts = exceeds_limits.then(|| limits::strip_insert_statements(text));
+    let sql = without_inserts.as_deref().unwrap_or(text);
+    if exceeds_limits && !may_have_guarded_statement(sql) {
         return Ok(GuardedEffects::default());
     }
 
-    parse::with_enough_stack(text, 0, || {
-        let tree = parse::parse(text)?;
+    // The scan follows no views, so it needs no stack beyond that for the parse tree.
+    let extra_levels = 0;
+    parse::with_enough_stack(sql, extra_levels, || {
+        let tree = parse::parse(sql)?;
         let mut scan = GuardScan {
             catalog,
             names,
@@ -82,6 +86,7 @@ pub fn guarded_effects(
             scan.scan_statement(statement);
         }
 
+        // Changes to privileges are not reported if the allowance covers them.
         if allowance.may_grant {
             scan.effects.changes_privileges = false;
         }
@@ -157,9 +162,12 @@ impl Visitor for ColumnNameSearch<'_> {
 }
 
 impl<'c> GuardScan<'c> {
+    /// Records the guarded effects of one statement, and how it changes the meaning of names in
+    /// later statements.
     fn scan_statement(&mut self, statement: &NodeEnum) {
         use NodeEnum as N;
         match statement {
+            // These statements can destroy data.
             N::DropStmt(drop) => {
                 for object in &drop.objects {
                     self.scan_dropped_object(drop, object);
@@ -167,6 +175,8 @@ impl<'c> GuardScan<'c> {
             }
             N::TruncateStmt(truncate) => self.scan_truncate(truncate),
             N::AlterTableStmt(alter) => self.scan_alter_table(alter),
+
+            // These can change which table a later name refers to.
             N::RenameStmt(rename) => self.track_rename(rename),
             N::AlterObjectSchemaStmt(alter) => {
                 for table in self.range_var_tables(alter.relation.as_ref()) {
@@ -174,28 +184,37 @@ impl<'c> GuardScan<'c> {
                 }
             }
             N::VariableSetStmt(set) => {
+                // The name is empty in RESET ALL.
                 let may_change_path = matches!(set.name.as_str(), "search_path" | "role" | "");
                 self.is_path_known &= !may_change_path;
             }
             N::DiscardStmt(_) => self.temporary.clear(),
-            // They may call set_config.
+            // These can change the search path by calling set_config.
             N::SelectStmt(_) | N::DoStmt(_) | N::CallStmt(_) => self.is_path_known = false,
+
             N::CreateSchemaStmt(create) => {
-                for element in create.schema_elts.iter().filter_map(|element| element.node.as_ref())
-                {
+                let elements =
+                    create.schema_elts.iter().filter_map(|element| element.node.as_ref());
+                for element in elements {
                     self.scan_statement(element);
                 }
             }
-            N::GrantStmt(_) | N::AlterOwnerStmt(_) => self.effects.changes_privileges = true,
-            N::CopyStmt(copy) => self.effects.is_unbounded |= !copy.filename.is_empty(),
-            N::AlterSystemStmt(_) | N::DropdbStmt(_) | N::DropOwnedStmt(_) => {
-                self.effects.is_unbounded = true
+
+            // These reach beyond the database, or drop objects that they do not name.
+            N::CopyStmt(copy) => {
+                let uses_server_file_or_program = !copy.filename.is_empty();
+                self.effects.is_unbounded |= uses_server_file_or_program;
             }
+            N::AlterSystemStmt(_) | N::DropdbStmt(_) | N::DropOwnedStmt(_) => {
+                self.effects.is_unbounded = true;
+            }
+
+            N::GrantStmt(_) | N::AlterOwnerStmt(_) => self.effects.changes_privileges = true,
             other => {
-                self.effects.changes_privileges |= matches!(
-                    statement_kinds::rowless_statement_kind(other),
-                    Some(StatementKind::Role | StatementKind::Grant)
-                );
+                let kind = statement_kinds::rowless_statement_kind(other);
+                if matches!(kind, Some(StatementKind::Role | StatementKind::Grant)) {
+                    self.effects.changes_privileges = true;
+                }
             }
         }
     }
@@ -230,30 +249,9 @@ impl<'c> GuardScan<'c> {
         renamed.filter_map(|it| it.2).chain(table.column(name)).next()
     }
 
+    /// Records the loss of a column, or of the whole table, unless the allowance covers it.
     fn record_destroyed_data(&mut self, table: &Relation, column: Option<&Column>) {
-        // The request may use the old name or a new one.
-        let mut table_names = vec![table.name.as_str()];
-        let mut column_names = vec![column.map(|column| column.name.as_str())];
-        for (new_name, renamed_table, renamed_column) in &self.renamed {
-            if renamed_table.oid != table.oid {
-                continue;
-            }
-            match renamed_column {
-                None => table_names.push(new_name.as_str()),
-                Some(renamed) if column.is_some_and(|column| column.number == renamed.number) => {
-                    column_names.push(Some(new_name.as_str()));
-                }
-                Some(_) => {}
-            }
-        }
-
-        let is_covered = table_names.iter().any(|table_name| {
-            column_names
-                .iter()
-                .any(|name| self.allowance.allows_drop(&table.schema, table_name, *name))
-        });
-
-        if !is_covered {
+        if !self.is_drop_allowed(table, column) {
             let suffix = column.map(|column| format!(".{}", column.name)).unwrap_or_default();
             let name = display_name(&format!("{}.{}{suffix}", table.schema, table.name));
             let column_number = column.map_or(0, |column| column.number);
@@ -267,32 +265,66 @@ impl<'c> GuardScan<'c> {
         }
     }
 
+    /// Returns true if the allowance covers the loss of a column, or of the whole table if `column`
+    /// is `None`.
+    fn is_drop_allowed(&self, table: &Relation, column: Option<&Column>) -> bool {
+        // The allowance may use the original name, or one that an earlier statement assigned.
+        let mut table_names = vec![table.name.as_str()];
+        let mut column_names = vec![column.map(|column| column.name.as_str())];
+        for (new_name, renamed_table, renamed_column) in &self.renamed {
+            if renamed_table.oid != table.oid {
+                continue;
+            }
+            match (renamed_column, column) {
+                (None, _) => table_names.push(new_name.as_str()),
+                (Some(renamed), Some(column)) if renamed.number == column.number => {
+                    column_names.push(Some(new_name.as_str()));
+                }
+                (Some(_), _) => {}
+            }
+        }
+
+        for table_name in table_names {
+            for column_name in &column_names {
+                if self.allowance.allows_drop(&table.schema, table_name, *column_name) {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+
+    /// Records the data that is lost when `drop` removes `object`. The effects are marked as
+    /// unbounded if the catalog cannot show what else is lost.
     fn scan_dropped_object(&mut self, drop: &pb::DropStmt, object: &Node) {
         let cascades = drop.behavior() == pb::DropBehavior::DropCascade;
-        let parts = match &object.node {
-            Some(NodeEnum::List(list)) => parse::strings(&list.items),
-            Some(NodeEnum::TypeName(name)) => parse::strings(&name.names),
-            _ => parse::strings(std::slice::from_ref(object)),
+        let name_parts = dropped_object_name(object);
+        let (schema, name) = match name_parts.as_slice() {
+            [.., schema, name] => (schema.as_str(), name.as_str()),
+            [name] => ("", name.as_str()),
+            [] => ("", ""),
         };
-        let mut backwards = parts.iter().rev().map(String::as_str);
-        let name = backwards.next().unwrap_or_default();
-        let schema = backwards.next().unwrap_or_default();
 
         match drop.remove_type() {
             ObjectType::ObjectTable => {
                 for table in self.candidate_tables(schema, name) {
                     self.record_destroyed_data(table, None);
                 }
+                // A temporary table of this name no longer hides a permanent one.
                 self.temporary.remove(name);
             }
+            // CASCADE drops the schema's tables, and every column that has one of its types.
             ObjectType::ObjectSchema if cascades => {
                 let tables = self.catalog.relations().iter().filter(is_table);
                 for table in tables.filter(|table| table.schema == name) {
                     self.record_destroyed_data(table, None);
                 }
                 self.record_columns_of_dropped_type(|type_schema, _| type_schema == name);
+
+                // An earlier statement may have moved other tables into the schema.
                 self.effects.is_unbounded |= !self.renamed.is_empty();
             }
+            // CASCADE drops every column of the type. An unqualified name matches in any schema.
             ObjectType::ObjectType | ObjectType::ObjectDomain if cascades => {
                 self.record_columns_of_dropped_type(|type_schema, type_name| {
                     type_name == name && (schema.is_empty() || type_schema == schema)
@@ -308,7 +340,7 @@ impl<'c> GuardScan<'c> {
             }
             // The catalog does not say which columns depend on these.
             ObjectType::ObjectExtension | ObjectType::ObjectCollation => {
-                self.effects.is_unbounded |= cascades
+                self.effects.is_unbounded |= cascades;
             }
             _ => {}
         }
@@ -381,5 +413,14 @@ impl<'c> GuardScan<'c> {
         };
 
         self.renamed.extend(renamed);
+    }
+}
+
+/// Returns the parts of the possibly qualified name of an object in a DROP statement.
+fn dropped_object_name(object: &Node) -> Vec<String> {
+    match &object.node {
+        Some(NodeEnum::List(list)) => parse::strings(&list.items),
+        Some(NodeEnum::TypeName(name)) => parse::strings(&name.names),
+        _ => parse::strings(std::slice::from_ref(object)),
     }
 }

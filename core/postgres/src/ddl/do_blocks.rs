@@ -15,40 +15,39 @@ impl Analyzer<'_> {
     /// Analyses the statements of a DO block. Returns false if the block may contain anything but
     /// simple DDL.
     pub(crate) fn analyze_do_block(&mut self, block: &pb::DoStmt) -> bool {
-        let Some((location, body)) = plpgsql_do_block_body(block) else { return false };
-        let Some((offset, inner)) = extract_do_block_statements(body) else { return false };
-        // The server reads the body with the session's value of `standard_conforming_strings`.
-        if convert_to_escape_strings(body).is_some() {
+        let Some((body_location, body)) = plpgsql_do_block_body(block) else { return false };
+        let Some((sql_offset, sql)) = extract_do_block_statements(body) else { return false };
+
+        // The meaning of a backslash depends on the session's `standard_conforming_strings`.
+        let has_backslash_in_string = convert_to_escape_strings(body).is_some();
+        if has_backslash_in_string {
             return false;
         }
 
-        let Ok(levels) = limits::check_and_estimate_depth(inner) else { return false };
-        if !parse::fits_on_stack(levels) {
+        // If the stack is too small, the whole analysis is repeated on a larger one.
+        let Ok(depth) = limits::check_and_estimate_depth(sql) else { return false };
+        if !parse::fits_on_stack(depth) {
             self.resolver.too_deep = true;
             return true;
         }
 
-        let Ok(mut tree) = parse::parse(inner) else { return false };
-        let is_simple = |raw: &pb::RawStmt| {
-            raw.stmt
-                .as_ref()
-                .and_then(|statement| statement.node.as_ref())
-                .is_some_and(is_simple_ddl)
-        };
-        if tree.stmts.is_empty() || !tree.stmts.iter().all(is_simple) {
+        let Ok(mut tree) = parse::parse(sql) else { return false };
+        if !has_only_simple_ddl(&tree.stmts) {
             return false;
         }
 
-        // Positions in the block are relative to its body, so its qualifiers are collected separately.
+        // The analysis notes where names need a schema qualifier. Positions in the block are
+        // relative to `sql`, so they are collected apart from those of the outer query.
         let outer_qualifiers = std::mem::take(&mut self.resolver.qualifiers.names);
         for statement in tree.stmts.iter_mut().filter_map(|raw| raw.stmt.as_deref_mut()) {
             self.analyze_statement(statement);
         }
-        let block_qualifiers =
-            std::mem::replace(&mut self.resolver.qualifiers.names, outer_qualifiers);
+        let qualifiers = &mut self.resolver.qualifiers;
+        let block_qualifiers = std::mem::replace(&mut qualifiers.names, outer_qualifiers);
 
-        for (at, schema) in block_qualifiers {
-            self.resolver.qualifiers.in_blocks.insert((location, offset + at), schema);
+        for (name_offset, schema) in block_qualifiers {
+            let offset_in_body = sql_offset + name_offset;
+            qualifiers.in_blocks.insert((body_location, offset_in_body), schema);
         }
         true
     }
@@ -67,65 +66,105 @@ fn is_simple_ddl(statement: &NodeEnum) -> bool {
     }
 }
 
-/// Returns the statements of `BEGIN …; [EXCEPTION WHEN a OR b THEN NULL;] END`, after their offset.
-///
-/// PL/pgSQL uses PostgreSQL's own scanner. It treats a statement that does not start with a
-/// PL/pgSQL keyword as SQL, up to the semicolon.
+/// Returns the offset and the text of the statements in a DO block of this form:
+/// `BEGIN …; [EXCEPTION WHEN a OR b THEN NULL;] END`. Returns `None` for any other block.
 fn extract_do_block_statements(body: &str) -> Option<(usize, &str)> {
+    let tokens = scan_without_comments(body)?;
+
+    // The semicolon after END is optional.
+    let block = match tokens.as_slice() {
+        [block @ .., last] if last.is(";") => block,
+        block => block,
+    };
+    let [begin, content @ .., end] = block else { return None };
+    if !begin.is("begin") || !end.is("end") {
+        return None;
+    }
+
+    // An exception handler is accepted only if it does nothing.
+    let mut statements = content;
+    let starts_handler = |pair: &[BlockToken<'_>]| matches!(pair, [semicolon, keyword] if semicolon.is(";") && keyword.is("exception"));
+    if let Some(semicolon_index) = content.windows(2).position(starts_handler) {
+        let (before_handler, handler) = content.split_at(semicolon_index + 1);
+        if !is_empty_handler(handler) {
+            return None;
+        }
+        statements = before_handler;
+    }
+
+    // PL/pgSQL treats a statement that does not start with one of its own keywords as SQL, up to
+    // the semicolon.
+    let [first, .., last] = statements else { return None };
+    let has_only_ddl = statements.split_inclusive(|token| token.is(";")).all(is_create_or_alter);
+    if !has_only_ddl || !last.is(";") {
+        return None;
+    }
+
+    let sql = body.get(first.start..last.end)?;
+    Some((first.start, sql))
+}
+
+/// A token of a DO block's body, with its byte range.
+struct BlockToken<'t> {
+    start: usize,
+    end: usize,
+    text: &'t str,
+}
+
+impl BlockToken<'_> {
+    fn is(&self, word: &str) -> bool {
+        self.text.eq_ignore_ascii_case(word)
+    }
+}
+
+/// Splits a DO block's body into tokens with PostgreSQL's own scanner, as PL/pgSQL does.
+fn scan_without_comments(body: &str) -> Option<Vec<BlockToken<'_>>> {
     let scanned = pg_query::scan(body).ok()?;
-    let mut words = Vec::new();
+    let mut tokens = Vec::new();
     for token in &scanned.tokens {
         let start = usize::try_from(token.start).ok()?;
         let end = usize::try_from(token.end).ok()?;
         match token.token() {
             pb::Token::SqlComment | pb::Token::CComment => {}
-            _ => words.push((start, end, body.get(start..end)?)),
+            _ => tokens.push(BlockToken { start, end, text: body.get(start..end)? }),
         }
     }
+    Some(tokens)
+}
 
-    let word_at = |at: usize| words.get(at).map(|(_, _, text)| *text);
-    let is_word =
-        |at: usize, word: &str| word_at(at).is_some_and(|text| text.eq_ignore_ascii_case(word));
-
-    let mut end = words.len().checked_sub(1)?;
-    if is_word(end, ";") {
-        end = end.checked_sub(1)?;
-    }
-    if !is_word(0, "begin") || !is_word(end, "end") {
-        return None;
+/// Returns true for `EXCEPTION WHEN a OR b THEN [NULL;]`, where each condition is a plain name.
+fn is_empty_handler(handler: &[BlockToken<'_>]) -> bool {
+    let [_exception, clauses @ ..] = handler else { return false };
+    if !clauses.first().is_some_and(|token| token.is("when")) {
+        return false;
     }
 
-    let handler = (1..end).find(|at| is_word(*at, "exception") && is_word(at - 1, ";"));
-    if let Some(handler) = handler {
-        let mut at = handler + 1;
-        if !is_word(at, "when") {
-            return None;
+    let mut remaining = clauses;
+    while let [keyword, condition, after @ ..] = remaining
+        && (keyword.is("when") || keyword.is("or"))
+    {
+        if !condition.text.chars().all(|c| c.is_ascii_alphabetic() || c == '_') {
+            return false;
         }
-
-        // The conditions must be names, and the handler must do nothing.
-        while is_word(at, "when") || is_word(at, "or") {
-            let condition = word_at(at + 1)?;
-            if !condition.chars().all(|c| c.is_ascii_alphabetic() || c == '_') {
-                return None;
-            }
-            at += 2;
-        }
-        let has_null_statement = is_word(at + 1, "null") && is_word(at + 2, ";");
-        let handler_end = if has_null_statement { at + 3 } else { at + 1 };
-        if !is_word(at, "then") || handler_end != end {
-            return None;
-        }
-        end = handler;
+        remaining = after;
     }
 
-    let mut statement_starts = (1..end).filter(|at| *at == 1 || is_word(at - 1, ";"));
-    let has_only_ddl = statement_starts.all(|at| is_word(at, "create") || is_word(at, "alter"));
-    if end <= 2 || !has_only_ddl || !is_word(end - 1, ";") {
-        return None;
+    match remaining {
+        [then] => then.is("then"),
+        [then, null, semicolon] => then.is("then") && null.is("null") && semicolon.is(";"),
+        _ => false,
     }
+}
 
-    let &(text_start, _, _) = words.get(1)?;
-    let &(_, text_end, _) = words.get(end - 1)?;
-    let statements = body.get(text_start..text_end)?;
-    Some((text_start, statements))
+fn is_create_or_alter(statement: &[BlockToken<'_>]) -> bool {
+    statement.first().is_some_and(|keyword| keyword.is("create") || keyword.is("alter"))
+}
+
+/// Returns true if there is at least one statement, and each one is simple DDL.
+fn has_only_simple_ddl(statements: &[pb::RawStmt]) -> bool {
+    let is_simple = |raw: &pb::RawStmt| {
+        let statement = raw.stmt.as_ref().and_then(|statement| statement.node.as_ref());
+        statement.is_some_and(is_simple_ddl)
+    };
+    !statements.is_empty() && statements.iter().all(is_simple)
 }

@@ -21,43 +21,60 @@ impl FactCollector {
         resolver: &NameResolver<'_>,
         clause: &ClauseContext,
     ) {
-        let is_foreign = |relation: &Relation| relation.kind == RelationKind::ForeignTable;
-        let named = match definition {
+        match definition {
             Some(NodeEnum::CreateForeignTableStmt(create)) => {
                 let table = create.base_stmt.as_ref().and_then(|base| base.relation.as_ref());
-                self.record_foreign_source_change(table.map_or("", |table| &table.relname), clause);
-                return;
+                let name = table.map_or("", |table| &table.relname);
+                self.record_foreign_source_change(name, clause);
             }
             Some(NodeEnum::AlterTableStmt(alter))
                 if alter.cmds.iter().any(changes_remote_source) =>
             {
-                alter.relation.as_ref()
+                self.check_foreign_relatives(alter.relation.as_ref(), resolver, clause);
             }
-            Some(NodeEnum::RenameStmt(rename))
-                if rename.rename_type() == pb::ObjectType::ObjectSchema =>
-            {
-                // The remote schema defaults to the local schema's name.
-                let mut relations = resolver.catalog.relations().iter();
-                if let Some(found) = relations.find(|r| r.schema == rename.subname && is_foreign(r))
-                {
-                    self.record_foreign_source_change(&found.name, clause);
+            // The names of the remote schema, table and columns default to the local names.
+            Some(NodeEnum::RenameStmt(rename)) => {
+                if rename.rename_type() == pb::ObjectType::ObjectSchema {
+                    self.check_foreign_tables_in_schema(&rename.subname, resolver, clause);
+                } else {
+                    self.check_foreign_relatives(rename.relation.as_ref(), resolver, clause);
                 }
-                None
             }
-            Some(NodeEnum::RenameStmt(rename)) => rename.relation.as_ref(),
-            Some(NodeEnum::AlterObjectSchemaStmt(moved)) => moved.relation.as_ref(),
-            _ => None,
-        };
+            Some(NodeEnum::AlterObjectSchemaStmt(alter)) => {
+                self.check_foreign_relatives(alter.relation.as_ref(), resolver, clause);
+            }
+            _ => {}
+        }
+    }
 
-        let Some(named) = named else { return };
-        let resolved = resolver.names.resolve_relation_name(
-            resolver.catalog,
-            &named.schemaname,
-            &named.relname,
-        );
+    /// Records a change of the remote source if `schema` contains a foreign table.
+    fn check_foreign_tables_in_schema(
+        &mut self,
+        schema: &str,
+        resolver: &NameResolver<'_>,
+        clause: &ClauseContext,
+    ) {
+        let mut relations = resolver.catalog.relations().iter();
+        if let Some(table) = relations.find(|table| table.schema == schema && is_foreign(table)) {
+            self.record_foreign_source_change(&table.name, clause);
+        }
+    }
+
+    /// Records a change of the remote source if `target`, or a relation that shares rows with it,
+    /// is a foreign table.
+    fn check_foreign_relatives(
+        &mut self,
+        target: Option<&pb::RangeVar>,
+        resolver: &NameResolver<'_>,
+        clause: &ClauseContext,
+    ) {
+        let Some(target) = target else { return };
+        let catalog = resolver.catalog;
+        let resolved =
+            resolver.names.resolve_relation_name(catalog, &target.schemaname, &target.relname);
         let ResolvedRelation::Relation(relation) = resolved else { return };
 
-        let relatives = relatives_sharing_rows(resolver.catalog, relation, false);
+        let relatives = relatives_sharing_rows(catalog, relation, false);
         if let Some(table) = relatives.into_iter().find(|relative| is_foreign(relative)) {
             self.record_foreign_source_change(&table.name, clause);
         }
@@ -68,6 +85,10 @@ impl FactCollector {
             self.facts.ddl.replaces.insert(format!("foreign table {table}"));
         }
     }
+}
+
+fn is_foreign(relation: &Relation) -> bool {
+    relation.kind == RelationKind::ForeignTable
 }
 
 /// Returns true if an ALTER TABLE subcommand changes the remote source of a column.

@@ -145,11 +145,8 @@ impl NameResolver<'_> {
 }
 
 impl ScriptEffects {
-    /// Records an ALTER if a new index can block rows: it is UNIQUE, or its expression or predicate
-    /// can fail.
-    ///
-    /// Migrations create a table and its unique index together, so UNIQUE does not count while the
-    /// table's row estimate is zero.
+    /// Records the name of a new index. Also records an ALTER of its table if the index can reject
+    /// rows, because it is UNIQUE or because its expression or predicate can fail.
     pub(crate) fn record_alter_if_index_can_reject(
         &mut self,
         relation: &pb::RangeVar,
@@ -158,29 +155,28 @@ impl ScriptEffects {
         collector: &mut FactCollector,
         clause: &ClauseContext,
     ) {
-        let key_expressions = index.index_params.iter().filter_map(|part| match &part.node {
-            Some(NodeEnum::IndexElem(element)) => element.expr.as_deref(),
-            _ => None,
-        });
-        let mut expressions = key_expressions.chain(index.where_clause.as_deref());
-        let can_fail = !expressions.all(is_infallible_expression);
+        let can_fail = !super::index_expressions(index).all(is_infallible_expression);
 
-        let table = resolver.names.resolve_relation_name(
+        // Migrations create a table and its unique index together, so UNIQUE does not count while
+        // the table's row estimate is zero.
+        let resolved = resolver.names.resolve_relation_name(
             resolver.catalog,
             &relation.schemaname,
             &relation.relname,
         );
         let has_rows =
-            matches!(table, ResolvedRelation::Relation(table) if table.row_estimate > 0.0);
-        if (index.unique && has_rows) || can_fail {
+            matches!(resolved, ResolvedRelation::Relation(table) if table.row_estimate > 0.0);
+        let rejects_duplicates = index.unique && has_rows;
+
+        if rejects_duplicates || can_fail {
             collector.record_implicit_alter(relation, resolver, clause);
         }
 
         self.record_index_name(relation, &index.idxname, resolver, collector, clause);
     }
 
-    /// Records the name of a new index or key. Indexes share the namespace of tables, in their
-    /// table's schema.
+    /// Records the name of a new index or key on `table`. Indexes share the namespace of tables, so
+    /// the name can hide another relation.
     pub(crate) fn record_index_name(
         &mut self,
         table: &pb::RangeVar,
@@ -189,10 +185,12 @@ impl ScriptEffects {
         collector: &mut FactCollector,
         clause: &ClauseContext,
     ) {
+        // The name is empty if the statement leaves it to PostgreSQL.
         if name.is_empty() {
             return;
         }
 
+        // An index is in the schema of its table, which the same statement may be creating.
         let resolved = resolver.names.resolve_relation_name(
             resolver.catalog,
             &table.schemaname,
@@ -202,6 +200,8 @@ impl ScriptEffects {
             ResolvedRelation::Relation(relation) => relation.schema.clone(),
             _ => resolver.names.schema_of_new_relation(table).to_owned(),
         };
+
+        // A temporary name takes precedence over permanent relations and types.
         if schema == "pg_temp" || is_temporary(&table.schemaname, &table.relname, resolver) {
             check_temporary_name(name, resolver, collector);
         }
@@ -210,7 +210,8 @@ impl ScriptEffects {
         collector.record_relation_shadowing(&schema, name, resolver, clause);
     }
 
-    /// Records the names of the keys and sequences that a table element creates.
+    /// Records the names of the indexes and sequences that a column or constraint of `table`
+    /// creates. They share the namespace of tables, and so can hide another relation.
     pub(crate) fn record_key_and_sequence_names(
         &mut self,
         table: &pb::RangeVar,
@@ -219,6 +220,7 @@ impl ScriptEffects {
         collector: &mut FactCollector,
         clause: &ClauseContext,
     ) {
+        use pb::ConstrType as T;
         match &element.node {
             Some(NodeEnum::ColumnDef(column)) => {
                 if is_serial_or_identity(column) {
@@ -231,7 +233,7 @@ impl ScriptEffects {
                 }
             }
             Some(NodeEnum::Constraint(constraint)) => {
-                use pb::ConstrType as T;
+                // The index of a key has the name of its constraint.
                 let has_index = matches!(
                     constraint.contype(),
                     T::ConstrPrimary | T::ConstrUnique | T::ConstrExclusion
@@ -240,16 +242,9 @@ impl ScriptEffects {
                     self.record_index_name(table, &constraint.conname, resolver, collector, clause);
                 }
 
-                for option in &constraint.options {
-                    let Some(NodeEnum::DefElem(option)) = &option.node else { continue };
-                    if option.defname != "sequence_name" {
-                        continue;
-                    }
-                    let value = option.arg.as_deref().and_then(|arg| arg.node.as_ref());
-                    let Some(NodeEnum::List(qualified_name)) = value else { continue };
-                    if let Some(name) = parse::strings(&qualified_name.items).last() {
-                        self.record_index_name(table, name, resolver, collector, clause);
-                    }
+                // An identity column can name its sequence. That name is treated like an index's.
+                for name in constraint.options.iter().filter_map(explicit_sequence_name) {
+                    self.record_index_name(table, &name, resolver, collector, clause);
                 }
             }
             _ => {}
@@ -290,44 +285,53 @@ fn is_serial_or_identity(column: &pb::ColumnDef) -> bool {
 
 /// Returns true if an expression cannot fail on any row.
 pub(crate) fn is_infallible_expression(node: &Node) -> bool {
-    let are_infallible = |nodes: &[Node]| nodes.iter().all(is_infallible_expression);
-    let is_infallible =
-        |node: &Option<Box<Node>>| node.as_deref().is_none_or(is_infallible_expression);
-
     match &node.node {
         None | Some(NodeEnum::ColumnRef(_) | NodeEnum::AConst(_)) => true,
-        Some(NodeEnum::NullTest(test)) => is_infallible(&test.arg),
-        Some(NodeEnum::BooleanTest(test)) => is_infallible(&test.arg),
-        Some(NodeEnum::BoolExpr(parts)) => are_infallible(&parts.args),
-        Some(NodeEnum::CoalesceExpr(parts)) => are_infallible(&parts.args),
-        Some(NodeEnum::List(list)) => are_infallible(&list.items),
-        // A cast of a constant fails at once or never, and every value can be cast to text.
-        Some(NodeEnum::TypeCast(cast)) => {
-            let scalar_type =
-                cast.type_name.as_ref().filter(|target| target.array_bounds.is_empty());
-            let type_name = scalar_type.and_then(|target| built_in_name(&target.names));
-            let is_to_text = type_name.as_deref() == Some("text");
-            let is_constant = cast.arg.as_deref().and_then(parse::string_constant).is_some();
-            is_constant || (is_to_text && is_infallible(&cast.arg))
-        }
+        Some(NodeEnum::NullTest(test)) => is_infallible_operand(test.arg.as_deref()),
+        Some(NodeEnum::BooleanTest(test)) => is_infallible_operand(test.arg.as_deref()),
+        Some(NodeEnum::BoolExpr(logic)) => logic.args.iter().all(is_infallible_expression),
+        Some(NodeEnum::CoalesceExpr(call)) => call.args.iter().all(is_infallible_expression),
+        Some(NodeEnum::List(list)) => list.items.iter().all(is_infallible_expression),
+        Some(NodeEnum::TypeCast(cast)) => is_infallible_cast(cast),
         Some(NodeEnum::AExpr(expression)) => {
-            let names = parse::strings(&expression.name);
-            names.iter().all(|name| INFALLIBLE_OPERATORS.contains(&name.as_str()))
-                && is_infallible(&expression.lexpr)
-                && is_infallible(&expression.rexpr)
+            let operator = parse::strings(&expression.name);
+            operator.iter().all(|name| INFALLIBLE_OPERATORS.contains(&name.as_str()))
+                && is_infallible_operand(expression.lexpr.as_deref())
+                && is_infallible_operand(expression.rexpr.as_deref())
         }
         Some(NodeEnum::FuncCall(call)) => {
-            let is_constant = |node| parse::string_constant(node).is_some();
-            // An invalid unit, time zone or encoding is quoted in the error, so none may come from a row.
-            let is_total = match (built_in_name(&call.funcname).as_deref(), call.args.as_slice()) {
-                (Some("lower" | "upper" | "length" | "md5" | "to_tsvector"), [_])
-                | (Some("btrim" | "ltrim" | "rtrim"), [_] | [_, _]) => true,
-                (Some("date_trunc" | "to_tsvector"), [option, _]) => is_constant(option),
-                (Some("date_trunc"), [unit, _, zone]) => is_constant(unit) && is_constant(zone),
-                _ => false,
-            };
-            is_total && are_infallible(&call.args)
+            accepts_any_row_value(call) && call.args.iter().all(is_infallible_expression)
         }
+        _ => false,
+    }
+}
+
+/// Returns true if an operand is absent or cannot fail.
+fn is_infallible_operand(operand: Option<&Node>) -> bool {
+    operand.is_none_or(is_infallible_expression)
+}
+
+/// Returns true if a cast cannot fail on any row. A cast of a constant fails at once or never, and
+/// every value can be cast to text.
+fn is_infallible_cast(cast: &pb::TypeCast) -> bool {
+    let scalar_type = cast.type_name.as_ref().filter(|target| target.array_bounds.is_empty());
+    let type_name = scalar_type.and_then(|target| built_in_name(&target.names));
+    let is_to_text = type_name.as_deref() == Some("text");
+    let is_constant = cast.arg.as_deref().and_then(parse::string_constant).is_some();
+    is_constant || (is_to_text && is_infallible_operand(cast.arg.as_deref()))
+}
+
+/// Returns true for a call of a built-in function that no value from a row can make fail.
+fn accepts_any_row_value(call: &pb::FuncCall) -> bool {
+    let is_constant = |node: &Node| parse::string_constant(node).is_some();
+    let name = built_in_name(&call.funcname);
+    match (name.as_deref(), call.args.as_slice()) {
+        (Some("lower" | "upper" | "length" | "md5" | "to_tsvector"), [_])
+        | (Some("btrim" | "ltrim" | "rtrim"), [_] | [_, _]) => true,
+        // An invalid unit, time zone or configuration is quoted in the error, so none may come
+        // from a row.
+        (Some("date_trunc" | "to_tsvector"), [option, _]) => is_constant(option),
+        (Some("date_trunc"), [unit, _, zone]) => is_constant(unit) && is_constant(zone),
         _ => false,
     }
 }
@@ -337,4 +341,14 @@ fn built_in_name(parts: &[Node]) -> Option<String> {
     let mut parts = parse::strings(parts);
     let name = parts.pop()?;
     parts.iter().all(|schema| schema == "pg_catalog").then_some(name)
+}
+
+/// Returns the unqualified name in an identity column's option, if that is SEQUENCE NAME.
+fn explicit_sequence_name(option: &Node) -> Option<String> {
+    let Some(NodeEnum::DefElem(option)) = &option.node else { return None };
+    if option.defname != "sequence_name" {
+        return None;
+    }
+    let Some(NodeEnum::List(qualified_name)) = &option.arg.as_deref()?.node else { return None };
+    parse::strings(&qualified_name.items).pop()
 }

@@ -26,7 +26,7 @@ use writ_model::implicit_code::RelationConstraintKind;
 use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 
 use crate::analyzer::state::DataRetention;
-use crate::analyzer::{Analyzer, FactCollector, NameResolver};
+use crate::analyzer::{Analyzer, ClauseContext, FactCollector, NameResolver, ScriptEffects};
 use crate::names::scope::{RangeEntry, all_columns, relatives_sharing_rows};
 use crate::names::search_path::ResolvedRelation;
 use crate::resolve::qualify;
@@ -34,25 +34,25 @@ use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor};
 
 impl Analyzer<'_> {
-    /// Walks expressions over the rows of one relation, as in CHECK, USING and index expressions.
+    /// Runs `work` with the columns of `relation` in scope, as for CHECK, USING and index
+    /// expressions. `retention` is the use that the expressions make of the data that they read.
     pub(crate) fn with_relation_scope(
         &mut self,
         relation: Option<&pb::RangeVar>,
-        keeping: DataRetention,
+        retention: DataRetention,
         work: impl FnOnce(&mut Self),
     ) {
-        let target = relation.map(|relation| {
-            let (_, entry) = self.collector.resolve_target(
-                relation,
-                &mut self.resolver,
-                &self.script,
-                &self.clause,
-            );
-            entry
-        });
+        let Self { resolver, script, collector, clause, .. } = self;
+        let mut target = None;
+        if let Some(relation) = relation {
+            let (_, entry) = collector.resolve_target(relation, resolver, script, clause);
+            target = Some(entry);
+        }
 
         self.with_query_level(|walk| {
             if let Some(target) = target {
+                // Triggers and rules can also refer to the row as OLD or NEW. An unqualified column
+                // name never refers to those two.
                 for alias in ["old", "new"] {
                     let entry = RangeEntry {
                         alias: alias.to_owned(),
@@ -63,7 +63,8 @@ impl Analyzer<'_> {
                 }
                 walk.resolver.push_entry(target);
             }
-            walk.with_retention(keeping, work);
+
+            walk.with_retention(retention, work);
         });
     }
 
@@ -88,13 +89,15 @@ impl Analyzer<'_> {
 
     /// Analyses DDL for relations, and passes any other DDL on.
     fn analyze_relation_ddl(&mut self, node: &mut Node) {
+        let Self { resolver, script, collector, clause, .. } = self;
         match node.node.as_mut() {
             Some(NodeEnum::CreateStmt(create)) => self.analyze_create_table(create),
             Some(NodeEnum::CreateForeignTableStmt(create)) => {
-                if let Some(base) = create.base_stmt.as_mut() {
-                    // A foreign table already has rows.
-                    base.if_not_exists = true;
-                    self.analyze_create_table(base);
+                if let Some(table) = create.base_stmt.as_mut() {
+                    // A foreign table already has rows, so it must not be recorded as a new table.
+                    // IF NOT EXISTS has that effect on the analysis.
+                    table.if_not_exists = true;
+                    self.analyze_create_table(table);
                 }
             }
             Some(NodeEnum::CreateTableAsStmt(create)) => self.analyze_create_as(create),
@@ -102,40 +105,22 @@ impl Analyzer<'_> {
             Some(NodeEnum::IndexStmt(index)) => self.analyze_create_index(index),
             Some(NodeEnum::AlterTableStmt(alter)) => self.analyze_alter_table(alter),
             Some(NodeEnum::DropStmt(drop)) => {
-                let Self { resolver, script, collector, clause, .. } = self;
-                script.analyze_drop(drop, resolver, collector, clause);
+                script.analyze_drop(drop, resolver, collector, clause)
             }
             Some(NodeEnum::GrantStmt(grant)) => {
-                let Self { resolver, script, collector, clause, .. } = self;
-                collector.add_kind(Kind::Grant, clause);
-                for object in &grant.objects {
-                    collector.record_object_name(Some(object));
-                    let Some(NodeEnum::RangeVar(relation)) = &object.node else { continue };
-                    let found = resolver.names.resolve_relation_name(
-                        resolver.catalog,
-                        &relation.schemaname,
-                        &relation.relname,
-                    );
-                    resolver.qualify_relation(relation, found, script, collector, clause);
-                }
-                collector.invalidate_name_resolution(script);
+                analyze_grant(grant, resolver, script, collector, clause);
             }
             Some(NodeEnum::CreateSeqStmt(create)) => {
-                let Self { resolver, script, collector, clause, .. } = self;
                 collector.add_kind(Kind::Create, clause);
-                if let Some(sequence) = &create.sequence {
-                    script.record_new_relation(
-                        sequence,
-                        create.if_not_exists,
-                        resolver,
-                        collector,
-                        clause,
-                    );
+                if let Some(name) = &create.sequence {
+                    let if_not_exists = create.if_not_exists;
+                    script.record_new_relation(name, if_not_exists, resolver, collector, clause);
                 }
             }
             Some(NodeEnum::AlterSeqStmt(alter)) => {
-                self.collector.add_kind(Kind::Alter, &self.clause);
-                self.record_altered_relation(alter.sequence.as_ref(), false);
+                collector.add_kind(Kind::Alter, clause);
+                let renames_columns = false;
+                self.record_altered_relation(alter.sequence.as_ref(), renames_columns);
             }
             _ => self.analyze_metadata_change(node),
         }
@@ -167,46 +152,44 @@ impl Analyzer<'_> {
     }
 
     /// Analyses a statement that changes an object's name, schema, owner, comment or security
-    /// label.
+    /// label. Passes any other DDL on.
     fn analyze_metadata_change(&mut self, node: &mut Node) {
         match node.node.as_mut() {
             Some(NodeEnum::RenameStmt(rename)) => self.analyze_rename(rename),
             Some(NodeEnum::AlterObjectSchemaStmt(alter)) => {
                 self.collector.add_kind(Kind::Alter, &self.clause);
-                let moved =
-                    self.record_altered_relation(alter.relation.as_ref(), self.clause.in_body);
+                // In a function body, later statements would read the columns under the new name.
+                let renames_columns = self.clause.in_body;
+                let moved = self.record_altered_relation(alter.relation.as_ref(), renames_columns);
+
+                // A moved relation must keep its masks, and it can hide another relation.
                 let Self { resolver, script, collector, clause, .. } = self;
                 if let Some(relation) = &moved {
-                    script.record_relation_move(
-                        relation,
-                        &alter.newschema,
-                        &relation.name,
-                        collector,
-                    );
-                    collector.record_relation_shadowing(
-                        &alter.newschema,
-                        &relation.name,
-                        resolver,
-                        clause,
-                    );
+                    let new_schema = &alter.newschema;
+                    let name = &relation.name;
+                    script.record_relation_move(relation, new_schema, name, collector);
+                    collector.record_relation_shadowing(new_schema, name, resolver, clause);
                 }
                 collector.record_object_name(alter.object.as_deref());
                 script.record_redefinition(collector, clause);
             }
             Some(NodeEnum::AlterOwnerStmt(alter)) => {
                 self.collector.add_kind(Kind::Alter, &self.clause);
-                self.record_altered_relation(alter.relation.as_ref(), false);
-                let Self { collector, clause, .. } = self;
-                collector.record_object_name(alter.object.as_deref());
-                collector.record_additive_ddl(clause);
+                let renames_columns = false;
+                self.record_altered_relation(alter.relation.as_ref(), renames_columns);
+                self.collector.record_object_name(alter.object.as_deref());
+                self.collector.record_additive_ddl(&self.clause);
             }
             Some(NodeEnum::CommentStmt(comment)) => {
                 let Self { resolver, script, collector, clause, .. } = self;
                 collector.add_kind(Kind::Alter, clause);
                 collector.record_object_name(comment.object.as_deref());
+
+                // Unlike DROP, COMMENT names exactly one object.
+                let object_index = 0;
                 let _ = qualify::qualify_drop_or_comment_target(
                     resolver,
-                    0,
+                    object_index,
                     comment.objtype(),
                     comment.object.as_deref(),
                     script,
@@ -215,29 +198,30 @@ impl Analyzer<'_> {
                 );
             }
             Some(NodeEnum::SecLabelStmt(label)) => {
-                let Self { collector, clause, .. } = self;
-                collector.add_kind(Kind::Alter, clause);
-                collector.record_object_name(label.object.as_deref());
+                self.collector.add_kind(Kind::Alter, &self.clause);
+                self.collector.record_object_name(label.object.as_deref());
             }
             _ => self.analyze_non_relation_ddl(node),
         }
     }
 
+    /// Analyses CREATE TABLE: the relations that it uses, the names that it adds, and its
+    /// expressions.
     fn analyze_create_table(&mut self, create: &mut pb::CreateStmt) {
         self.collector.add_kind(Kind::Create, &self.clause);
-        for parent in &create.inh_relations {
-            if let Some(NodeEnum::RangeVar(parent)) = &parent.node {
-                let Self { resolver, script, collector, clause, .. } = self;
-                let found = collector.record_relation_use(parent, resolver, script, clause);
-                if create.partbound.is_some() {
-                    self.record_default_partition_scan(found.as_ref());
-                }
+
+        // For a new partition, PostgreSQL also scans the parent's default partition.
+        let is_partition = create.partbound.is_some();
+        for parent_node in &create.inh_relations {
+            let Some(NodeEnum::RangeVar(parent_name)) = &parent_node.node else { continue };
+            let Self { resolver, script, collector, clause, .. } = self;
+            let parent = collector.record_relation_use(parent_name, resolver, script, clause);
+            if is_partition {
+                self.record_default_partition_scan(parent.as_ref());
             }
         }
 
         // Resolve LIKE first: the new table may have the same unqualified name as its source.
-        let is_like_clause =
-            |element: &Node| matches!(element.node, Some(NodeEnum::TableLikeClause(_)));
         for element in &mut create.table_elts {
             if is_like_clause(element) {
                 self.analyze_table_element(element);
@@ -246,17 +230,18 @@ impl Analyzer<'_> {
         self.code.record_column_types(&create.table_elts);
         create.of_typename.children(self);
 
+        // Record the table before its constraints are analysed, because they can refer to it.
         let Self { resolver, script, collector, clause, .. } = self;
         collector.check_temp_inheritance(create);
         collector.record_parent_alter(create, resolver, clause);
-        if let Some(relation) = &create.relation {
+        if let Some(table) = &create.relation {
             for element in create.table_elts.iter().chain(&create.constraints) {
-                script
-                    .record_key_and_sequence_names(relation, element, resolver, collector, clause);
+                script.record_key_and_sequence_names(table, element, resolver, collector, clause);
             }
-            script.record_new_relation(relation, create.if_not_exists, resolver, collector, clause);
+            script.record_new_relation(table, create.if_not_exists, resolver, collector, clause);
         }
 
+        // The remaining expressions use the new table's columns, which are not in the snapshot.
         self.with_unknown_columns(|walk| {
             for element in &mut create.table_elts {
                 if !is_like_clause(element) {
@@ -280,7 +265,8 @@ impl Analyzer<'_> {
         });
     }
 
-    /// Analyses a column, a constraint or a LIKE clause in a table definition.
+    /// Analyses a column, a constraint, a LIKE clause or a partition clause in a table definition.
+    /// `children` passes the expressions of a field to this analyser.
     pub(crate) fn analyze_table_element(&mut self, element: &mut Node) {
         let Self { resolver, script, collector, clause, .. } = self;
         match element.node.as_mut() {
@@ -291,19 +277,20 @@ impl Analyzer<'_> {
                 }
             }
             Some(NodeEnum::Constraint(constraint)) => {
+                // A foreign key reveals whether a value exists in the referenced columns.
                 if let Some(referenced) = constraint.pktable.as_ref() {
-                    let found = collector.record_relation_use(referenced, resolver, script, clause);
-                    // A foreign key reveals whether a value exists in the referenced column.
-                    let named = parse::strings(&constraint.pk_attrs);
-                    let columns = if named.is_empty() {
-                        resolver.primary_key_columns(found.as_ref())
-                    } else {
-                        named
-                    };
+                    let table = collector.record_relation_use(referenced, resolver, script, clause);
+
+                    // Without a column list, the key references the primary key.
+                    let mut columns = parse::strings(&constraint.pk_attrs);
+                    if columns.is_empty() {
+                        columns = resolver.primary_key_columns(table.as_ref());
+                    }
                     self.with_retention(DataRetention::Code, |walk| {
-                        walk.record_unmaskable_read(found.as_ref(), &columns)
+                        walk.record_unmaskable_read(table.as_ref(), &columns)
                     });
                 }
+
                 constraint.raw_expr.children(self);
                 constraint.where_clause.children(self);
                 constraint.exclusions.children(self);
@@ -313,11 +300,11 @@ impl Analyzer<'_> {
                     collector.record_relation_use(relation, resolver, script, clause);
                 }
             }
-            Some(NodeEnum::PartitionCmd(part)) => {
-                if let Some(relation) = &part.name {
+            Some(NodeEnum::PartitionCmd(partition)) => {
+                if let Some(relation) = &partition.name {
                     collector.record_relation_use(relation, resolver, script, clause);
                 }
-                self.with_unknown_columns(|walk| part.bound.children(walk));
+                self.with_unknown_columns(|walk| partition.bound.children(walk));
             }
             _ => self.node(element),
         }
@@ -344,42 +331,38 @@ impl Analyzer<'_> {
         }
     }
 
+    /// Analyses CREATE INDEX, including what the index can reveal about the table's rows.
     fn analyze_create_index(&mut self, index: &mut pb::IndexStmt) {
         let Self { resolver, script, collector, clause, .. } = self;
         collector.add_kind(Kind::Create, clause);
         collector.facts.defines.insert(index.idxname.clone());
         collector.add_session_effect(SessionEffect::Definitions);
 
+        // The index of a temporary table is temporary too, so its name can hide another object.
         let Some(relation) = index.relation.clone() else { return };
         if temporary_relations::is_temporary(&relation.schemaname, &relation.relname, resolver) {
             temporary_relations::check_temporary_name(&index.idxname, resolver, collector);
         }
 
-        let found = collector.record_relation_use(&relation, resolver, script, clause);
+        // A unique index reads its columns, because the error on a duplicate shows the value.
+        let table = collector.record_relation_use(&relation, resolver, script, clause);
         if index.unique {
-            // The error on a duplicate shows the value.
-            let named = index.index_params.iter().filter_map(|p| match &p.node {
-                Some(NodeEnum::IndexElem(element)) => Some(element.name.clone()),
-                _ => None,
-            });
-            let named: Vec<String> = named.collect();
+            let key_columns = index_column_names(index);
             self.with_retention(DataRetention::Code, |walk| {
-                walk.record_unmaskable_read(found.as_ref(), &named)
+                walk.record_unmaskable_read(table.as_ref(), &key_columns)
             });
         }
 
+        // An index can also expose the order of rows, and reject later writes.
         let Self { resolver, script, collector, clause, .. } = self;
-        if let Some(found) = &found {
-            collector.record_index_order(found, index, clause);
+        if let Some(table) = &table {
+            collector.record_index_order(table, index, clause);
         }
         script.record_alter_if_index_can_reject(&relation, index, resolver, collector, clause);
 
-        let computed = index.index_params.iter().filter_map(|part| match &part.node {
-            Some(NodeEnum::IndexElem(element)) => element.expr.as_deref(),
-            _ => None,
-        });
-        let keeping = DataRetention::for_expressions(computed.chain(index.where_clause.as_deref()));
-        self.with_relation_scope(Some(&relation), keeping, |walk| {
+        // PostgreSQL evaluates the key expressions and the predicate on every row.
+        let retention = DataRetention::for_expressions(index_expressions(index));
+        self.with_relation_scope(Some(&relation), retention, |walk| {
             index.index_params.children(walk);
             index.where_clause.children(walk);
         });
@@ -403,66 +386,67 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Records an altered relation. `renames` is true if its columns may have other names
-    /// afterwards.
+    /// Records that DDL alters a relation, and returns the relation if the snapshot has it.
+    /// `renames_columns` is true if its columns may have other names afterwards.
     pub(crate) fn record_altered_relation(
         &mut self,
-        relation: Option<&pb::RangeVar>,
-        renames: bool,
+        name: Option<&pb::RangeVar>,
+        renames_columns: bool,
     ) -> Option<Relation> {
         let Self { resolver, script, collector, clause, .. } = self;
-        let relation = relation?;
-        qualify::refuse_numbered_temp_schema(collector, &relation.schemaname);
-        collector.facts.defines.insert(relation.relname.clone());
-        script.changed_names.insert(relation.relname.clone());
+        let name = name?;
+        qualify::refuse_numbered_temp_schema(collector, &name.schemaname);
+        collector.facts.defines.insert(name.relname.clone());
+        script.changed_names.insert(name.relname.clone());
 
-        let found = collector.record_relation_use(relation, resolver, script, clause)?;
+        // The change also counts for the relation's partitions, parents and children.
+        let relation = collector.record_relation_use(name, resolver, script, clause)?;
+        let skip_descendants = false;
         if clause.is_plan_only {
-            collector.record_read(&found, &[], false, resolver, clause);
+            // Nothing is changed, so the use counts as a read without columns.
+            collector.record_read(&relation, &[], skip_descendants, resolver, clause);
         } else {
-            let members = relatives_sharing_rows(resolver.catalog, &found, false);
-            script.changed_names.extend(members.iter().map(|it| it.name.clone()));
-            collector.record_inheritance_tree_ddl(&found, resolver);
+            for member in relatives_sharing_rows(resolver.catalog, &relation, skip_descendants) {
+                script.changed_names.insert(member.name.clone());
+            }
+            collector.record_inheritance_tree_ddl(&relation, resolver);
         }
 
-        if renames {
-            self.record_unmaskable_read(Some(&found), &all_columns(Some(&found)));
+        // Masks apply by name, so a column could be read unmasked under its new name.
+        if renames_columns {
+            let columns = all_columns(Some(&relation));
+            self.record_unmaskable_read(Some(&relation), &columns);
         }
-        Some(found)
+        Some(relation)
     }
 
     /// Analyses DDL for code, roles and other objects that are not relations.
     fn analyze_non_relation_ddl(&mut self, node: &mut Node) {
+        let Self { resolver, script, collector, clause, .. } = self;
         match node.node.as_mut() {
             Some(NodeEnum::CreateFunctionStmt(create)) => self.analyze_create_function(create),
             Some(NodeEnum::CreateSchemaStmt(create)) if !create.schema_elts.is_empty() => {
-                let Self { script, collector, clause, .. } = self;
-                collector.add_kind(Kind::Create, clause);
-                collector.add_kind(Kind::Unknown, clause);
-                collector.mark_opaque(OpaqueReason::UnknownNode(
-                    "CREATE SCHEMA with objects inside it".into(),
-                ));
-                let description = format!("the objects in schema {}", create.schemaname);
-                collector.facts.ddl.code.insert(description);
-                collector.invalidate_name_resolution(script);
-                script.record_redefinition(collector, clause);
+                record_schema_with_objects(create, script, collector, clause);
             }
             Some(NodeEnum::CreateStatsStmt(stats)) => self.analyze_create_stats(stats),
             Some(NodeEnum::CreateDomainStmt(create)) => {
-                let Self { collector, clause, .. } = self;
                 collector.add_kind(Kind::Create, clause);
                 collector.facts.defines.insert(parse::strings(&create.domainname).join("."));
                 collector.record_creation_schema(&create.domainname);
+
+                // A domain's constraints have the same form as those of a column.
                 self.analyze_table_elements(&mut create.constraints);
                 self.collector.record_additive_ddl(&self.clause);
             }
             Some(NodeEnum::AlterDomainStmt(alter)) => {
-                let Self { collector, clause, .. } = self;
+                let name_parts = parse::strings(&alter.type_name);
                 collector.add_kind(Kind::Alter, clause);
-                collector.facts.defines.insert(parse::strings(&alter.type_name).join("."));
-                // ADD CONSTRAINT, VALIDATE CONSTRAINT and SET NOT NULL read all existing values.
-                if matches!(alter.subtype.as_str(), "C" | "V" | "O") {
-                    self.record_domain_recheck(&parse::strings(&alter.type_name));
+                collector.facts.defines.insert(name_parts.join("."));
+
+                // The subtypes are ADD CONSTRAINT (C), VALIDATE CONSTRAINT (V), SET NOT NULL (O).
+                let reads_existing_values = matches!(alter.subtype.as_str(), "C" | "V" | "O");
+                if reads_existing_values {
+                    self.record_domain_recheck(&name_parts);
                 }
                 if let Some(definition) = alter.def.as_deref_mut() {
                     self.with_unknown_columns(|walk| walk.analyze_table_element(definition));
@@ -476,47 +460,39 @@ impl Analyzer<'_> {
                 | NodeEnum::RuleStmt(_),
             ) => self.analyze_policy_trigger_or_rule(node),
             Some(other) => {
-                let Self { resolver, script, collector, clause, .. } = self;
-                collector.record_ddl_settings(other, clause);
-                let is_additive = script.analyze_additive_ddl(other, resolver, collector, clause);
-                if is_additive {
-                    return;
-                }
-
-                let extension_kind = resolver.kind_if_extension_installed(other);
-                if let Some(kind) = extension_kind.or_else(|| rowless_statement_kind(other)) {
-                    collector.add_kind(kind, clause);
-                    collector.invalidate_name_resolution(script);
-                    script.record_redefinition(collector, clause);
-                } else {
-                    collector.add_kind(Kind::Unknown, clause);
-                    collector.mark_opaque(OpaqueReason::UnknownNode("a statement".into()));
-                }
+                analyze_ddl_without_expressions(other, resolver, script, collector, clause)
             }
             None => {}
         }
     }
 
+    /// Analyses CREATE FUNCTION or CREATE PROCEDURE.
     fn analyze_create_function(&mut self, create: &mut pb::CreateFunctionStmt) {
         let Self { resolver, script, collector, code, clause, .. } = self;
+        let mut name_parts = parse::strings(&create.funcname);
         collector.add_kind(Kind::Create, clause);
-        collector.facts.defines.insert(parse::strings(&create.funcname).join("."));
+        collector.facts.defines.insert(name_parts.join("."));
 
-        let name = parse::strings(&create.funcname).pop().unwrap_or_default();
+        // OR REPLACE counts as an ALTER if any user-defined function has this name.
+        let name = name_parts.pop().unwrap_or_default();
         let exists =
             resolver.catalog.functions_named(&name).any(|function| function.oid >= FIRST_USER_OID);
         if create.replace && exists {
             collector.add_kind(Kind::Alter, clause);
         }
 
+        // A new function can change what the names in other functions' bodies refer to.
         script.has_ddl = true;
         collector.record_function_settings(&create.options, clause);
         collector.record_creation_schema(&create.funcname);
+
         // The constraints of the return type apply to its results.
         if let Some(return_type) = &create.return_type {
             code.record_type_use(return_type, resolver, collector);
         }
 
+        // The parameters and an SQL-standard body are part of the parse tree. A reference to a
+        // parameter looks like a column of no relation.
         self.with_unknown_columns(|walk| {
             walk.with_retention(DataRetention::Rows, |walk| {
                 create.parameters.children(walk);
@@ -586,8 +562,8 @@ impl NameResolver<'_> {
 }
 
 impl FactCollector {
-    /// Returns true if a statement alters an index, and records its name. The snapshot does not
-    /// include indexes.
+    /// Records the name in an ALTER INDEX statement. Returns true only if the statement is ALTER
+    /// INDEX and the name cannot refer to another kind of relation.
     pub(crate) fn record_name_if_alter_index(
         &mut self,
         kind: pb::ObjectType,
@@ -599,20 +575,103 @@ impl FactCollector {
         }
 
         let Some(relation) = relation else { return false };
-        self.facts.defines.insert(relation.relname.clone());
-
-        // ALTER INDEX … RENAME takes any relation. An index's name cannot be qualified, so it must not
-        // be that of a relation in any schema.
         let schema = &relation.schemaname;
         let name = &relation.relname;
+        self.facts.defines.insert(name.clone());
         qualify::refuse_numbered_temp_schema(self, schema);
-        let may_be_another = match schema.as_str() {
-            "" => qualify::is_relation_name_in_use(resolver, name),
-            _ => {
-                resolver.names.resolve_relation_name(resolver.catalog, schema, name)
-                    != ResolvedRelation::Unknown
-            }
-        };
-        !may_be_another
+
+        // ALTER INDEX … RENAME accepts any relation. The snapshot does not include indexes, so a
+        // name that it knows belongs to something else.
+        if schema.is_empty() {
+            // Writ cannot add a schema to an index's name, so every schema must be searched.
+            return !qualify::is_relation_name_in_use(resolver, name);
+        }
+        let resolved = resolver.names.resolve_relation_name(resolver.catalog, schema, name);
+        resolved == ResolvedRelation::Unknown
     }
+}
+
+/// Analyses GRANT or REVOKE on objects.
+fn analyze_grant(
+    grant: &pb::GrantStmt,
+    resolver: &mut NameResolver<'_>,
+    script: &mut ScriptEffects,
+    collector: &mut FactCollector,
+    clause: &ClauseContext,
+) {
+    collector.add_kind(Kind::Grant, clause);
+    for object in &grant.objects {
+        collector.record_object_name(Some(object));
+        let Some(NodeEnum::RangeVar(relation)) = &object.node else { continue };
+        let resolved = resolver.names.resolve_relation_name(
+            resolver.catalog,
+            &relation.schemaname,
+            &relation.relname,
+        );
+        resolver.qualify_relation(relation, resolved, script, collector, clause);
+    }
+    collector.invalidate_name_resolution(script);
+}
+
+/// Records a CREATE SCHEMA that also creates objects. They are not analysed, so it is opaque.
+fn record_schema_with_objects(
+    create: &pb::CreateSchemaStmt,
+    script: &mut ScriptEffects,
+    collector: &mut FactCollector,
+    clause: &ClauseContext,
+) {
+    collector.add_kind(Kind::Create, clause);
+    collector.add_kind(Kind::Unknown, clause);
+    collector.mark_opaque(OpaqueReason::UnknownNode("CREATE SCHEMA with objects inside it".into()));
+    let description = format!("the objects in schema {}", create.schemaname);
+    collector.facts.ddl.code.insert(description);
+    collector.invalidate_name_resolution(script);
+    script.record_redefinition(collector, clause);
+}
+
+/// Analyses DDL that has no expressions to walk. A statement that is not known is opaque.
+fn analyze_ddl_without_expressions(
+    statement: &NodeEnum,
+    resolver: &mut NameResolver<'_>,
+    script: &mut ScriptEffects,
+    collector: &mut FactCollector,
+    clause: &ClauseContext,
+) {
+    collector.record_ddl_settings(statement, clause);
+    let is_additive = script.analyze_additive_ddl(statement, resolver, collector, clause);
+    if is_additive {
+        return;
+    }
+
+    let extension_kind = resolver.kind_if_extension_installed(statement);
+    if let Some(kind) = extension_kind.or_else(|| rowless_statement_kind(statement)) {
+        collector.add_kind(kind, clause);
+        collector.invalidate_name_resolution(script);
+        script.record_redefinition(collector, clause);
+    } else {
+        collector.add_kind(Kind::Unknown, clause);
+        collector.mark_opaque(OpaqueReason::UnknownNode("a statement".into()));
+    }
+}
+
+fn is_like_clause(element: &Node) -> bool {
+    matches!(element.node, Some(NodeEnum::TableLikeClause(_)))
+}
+
+/// Returns the column name of each key of an index. The name is empty for an expression.
+fn index_column_names(index: &pb::IndexStmt) -> Vec<String> {
+    let names = index.index_params.iter().filter_map(|key| match &key.node {
+        Some(NodeEnum::IndexElem(element)) => Some(element.name.clone()),
+        _ => None,
+    });
+    names.collect()
+}
+
+/// Returns the expressions that an index evaluates for each row: its computed keys and predicate.
+fn index_expressions(index: &pb::IndexStmt) -> impl Iterator<Item = &Node> {
+    let computed_keys = index.index_params.iter().filter_map(|key| match &key.node {
+        Some(NodeEnum::IndexElem(element)) => element.expr.as_deref(),
+        _ => None,
+    });
+    computed_keys.chain(index.where_clause.as_deref())
 }

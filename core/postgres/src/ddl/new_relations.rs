@@ -30,32 +30,42 @@ pub(crate) fn targets_only_temporary(statement: &Node, resolver: &NameResolver<'
     all_ddl_targets_match(statement, |schema, name| is_temporary(schema, name, resolver))
 }
 
-/// Returns true if `statement` is DDL on existing relations alone, and `test` accepts the schema and
-/// name of each.
-pub(super) fn all_ddl_targets_match(statement: &Node, test: impl Fn(&str, &str) -> bool) -> bool {
-    let matches_relation = |relation: &Option<pb::RangeVar>| {
-        relation.as_ref().is_some_and(|relation| test(&relation.schemaname, &relation.relname))
+/// Returns true if `statement` is DDL that affects only existing relations that it names, and
+/// `accepts` returns true for the schema and name of each.
+pub(super) fn all_ddl_targets_match(
+    statement: &Node,
+    accepts: impl Fn(&str, &str) -> bool,
+) -> bool {
+    let is_accepted = |target: &Option<pb::RangeVar>| match target {
+        Some(relation) => accepts(&relation.schemaname, &relation.relname),
+        None => false,
     };
 
+    // CASCADE never matches, because it can affect relations that the statement does not name.
     match &statement.node {
         Some(NodeEnum::AlterTableStmt(alter)) => {
-            matches_relation(&alter.relation) && alter.cmds.iter().all(affects_only_target)
+            is_accepted(&alter.relation) && alter.cmds.iter().all(affects_only_target)
         }
         Some(NodeEnum::RenameStmt(rename)) => {
-            matches_relation(&rename.relation) && rename.behavior() != pb::DropBehavior::DropCascade
+            let cascades = rename.behavior() == pb::DropBehavior::DropCascade;
+            is_accepted(&rename.relation) && !cascades
         }
-        Some(NodeEnum::AlterSeqStmt(alter)) => matches_relation(&alter.sequence),
-        Some(NodeEnum::IndexStmt(index)) => matches_relation(&index.relation),
-        Some(NodeEnum::CreateTrigStmt(trigger)) => matches_relation(&trigger.relation),
-        Some(NodeEnum::CreatePolicyStmt(policy)) => matches_relation(&policy.table),
+        Some(NodeEnum::AlterSeqStmt(alter)) => is_accepted(&alter.sequence),
+        Some(NodeEnum::IndexStmt(index)) => is_accepted(&index.relation),
+        Some(NodeEnum::CreateTrigStmt(trigger)) => is_accepted(&trigger.relation),
+        Some(NodeEnum::CreatePolicyStmt(policy)) => is_accepted(&policy.table),
+
+        // The object of COMMENT or DROP can be a relation, or a part of one.
         Some(NodeEnum::CommentStmt(comment)) => {
             let Some(object) = comment.object.as_deref() else { return false };
-            relation_of_object_matches(object, comment.objtype(), &test)
+            relation_of_object_matches(object, comment.objtype(), &accepts)
         }
         Some(NodeEnum::DropStmt(drop)) => {
+            if drop.behavior() == pb::DropBehavior::DropCascade {
+                return false;
+            }
             let kind = drop.remove_type();
-            drop.behavior() != pb::DropBehavior::DropCascade
-                && drop.objects.iter().all(|object| relation_of_object_matches(object, kind, &test))
+            drop.objects.iter().all(|object| relation_of_object_matches(object, kind, &accepts))
         }
         _ => false,
     }

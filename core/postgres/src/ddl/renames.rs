@@ -12,27 +12,28 @@ use crate::syntax_tree::parse;
 impl Analyzer<'_> {
     /// Analyses ALTER … RENAME.
     pub(crate) fn analyze_rename(&mut self, rename: &pb::RenameStmt) {
-        let Self { collector, clause, .. } = self;
         use pb::ObjectType as O;
+        let Self { resolver, script, collector, clause, .. } = self;
+        let object_type = rename.rename_type();
+        let relation = rename.relation.as_ref();
+        let new_name = &rename.newname;
+
         collector.add_kind(Kind::Alter, clause);
         collector.record_object_name(rename.object.as_deref());
-        collector.facts.defines.insert(rename.newname.clone());
-        // A schema of the search path, or a temporary relation.
+        collector.facts.defines.insert(new_name.clone());
+        // The object may be a schema of the search path, or a temporary relation.
         collector.add_session_effect(SessionEffect::Names);
 
-        let kind = rename.rename_type();
-        let is_index = self.collector.record_name_if_alter_index(
-            kind,
-            rename.relation.as_ref(),
-            &self.resolver,
-        );
+        // The snapshot does not include indexes, so only an index's names are recorded.
+        let is_index = collector.record_name_if_alter_index(object_type, relation, resolver);
         if is_index {
-            self.script.changed_names.insert(rename.newname.clone());
-            self.collector.record_additive_ddl(&self.clause);
+            script.changed_names.insert(new_name.clone());
+            collector.record_additive_ddl(clause);
             return;
         }
 
-        match kind {
+        match object_type {
+            // ALTER INDEX can also rename any other kind of relation.
             O::ObjectIndex
             | O::ObjectTable
             | O::ObjectView
@@ -41,28 +42,28 @@ impl Analyzer<'_> {
             | O::ObjectSequence => self.analyze_relation_rename(rename),
             O::ObjectColumn => self.analyze_column_rename(rename),
             O::ObjectTabconstraint | O::ObjectTrigger | O::ObjectPolicy => {
-                self.record_altered_relation(rename.relation.as_ref(), false);
+                let renames_columns = false;
+                self.record_altered_relation(relation, renames_columns);
                 self.collector.record_additive_ddl(&self.clause);
+
                 // The index of a key is renamed with it.
-                if kind == O::ObjectTabconstraint {
+                if object_type == O::ObjectTabconstraint {
                     check_new_temporary_name(rename, &self.resolver, &mut self.collector);
                 }
             }
             _ => {
-                let Self { resolver, script, collector, .. } = self;
                 // A composite type is a relation.
-                if kind == O::ObjectType {
-                    script.changed_names.insert(rename.newname.clone());
+                if object_type == O::ObjectType {
+                    script.changed_names.insert(new_name.clone());
                 }
-                if kind == O::ObjectSchema {
-                    script.record_schema_rename(
-                        &rename.subname,
-                        &rename.newname,
-                        resolver,
-                        collector,
-                    );
+                if object_type == O::ObjectSchema {
+                    let old_name = &rename.subname;
+                    script.record_schema_rename(old_name, new_name, resolver, collector);
                 }
-                self.record_altered_relation(rename.relation.as_ref(), true);
+
+                // These forms include RENAME ATTRIBUTE, which renames a column.
+                let renames_columns = true;
+                self.record_altered_relation(relation, renames_columns);
                 self.script.record_redefinition(&mut self.collector, &self.clause);
             }
         }

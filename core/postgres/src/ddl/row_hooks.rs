@@ -12,10 +12,12 @@ impl Analyzer<'_> {
     /// Analyses DDL for policies, triggers and rules, which have conditions over the rows of one
     /// relation.
     pub(crate) fn analyze_policy_trigger_or_rule(&mut self, node: &mut Node) {
+        let Self { resolver, script, collector, clause, .. } = self;
         match node.node.as_mut() {
             Some(NodeEnum::CreatePolicyStmt(policy)) => {
-                let Self { resolver, collector, clause, .. } = self;
                 collector.add_kind(Kind::Create, clause);
+
+                // A policy hides rows from other sessions, so it also counts as an ALTER.
                 let table = policy.table.clone();
                 if let Some(table) = &table {
                     _ = collector.record_implicit_alter(table, resolver, clause);
@@ -26,7 +28,7 @@ impl Analyzer<'_> {
                 });
             }
             Some(NodeEnum::AlterPolicyStmt(policy)) => {
-                self.collector.add_kind(Kind::Alter, &self.clause);
+                collector.add_kind(Kind::Alter, clause);
                 let table = policy.table.clone();
                 self.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
                     policy.qual.children(walk);
@@ -35,22 +37,23 @@ impl Analyzer<'_> {
             }
             Some(NodeEnum::CreateTrigStmt(trigger)) => self.analyze_create_trigger(trigger),
             Some(NodeEnum::RuleStmt(rule)) => {
-                let Self { resolver, script, collector, clause, .. } = self;
                 collector.add_kind(Kind::Create, clause);
                 collector.facts.defines.insert(rule.rulename.clone());
 
                 let table = rule.relation.clone();
-                let found = table.as_ref().and_then(|table| {
-                    collector.record_relation_use(table, resolver, script, clause)
-                });
-                if found.is_some() {
+                let existing_relation = match &table {
+                    Some(table) => collector.record_relation_use(table, resolver, script, clause),
+                    None => None,
+                };
+                if let Some(relation) = existing_relation {
+                    // A rule changes the effect of everyone's statements on the relation.
                     collector.add_kind(Kind::Alter, clause);
-                }
-                if let Some(found) = found
-                    && self.rewriter.masks.is_none()
-                {
-                    // OLD and NEW are rows of a view, and so of its base relations.
-                    self.record_view_reads(&found);
+
+                    // If OLD and NEW are rows of a view, the rule reads its base relations.
+                    let is_rewriting = self.rewriter.masks.is_some();
+                    if !is_rewriting {
+                        self.record_view_reads(&relation);
+                    }
                 }
 
                 self.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
@@ -64,29 +67,33 @@ impl Analyzer<'_> {
             _ => {}
         }
 
-        let Self { collector, clause, .. } = self;
-        // A temporary table with triggers or rules runs code.
-        collector.add_session_effect(SessionEffect::Names);
-        collector.record_additive_ddl(clause);
+        // The table may be temporary, so the edge must ask again which temporary tables run code.
+        self.collector.add_session_effect(SessionEffect::Names);
+        self.collector.record_additive_ddl(&self.clause);
     }
 
+    /// Analyses CREATE TRIGGER: the tables that it names, its WHEN condition and its function.
     fn analyze_create_trigger(&mut self, trigger: &mut pb::CreateTrigStmt) {
         let Self { resolver, script, collector, clause, .. } = self;
         collector.add_kind(Kind::Create, clause);
         collector.facts.defines.insert(trigger.trigname.clone());
 
+        // A trigger changes the effect of everyone's writes, so it counts as an ALTER of a table
+        // that is in the snapshot.
         let table = trigger.relation.clone();
-        // A trigger changes the effect of everyone's writes to the table.
         if let Some(table) = &table {
-            let found = collector.record_relation_use(table, resolver, script, clause);
-            if found.is_some() {
+            let existing_table = collector.record_relation_use(table, resolver, script, clause);
+            if existing_table.is_some() {
                 collector.add_kind(Kind::Alter, clause);
             }
         }
 
-        if let Some(other) = &trigger.constrrel {
-            collector.record_relation_use(other, resolver, script, clause);
+        // A constraint trigger can name a second table with FROM.
+        if let Some(referenced_table) = &trigger.constrrel {
+            collector.record_relation_use(referenced_table, resolver, script, clause);
         }
+
+        // The WHEN condition is evaluated on the table's rows.
         self.with_relation_scope(table.as_ref(), DataRetention::Rows, |walk| {
             trigger.when_clause.children(walk)
         });

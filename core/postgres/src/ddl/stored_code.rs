@@ -37,42 +37,53 @@ pub(super) fn analyze_and_record_stored_code<'a>(
     node: &mut Node,
     analyse: impl FnOnce(&mut Analyzer<'a>, &mut Node),
 ) {
-    // The facts come from the pass without masks.
-    if walk.clause.is_plan_only || walk.rewriter.masks.is_some() {
+    // A statement that is only planned stores nothing. A rewriting pass can skip the search,
+    // because the facts come from the pass without masks.
+    let is_rewriting = walk.rewriter.masks.is_some();
+    if walk.clause.is_plan_only || is_rewriting {
         return analyse(walk, node);
     }
+
     let Some(statement) = node.node.as_mut() else { return analyse(walk, node) };
     let relation = match classify_stored_code(walk.resolver.catalog, statement) {
         StoredContent::Nothing => return analyse(walk, node),
-        StoredContent::Code(code) => {
-            walk.collector.facts.ddl.code.insert(code);
+        StoredContent::Code(description) => {
+            walk.collector.facts.ddl.code.insert(description);
             return analyse(walk, node);
         }
         StoredContent::Expressions(relation) => relation,
     };
 
+    // The statement stores expressions. Whether they count as code depends on what they use.
     strip_own_sequence_defaults(statement, &walk.resolver);
-    let copied = functions_copied_to_new_table(&walk.resolver, statement);
+    let copied_functions = functions_copied_to_new_table(&walk.resolver, statement);
 
-    // The analysis reports each function, type and view only once, so it starts without any.
+    // The analysis reports each function, type and view only once. To see all that this statement
+    // uses, set aside those of earlier statements.
     let earlier_functions = take(&mut walk.collector.facts.functions);
     let earlier_types = take(&mut walk.code.implicit_uses.types);
     let earlier_views = take(&mut walk.resolver.views_seen);
     analyse(walk, node);
-    let functions = replace(&mut walk.collector.facts.functions, earlier_functions);
-    let types = replace(&mut walk.code.implicit_uses.types, earlier_types);
+    let used_functions = replace(&mut walk.collector.facts.functions, earlier_functions);
+    let used_types = replace(&mut walk.code.implicit_uses.types, earlier_types);
     walk.resolver.views_seen.extend(earlier_views);
 
     let catalog = walk.resolver.catalog;
-    let unlisted_functions =
-        functions.iter().chain(&copied).filter(|name| !is_allowlisted_function(catalog, name));
-    let types_with_code = types.iter().filter(|name| type_can_run_user_code(catalog, name));
-    for name in unlisted_functions.chain(types_with_code) {
-        walk.collector.facts.ddl.code.insert(format!("{name} in {relation}"));
+    let stored_code = &mut walk.collector.facts.ddl.code;
+    for name in used_functions.iter().chain(&copied_functions) {
+        if !is_allowlisted_function(catalog, name) {
+            stored_code.insert(format!("{name} in {relation}"));
+        }
+    }
+    for name in &used_types {
+        if type_can_run_user_code(catalog, name) {
+            stored_code.insert(format!("{name} in {relation}"));
+        }
     }
 
-    walk.collector.facts.functions.extend(functions);
-    walk.code.implicit_uses.types.extend(types);
+    // This statement's uses also belong to the facts of the whole query string.
+    walk.collector.facts.functions.extend(used_functions);
+    walk.code.implicit_uses.types.extend(used_types);
 }
 
 fn classify_stored_code(catalog: &Catalog, statement: &NodeEnum) -> StoredContent {
@@ -101,11 +112,9 @@ fn classify_stored_code(catalog: &Catalog, statement: &NodeEnum) -> StoredConten
 fn stores_no_code(catalog: &Catalog, statement: &NodeEnum) -> bool {
     use NodeEnum as N;
     use pb::ObjectType as T;
-    let has_functions =
-        |schema: &str| catalog.functions().iter().any(|function| function.schema == schema);
 
     match statement {
-        // The elements of CREATE SCHEMA are analysed one by one.
+        // `record_schema_with_objects` reports a CREATE SCHEMA that has objects inside it.
         N::CreateSchemaStmt(_)
         | N::CreateTableAsStmt(_)
         | N::CreateSeqStmt(_)
@@ -120,21 +129,22 @@ fn stores_no_code(catalog: &Catalog, statement: &NodeEnum) -> bool {
         | N::SecLabelStmt(_)
         | N::GrantStmt(_)
         | N::DropStmt(_) => true,
+
+        // A new type must not take the place of one that existing code uses.
         N::CreateEnumStmt(create) => {
             is_non_shadowing_type_name(catalog, &parse::strings(&create.type_name))
         }
-        N::CreateRangeStmt(create) => {
-            let name = parse::strings(&create.type_name);
-            let Some(multirange) = multirange_name(&create.params) else { return false };
-            // A range type and its multirange type come with functions of their names.
-            let mut constructors = name.last().into_iter().chain(&multirange);
-            let are_names_free =
-                constructors.all(|name| catalog.functions_named(name).next().is_none());
-            are_names_free && is_non_shadowing_type_name(catalog, &name)
-        }
+        N::CreateRangeStmt(create) => is_range_type_without_code(catalog, create),
+
+        // This node also stands for CREATE AGGREGATE, CREATE OPERATOR and others that have code.
         N::DefineStmt(define) => define.kind() == T::ObjectCollation,
+
         N::RenameStmt(rename) => match rename.rename_type() {
-            T::ObjectSchema => !has_functions(&rename.subname),
+            // Renaming a schema renames the functions in it.
+            T::ObjectSchema => {
+                let old_name = &rename.subname;
+                !catalog.functions().iter().any(|function| function.schema == old_name.as_str())
+            }
             T::ObjectType => {
                 is_non_shadowing_type_name(catalog, std::slice::from_ref(&rename.newname))
             }
@@ -142,11 +152,23 @@ fn stores_no_code(catalog: &Catalog, statement: &NodeEnum) -> bool {
         },
         N::AlterObjectSchemaStmt(alter) => is_object_kind_without_code(alter.object_type()),
         N::AlterOwnerStmt(alter) => is_object_kind_without_code(alter.object_type()),
+
         // These need the permission to administer the server, which includes running any code.
-        _ => rowless_statement_kind(statement).is_some_and(|kind| {
-            matches!(kind, StatementKind::Role | StatementKind::Grant | StatementKind::Server)
-        }),
+        _ => matches!(
+            rowless_statement_kind(statement),
+            Some(StatementKind::Role | StatementKind::Grant | StatementKind::Server)
+        ),
     }
+}
+
+/// Returns true if a new range type has no code of its own, and hides no function or type.
+fn is_range_type_without_code(catalog: &Catalog, create: &pb::CreateRangeStmt) -> bool {
+    let name = parse::strings(&create.type_name);
+    let Some(multirange) = multirange_name(&create.params) else { return false };
+    // A range type and its multirange type come with functions of their names.
+    let mut constructors = name.last().into_iter().chain(&multirange);
+    let are_names_free = constructors.all(|name| catalog.functions_named(name).next().is_none());
+    are_names_free && is_non_shadowing_type_name(catalog, &name)
 }
 
 /// Returns true if objects of this kind run no code under their own name or with their owner's rights.
@@ -190,29 +212,31 @@ fn dotted_name(name: &[Node]) -> String {
 /// Names the code that a statement stores, for policy, records and messages.
 fn describe_stored_code(statement: &NodeEnum) -> String {
     use NodeEnum as N;
-    let on = |kind: &str, name: &str, table: &Option<pb::RangeVar>| {
-        format!("{kind} {name} on {}", table.as_ref().map_or("", |it| &it.relname))
+    let on_table = |kind: &str, name: &str, table: &Option<pb::RangeVar>| {
+        let table_name = table.as_ref().map_or("", |table| &table.relname);
+        format!("{kind} {name} on {table_name}")
     };
 
     match statement {
-        N::CreateFunctionStmt(it) if it.is_procedure => {
-            format!("procedure {}", dotted_name(&it.funcname))
+        N::CreateFunctionStmt(create) => {
+            let kind = if create.is_procedure { "procedure" } else { "function" };
+            format!("{kind} {}", dotted_name(&create.funcname))
         }
-        N::CreateFunctionStmt(it) => format!("function {}", dotted_name(&it.funcname)),
-        N::AlterFunctionStmt(it) => {
-            format!("function {}", dotted_name(it.func.as_ref().map_or(&[], |it| &it.objname)))
+        N::AlterFunctionStmt(alter) => {
+            let name = alter.func.as_ref().map(|function| dotted_name(&function.objname));
+            format!("function {}", name.unwrap_or_default())
         }
-        N::CreateTrigStmt(it) => on("trigger", &it.trigname, &it.relation),
-        N::RuleStmt(it) => on("rule", &it.rulename, &it.relation),
-        N::CreatePolicyStmt(it) => on("policy", &it.policy_name, &it.table),
-        N::AlterPolicyStmt(it) => on("policy", &it.policy_name, &it.table),
-        N::CreateDomainStmt(it) => format!("domain {}", dotted_name(&it.domainname)),
-        N::AlterDomainStmt(it) => format!("domain {}", dotted_name(&it.type_name)),
+        N::CreateTrigStmt(trigger) => on_table("trigger", &trigger.trigname, &trigger.relation),
+        N::RuleStmt(rule) => on_table("rule", &rule.rulename, &rule.relation),
+        N::CreatePolicyStmt(policy) => on_table("policy", &policy.policy_name, &policy.table),
+        N::AlterPolicyStmt(policy) => on_table("policy", &policy.policy_name, &policy.table),
+        N::CreateDomainStmt(create) => format!("domain {}", dotted_name(&create.domainname)),
+        N::AlterDomainStmt(alter) => format!("domain {}", dotted_name(&alter.type_name)),
         N::CreateCastStmt(_) => "a cast".to_owned(),
-        N::DefineStmt(it) => format!("the definition of {}", dotted_name(&it.defnames)),
-        N::CreateEnumStmt(it) => format!("type {}", dotted_name(&it.type_name)),
-        N::CreateRangeStmt(it) => format!("type {}", dotted_name(&it.type_name)),
-        N::RenameStmt(it) => format!("the code that is renamed to {}", it.newname),
+        N::DefineStmt(define) => format!("the definition of {}", dotted_name(&define.defnames)),
+        N::CreateEnumStmt(create) => format!("type {}", dotted_name(&create.type_name)),
+        N::CreateRangeStmt(create) => format!("type {}", dotted_name(&create.type_name)),
+        N::RenameStmt(rename) => format!("the code that is renamed to {}", rename.newname),
         _ => "the code that this statement defines or changes".to_owned(),
     }
 }
@@ -250,26 +274,22 @@ fn type_can_run_user_code(catalog: &Catalog, name: &str) -> bool {
         })
 }
 
-/// Returns the user-defined functions in the expressions that LIKE or INHERITS copies to a new table.
+/// Returns the user-defined functions in the expressions that LIKE or INHERITS copies to a new
+/// table. Each has the form `schema.name`.
 fn functions_copied_to_new_table(
     resolver: &NameResolver<'_>,
     statement: &NodeEnum,
 ) -> BTreeSet<String> {
     let NodeEnum::CreateStmt(create) = statement else { return BTreeSet::new() };
     let catalog = resolver.catalog;
-    let parents: &[Node] = if create.partbound.is_none() { &create.inh_relations } else { &[] };
-    let sources = parents.iter().chain(&create.table_elts).filter_map(|node| match &node.node {
-        Some(NodeEnum::RangeVar(parent)) => Some(parent),
-        Some(NodeEnum::TableLikeClause(like)) if like.options != 0 => like.relation.as_ref(),
-        _ => None,
-    });
 
     let mut functions = BTreeSet::new();
-    for source in sources {
+    for source in copied_tables(create) {
         let resolved =
             resolver.names.resolve_relation_name(catalog, &source.schemaname, &source.relname);
         let ResolvedRelation::Relation(relation) = resolved else { continue };
 
+        // A hook is a function that runs implicitly, for example in a default or a constraint.
         for hook in catalog.relation_hooks(relation.oid) {
             let is_copied = !matches!(hook.event, HookEvent::Trigger | HookEvent::Policy);
             if is_copied && let Some(function) = catalog.function_by_oid(hook.function) {
@@ -278,6 +298,17 @@ fn functions_copied_to_new_table(
         }
     }
     functions
+}
+
+/// Returns the tables from which INHERITS or LIKE … INCLUDING copies expressions. The parent of a
+/// partition is not among them.
+fn copied_tables(create: &pb::CreateStmt) -> impl Iterator<Item = &pb::RangeVar> {
+    let parents: &[Node] = if create.partbound.is_none() { &create.inh_relations } else { &[] };
+    parents.iter().chain(&create.table_elts).filter_map(|node| match &node.node {
+        Some(NodeEnum::RangeVar(parent)) => Some(parent),
+        Some(NodeEnum::TableLikeClause(like)) if like.options != 0 => like.relation.as_ref(),
+        _ => None,
+    })
 }
 
 /// Removes the defaults that only call `nextval` on their column's own sequence, so that the
@@ -290,67 +321,77 @@ fn strip_own_sequence_defaults(statement: &mut NodeEnum, resolver: &NameResolver
     };
     let Some(table) = table else { return };
 
-    let strip_default = |column: &str, default: &mut Option<Box<Node>>| {
-        if let Some(expression) = default.as_deref()
-            && is_nextval_of_own_sequence(table, column, expression, resolver)
-        {
-            *default = None;
-        }
-    };
     for element in elements {
+        // CREATE TABLE lists column definitions directly. ALTER TABLE has them inside subcommands.
         let definition = match element.node.as_mut() {
             Some(NodeEnum::AlterTableCmd(command)) => {
+                // In ALTER COLUMN … SET DEFAULT, the definition is the default itself.
                 if command.subtype() == pb::AlterTableType::AtColumnDefault {
-                    strip_default(&command.name, &mut command.def);
+                    strip_if_own_sequence(table, &command.name, &mut command.def, resolver);
                 }
                 command.def.as_mut().and_then(|definition| definition.node.as_mut())
             }
             other => other,
         };
 
+        // The grammar represents the DEFAULT clause of a new column as a constraint.
         let Some(NodeEnum::ColumnDef(column)) = definition else { continue };
         for constraint in &mut column.constraints {
             if let Some(NodeEnum::Constraint(constraint)) = &mut constraint.node
                 && constraint.contype() == pb::ConstrType::ConstrDefault
             {
-                strip_default(&column.colname, &mut constraint.raw_expr);
+                strip_if_own_sequence(table, &column.colname, &mut constraint.raw_expr, resolver);
             }
         }
     }
 }
 
-/// Returns true if `default` is `nextval` of a sequence that the session has just created, or of the
-/// one that `serial` would create for this column.
+/// Removes `default` if it only calls `nextval` on the column's own sequence.
+fn strip_if_own_sequence(
+    table: &pb::RangeVar,
+    column: &str,
+    default: &mut Option<Box<Node>>,
+    resolver: &NameResolver<'_>,
+) {
+    if let Some(expression) = default.as_deref()
+        && is_nextval_of_own_sequence(table, column, expression, resolver)
+    {
+        *default = None;
+    }
+}
+
+/// Returns true if `default` is `nextval` of one of the session's temporary sequences, or of the
+/// sequence that `serial` would create for this column.
 fn is_nextval_of_own_sequence(
     table: &pb::RangeVar,
     column: &str,
     default: &Node,
     resolver: &NameResolver<'_>,
 ) -> bool {
-    let Some(written) = nextval_argument(resolver.catalog, default) else {
+    let NameResolver { catalog, names, .. } = resolver;
+    let Some(argument) = nextval_argument(catalog, default) else {
         return false;
     };
 
     // A qualified name has the syntax of a search path, with a dot for the comma.
-    let parts = parse_search_path(&written.replace('.', ",")).unwrap_or_default();
-    let (schema, name) = match parts.as_slice() {
+    let name_parts = parse_search_path(&argument.replace('.', ",")).unwrap_or_default();
+    let (schema, name) = match name_parts.as_slice() {
         [name] => ("", name),
         [schema, name] => (schema.as_str(), name),
         _ => return false,
     };
 
-    let resolve =
-        |schema, name| resolver.names.resolve_relation_name(resolver.catalog, schema, name);
-    match (resolve(schema, name), resolve(&table.schemaname, &table.relname)) {
-        (ResolvedRelation::Relation(sequence), ResolvedRelation::Relation(table)) => {
-            sequence.schema == table.schema && *name == format!("{}_{column}_seq", table.name)
-        }
-        (ResolvedRelation::Temporary, _) => true,
-        (
-            ResolvedRelation::Relation(_) | ResolvedRelation::System(_) | ResolvedRelation::Unknown,
-            _,
-        ) => false,
-    }
+    let sequence = match names.resolve_relation_name(catalog, schema, name) {
+        ResolvedRelation::Relation(sequence) => sequence,
+        ResolvedRelation::Temporary => return true,
+        ResolvedRelation::System(_) | ResolvedRelation::Unknown => return false,
+    };
+    let resolved_table = names.resolve_relation_name(catalog, &table.schemaname, &table.relname);
+    let ResolvedRelation::Relation(relation) = resolved_table else { return false };
+
+    // `serial` creates its sequence in the table's schema, with a name of this form.
+    let serial_name = format!("{}_{column}_seq", relation.name);
+    sequence.schema == relation.schema && *name == serial_name
 }
 
 /// Returns the name in `nextval('name')` or `nextval('name'::regclass)`.

@@ -41,41 +41,45 @@ impl ScriptEffects {
                 .is_none_or(|using| is_column_or_cast_to_type(using, &column.name, type_name))
     }
 
+    /// Returns true if every value of one type converts unchanged to another. `from` is the old
+    /// type as the catalog prints it, and `to` is the new type as the statement writes it.
     fn is_lossless_conversion(
         &self,
         from: &str,
         to: &pb::TypeName,
         resolver: &NameResolver<'_>,
     ) -> bool {
+        // Arrays, SETOF and %TYPE are not analysed.
         if !to.array_bounds.is_empty() || to.setof || to.pct_type {
             return false;
         }
 
-        // An unqualified name counts only if nothing can shadow the built-in type: no earlier schema in the path.
+        // The new type must be built in. An unqualified name could mean another type if a schema
+        // precedes `pg_catalog` in the search path, or if an earlier statement changed the path.
         let has_earlier_schema =
             resolver.names.search_path.iter().skip(1).any(|schema| schema == "pg_catalog");
+        let may_be_shadowed = has_earlier_schema || self.names_changed;
         let name_parts = parse::strings(&to.names);
         let new_type = match name_parts.as_slice() {
             [schema, name] if schema == "pg_catalog" => name.as_str(),
-            [name] if !self.names_changed && !has_earlier_schema => name.as_str(),
+            [name] if !may_be_shadowed => name.as_str(),
             _ => return false,
         };
 
         let (old_type, old_length) = split_type_and_length(from);
-        let integer_rank = |name: &str| {
-            INTEGER_TYPES_BY_WIDTH
-                .iter()
-                .position(|(internal, printed)| name == *internal || name == *printed)
-        };
-        match (old_type, new_type, to.typmods.as_slice()) {
+        let new_modifiers = to.typmods.as_slice();
+        match (old_type, new_type, new_modifiers) {
+            // A string type without a length limit holds any string.
             (VARCHAR_TYPE_NAME | "text", "text" | "varchar", []) => true,
+            // The length limit of a varchar may grow.
             (VARCHAR_TYPE_NAME, "varchar", [modifier]) => {
                 let Some(old_length) = old_length else { return false };
                 integer_constant(modifier).is_some_and(|new_length| old_length <= new_length)
             }
+            // An integer type may become wider.
             (_, _, []) => {
-                let Some(old_rank) = integer_rank(old_type) else { return false };
-                integer_rank(new_type).is_some_and(|new_rank| old_rank <= new_rank)
+                let Some(old_rank) = integer_width_rank(old_type) else { return false };
+                integer_width_rank(new_type).is_some_and(|new_rank| old_rank <= new_rank)
             }
             _ => false,
         }
@@ -120,4 +124,11 @@ fn is_column_or_cast_to_type(using: &Node, column: &str, type_name: &pb::TypeNam
         }
         _ => false,
     }
+}
+
+/// Returns a number that is greater for a wider integer type, or `None` for any other type.
+fn integer_width_rank(type_name: &str) -> Option<usize> {
+    INTEGER_TYPES_BY_WIDTH
+        .iter()
+        .position(|(internal, printed)| type_name == *internal || type_name == *printed)
 }

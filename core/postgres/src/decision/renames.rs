@@ -4,7 +4,7 @@
 use writ_decision::OLD_NAME_RETENTION;
 use writ_decision::renames::{explain_override_change, renamed_column_ref};
 use writ_model::facts::RenamedRelation;
-use writ_model::{ColumnRef, OpaqueReason, Relation, StatementFacts};
+use writ_model::{ColumnMasks, ColumnRef, Denial, OpaqueReason, Relation, StatementFacts};
 use writ_policy::session::PolicyContext;
 use writ_policy::{ColumnSensitivity, RequestContext};
 
@@ -18,50 +18,62 @@ impl DecisionRequest<'_> {
         moves.find_map(|moved| self.explain_unmasking_by_rename(moved)).map(OpaqueReason::Rewrite)
     }
 
-    fn explain_unmasking_by_rename(&self, moved: &RenamedRelation) -> Option<String> {
-        let relation = self.catalog.relation_by_oid(moved.oid)?;
+    /// Returns how a masked column could become readable when a relation or column is renamed, or
+    /// `None` if the rename is safe.
+    fn explain_unmasking_by_rename(&self, rename: &RenamedRelation) -> Option<String> {
+        let relation = self.catalog.relation_by_oid(rename.oid)?;
         let schema = relation.schema.as_str();
         let name = relation.name.as_str();
-        let masked =
-            self.masks.masks_of_relation(schema, name).filter(|masked| !masked.is_empty())?;
-
-        let is_masked = |found: &&ColumnSensitivity| {
-            found.column.schema == schema
-                && found.column.relation == name
-                && masked.contains_key(&found.column.column)
-        };
-        let mut renamed_columns = Vec::new();
-        for found in self.sensitive.list().iter().filter(is_masked) {
-            let column = renamed_column_ref(moved, &found.column.column);
-            if let Some(why) = explain_override_change(self.shared.known, &found.column, &column) {
-                return Some(why);
-            }
-            if let Some(why) = self.explain_unsafe_name_reuse(relation, found, &column) {
-                return Some(why);
-            }
-            renamed_columns.push(ColumnSensitivity { column, tag: found.tag.clone() });
+        let old_masks = self.masks.masks_of_relation(schema, name)?;
+        if old_masks.is_empty() {
+            return None;
         }
 
-        // Masks are evaluated independently of any statement.
-        let PolicyContext { policies, subject, context, .. } = self.policy;
-        let context = RequestContext { rows_expected: None, rows_undone: None, ..context.clone() };
-        let new_masks =
-            match masks_for_principal(policies, &subject, &context, &renamed_columns, self.catalog)
-            {
-                Ok(new_masks) => new_masks,
-                Err(denial) => return Some(denial.reason),
-            };
+        // Each masked column must keep its tag under the new name.
+        let mut renamed_columns = Vec::new();
+        for sensitivity in self.sensitive.list().iter() {
+            let old_column = &sensitivity.column;
+            let is_in_relation = old_column.schema == schema && old_column.relation == name;
+            if !is_in_relation || !old_masks.contains_key(&old_column.column) {
+                continue;
+            }
 
-        let still_masked = new_masks.masks_of_relation(&moved.schema, &moved.name);
-        for column in masked.keys() {
-            let renamed = renamed_column_ref(moved, column);
-            if !still_masked.is_some_and(|masks| masks.contains_key(renamed.column.as_str())) {
+            let new_column = renamed_column_ref(rename, &old_column.column);
+            if let Some(why) = explain_override_change(self.shared.known, old_column, &new_column) {
+                return Some(why);
+            }
+            if let Some(why) = self.explain_unsafe_name_reuse(relation, sensitivity, &new_column) {
+                return Some(why);
+            }
+            let tag = sensitivity.tag.clone();
+            renamed_columns.push(ColumnSensitivity { column: new_column, tag });
+        }
+
+        // Policy can depend on names, so it must still mask each column under the new one.
+        let masks_after_rename = match self.masks_for_columns(&renamed_columns) {
+            Ok(masks) => masks,
+            Err(denial) => return Some(denial.reason),
+        };
+        let new_masks = masks_after_rename.masks_of_relation(&rename.schema, &rename.name);
+        for column in old_masks.keys() {
+            let renamed = renamed_column_ref(rename, column);
+            let is_still_masked =
+                new_masks.is_some_and(|masks| masks.contains_key(renamed.column.as_str()));
+            if !is_still_masked {
                 return Some(format!(
                     "policy would unmask {schema}.{name}.{column} under the name {renamed}"
                 ));
             }
         }
         None
+    }
+
+    /// Returns the principal's masks on `columns`. Masks are evaluated independently of any
+    /// statement.
+    fn masks_for_columns(&self, columns: &[ColumnSensitivity]) -> Result<ColumnMasks, Denial> {
+        let PolicyContext { policies, subject, context, .. } = self.policy;
+        let context = RequestContext { rows_expected: None, rows_undone: None, ..context.clone() };
+        masks_for_principal(policies, &subject, &context, columns, self.catalog)
     }
 
     fn explain_unsafe_name_reuse(

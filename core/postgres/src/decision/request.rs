@@ -104,32 +104,35 @@ impl DecisionRequest<'_> {
     pub fn apply_session_rules(
         &self,
         facts: &StatementFacts,
-        decision: Decision,
+        mut decision: Decision,
     ) -> (Decision, SqlState) {
+        // A deployment is exempt from observe mode and from the session's limits.
         let is_deployment = self.policy.context.deployment().is_some();
-        let mut decision = if is_deployment {
-            decision
-        } else {
-            let observed = observe::apply_observe_mode(
+        if !is_deployment {
+            decision = observe::apply_observe_mode(
                 &self.policy,
                 self.masks,
                 self.sensitive,
                 facts,
                 decision,
             );
-            self.policy.apply_session_rules(observed, facts, &self.names.role)
-        };
+            decision = self.policy.apply_session_rules(decision, facts, &self.names.role);
+        }
 
         // E11: each write must be measured before a later statement of the query string commits it.
         let may_commit_unmeasured = decision.verdict == Verdict::Allow
             && facts.mixes_transaction_control()
             && self.policy.measures_changes(facts, &decision.limits);
+        // An EXECUTE that changes the session can change what the other statements mean.
         let may_change_meaning = facts.mixes_execute_with_session_change() && !is_deployment;
+
+        // In both cases, the client must send the statements separately.
         if may_commit_unmeasured || may_change_meaning {
             let denial = separate_statements_denial();
             decision = builtin_denial(SEPARATE_STATEMENTS_RULE, denial, decision.epoch);
         }
 
+        // These two steps only improve the report of a denial.
         let sqlstate =
             undefined_objects::refine_denial_and_get_sqlstate(facts, self.catalog, &mut decision);
         unverified_calls::add_approval_hint(self, facts, &mut decision);
@@ -161,30 +164,41 @@ impl DecisionRequest<'_> {
         DecisionOutcome { rewritten, ..DecisionOutcome::new(facts, decision, sqlstate) }
     }
 
-    /// Decides a query outside a deployment.
+    /// Decides a query outside a deployment. `evaluate_policy` returns policy's decision on the
+    /// query's facts, possibly from a cache.
     fn decide_by_policy(
         &self,
         text: &str,
         analysis: &Analysis,
-        answer: impl FnOnce(&StatementFacts) -> Decision,
+        evaluate_policy: impl FnOnce(&StatementFacts) -> Decision,
     ) -> DecisionOutcome {
+        // The facts are incomplete if one statement can change what a later one means (E11).
         if analysis.needs_splitting() {
+            let facts = analysis.facts();
             let denial = separate_statements_denial();
-            let decision =
-                builtin_denial(SEPARATE_STATEMENTS_RULE, denial, self.policy.subject.epoch);
-            let (decision, sqlstate) = self.apply_session_rules(analysis.facts(), decision);
-            return DecisionOutcome::new(analysis.facts().clone(), decision, sqlstate);
+            let epoch = self.policy.subject.epoch;
+            let refusal = builtin_denial(SEPARATE_STATEMENTS_RULE, denial, epoch);
+            let (decision, sqlstate) = self.apply_session_rules(facts, refusal);
+            return DecisionOutcome::new(facts.clone(), decision, sqlstate);
         }
 
-        let mut outcome = self.rewrite_and_evaluate_policy(text, analysis, answer);
+        let mut outcome = self.rewrite_and_evaluate_policy(text, analysis, evaluate_policy);
+
+        // Some principals may not use rare constructs, whatever policy allows.
         if self.refuses_rare_sql() {
             outcome.refuse_rare_sql(analysis);
         }
-        if !matches!(outcome.decision.verdict, Verdict::Deny(_)) {
-            self.cap_lock_timeout(text, &mut outcome);
-            self.check_sql_to_send(text, analysis, &mut outcome);
-            outcome.masking.reads_real_values |=
-                analysis.changes_masked_rows(self.catalog, self.masks);
+        if matches!(outcome.decision.verdict, Verdict::Deny(_)) {
+            return outcome;
+        }
+
+        // The query may run, so complete and verify the SQL that the server will receive.
+        self.cap_lock_timeout(text, &mut outcome);
+        self.check_sql_to_send(text, analysis, &mut outcome);
+
+        // An error while changing a row can quote its masked values.
+        if analysis.changes_masked_rows(self.catalog, self.masks) {
+            outcome.masking.reads_real_values = true;
         }
         outcome
     }
@@ -193,25 +207,34 @@ impl DecisionRequest<'_> {
         rare_sql::restricts_principal(&self.policy, self.masks.masks_non_system_column())
     }
 
-    /// Keeps the statement from raising `lock_timeout` above the session's limit.
+    /// Keeps the statement from raising `lock_timeout` above the session's limit, by replacing the
+    /// SQL in `outcome`. Refuses the statement if its SQL cannot be changed.
     fn cap_lock_timeout(&self, text: &str, outcome: &mut DecisionOutcome) {
-        let facts = &outcome.facts;
-        if !facts.settings.contains(crate::LOCK_TIMEOUT)
-            && !facts.functions.contains("pg_catalog.set_config")
-        {
+        let may_set_timeout = outcome.facts.settings.contains(crate::LOCK_TIMEOUT)
+            || outcome.facts.functions.contains("pg_catalog.set_config");
+        if !may_set_timeout {
             return;
         }
-        let PolicyContext { policies, subject, context, .. } = self.policy;
-        let Some(max) = policies.session_terms(&subject, context).lock_timeout else { return };
 
-        let sent = if outcome.rewritten.is_some() {
+        let PolicyContext { policies, subject, context, .. } = self.policy;
+        let Some(limit) = policies.session_terms(&subject, context).lock_timeout else { return };
+
+        // The server receives the rewritten SQL, or else the qualified SQL, or else the original.
+        let replacement = if outcome.rewritten.is_some() {
             &mut outcome.rewritten
         } else {
             &mut outcome.qualified
         };
-        match crate::cap_lock_timeout(sent.as_deref().unwrap_or(text), max) {
+        let sql = replacement.as_deref().unwrap_or(text);
+
+        match crate::cap_lock_timeout(sql, limit) {
+            // The SQL sets no timeout above the limit.
             Ok(None) => {}
-            Ok(Some(capped)) => *sent = Some(convert_to_escape_strings(&capped).unwrap_or(capped)),
+            Ok(Some(capped_sql)) => {
+                // Escape strings mean the same under any `standard_conforming_strings`.
+                let escaped_sql = convert_to_escape_strings(&capped_sql);
+                *replacement = Some(escaped_sql.unwrap_or(capped_sql));
+            }
             Err(why) => {
                 let reason =
                     format!("Writ cannot limit this change of lock_timeout: {}", why.detail());
@@ -246,12 +269,80 @@ impl DecisionRequest<'_> {
         }
     }
 
+    /// Rewrites a query to apply the principal's masks, and then decides it. `evaluate_policy`
+    /// returns policy's decision on the query's facts, possibly from a cache.
     fn rewrite_and_evaluate_policy(
         &self,
         text: &str,
         analysis: &Analysis,
-        answer: impl FnOnce(&StatementFacts) -> Decision,
+        evaluate_policy: impl FnOnce(&StatementFacts) -> Decision,
     ) -> DecisionOutcome {
+        let catalog = self.catalog;
+        let masks = self.masks;
+        let mut facts = self.facts_for_principal(text, analysis);
+
+        // The rewrite comes before policy, because it can add reasons why the query is opaque.
+        let findings = match analysis.rewrite_with_findings(catalog, self.names, masks) {
+            Ok(findings) => findings,
+            Err(reason) => {
+                facts.opaque.insert(reason);
+                return self.refuse_unmaskable(analysis, facts, evaluate_policy);
+            }
+        };
+        let defines_over_masks = !findings.masked_definitions.is_empty();
+        facts.opaque.extend(findings.masked_definitions);
+
+        // Filtering, joining, grouping or aggregating a masked column needs its own permission.
+        let computations = findings.mask_computations;
+        if let Some(column) = mask_computations::first_forbidden_column(&computations, masks) {
+            return mask_computations::computation_denial(self, facts, column);
+        }
+
+        let computed_columns: Arc<[_]> =
+            computations.into_iter().map(|computation| computation.column).collect();
+        let masking = MaskingEffect {
+            defines_over_masks,
+            is_precaution: findings.is_precaution,
+            costs_disabled: findings.costs_disabled,
+            computed_on: if computed_columns.is_empty() { None } else { Some(computed_columns) },
+            ..MaskingEffect::default()
+        };
+        let (masked_sql, mask_write_backs) = match findings.rewrite {
+            Rewrite::Unchanged => (None, Vec::new()),
+            Rewrite::Text(sql) => (Some(sql), findings.write_backs),
+        };
+
+        // A query that sets `application_name` is also rewritten, to add the session's label.
+        let labeled_sql = match self.label_application_name_in_sql(analysis, masked_sql) {
+            Ok(sql) => sql,
+            Err(denial) => {
+                let epoch = self.policy.subject.epoch;
+                let decision = builtin_denial(labels::LABEL_RULE, denial, epoch);
+                return DecisionOutcome::new(facts, decision, sqlstate::REFUSED);
+            }
+        };
+
+        let policy_decision = evaluate_policy(&facts);
+        let (decision, sqlstate) = self.apply_session_rules(&facts, policy_decision);
+        let (rewritten, qualified) = self.sql_to_send(text, analysis, labeled_sql);
+        DecisionOutcome {
+            // A constraint violation can confirm a guess of a masked value.
+            may_leak_via_constraint: !analysis.probed_constraints(catalog, masks).is_empty(),
+            guess_count: analysis.probed_value_count(catalog, masks).unwrap_or(1),
+            leaks_after_commit: analysis.leaks_masked_keys(catalog, masks),
+            facts,
+            decision,
+            sqlstate,
+            rewritten,
+            masking,
+            qualified,
+            mask_write_backs,
+        }
+    }
+
+    /// Returns the facts of the analysis, together with those that depend on the principal and its
+    /// masks.
+    fn facts_for_principal(&self, text: &str, analysis: &Analysis) -> StatementFacts {
         let catalog = self.catalog;
         let masks = self.masks;
         let mut facts = analysis.facts().clone();
@@ -266,61 +357,7 @@ impl DecisionRequest<'_> {
             facts.opaque.extend(analysis.rare_sql().filter_map(RareSql::approvable_reason));
         }
         unverified_calls::make_opaque_reasons_approvable(self, text, &mut facts);
-
-        let findings = match analysis.rewrite_with_findings(catalog, self.names, masks) {
-            Ok(findings) => findings,
-            Err(reason) => {
-                facts.opaque.insert(reason);
-                return self.refuse_unmaskable(analysis, facts, answer);
-            }
-        };
-
-        let defines_over_masks = !findings.masked_definitions.is_empty();
-        facts.opaque.extend(findings.masked_definitions);
-        if let Some(forbidden) =
-            mask_computations::first_forbidden_column(&findings.mask_computations, masks)
-        {
-            return mask_computations::computation_denial(self, facts, forbidden);
-        }
-
-        let computed_columns: Arc<[_]> =
-            findings.mask_computations.into_iter().map(|computation| computation.column).collect();
-        let masking = MaskingEffect {
-            defines_over_masks,
-            is_precaution: findings.is_precaution,
-            costs_disabled: findings.costs_disabled,
-            computed_on: if computed_columns.is_empty() { None } else { Some(computed_columns) },
-            ..MaskingEffect::default()
-        };
-        let (rewritten, mask_write_backs) = match findings.rewrite {
-            Rewrite::Unchanged => (None, Vec::new()),
-            Rewrite::Text(text) => (Some(text), findings.write_backs),
-        };
-
-        let rewritten = match self.label_application_name_in_sql(analysis, rewritten) {
-            Ok(rewritten) => rewritten,
-            Err(denial) => {
-                let decision =
-                    builtin_denial(labels::LABEL_RULE, denial, self.policy.subject.epoch);
-                return DecisionOutcome::new(facts, decision, sqlstate::REFUSED);
-            }
-        };
-
-        let policy_decision = answer(&facts);
-        let (decision, sqlstate) = self.apply_session_rules(&facts, policy_decision);
-        let (rewritten, qualified) = self.sql_to_send(text, analysis, rewritten);
-        DecisionOutcome {
-            may_leak_via_constraint: !analysis.probed_constraints(catalog, masks).is_empty(),
-            guess_count: analysis.probed_value_count(catalog, masks).unwrap_or(1),
-            leaks_after_commit: analysis.leaks_masked_keys(catalog, masks),
-            facts,
-            decision,
-            sqlstate,
-            rewritten,
-            masking,
-            qualified,
-            mask_write_backs,
-        }
+        facts
     }
 
     /// Denies a statement whose data cannot be masked, even if policy allows opaque statements (E3).

@@ -50,14 +50,19 @@ pub fn masks_for_principal(
         return Ok(masks);
     }
 
-    let permits = |column: ServerColumn| {
-        policies.masks(subject, context, column.sensitivity().as_slice()).map(|it| it.is_empty())
+    // Policy permits a kind of server activity by unmasking the column that stands for it.
+    let is_permitted = |column: ServerColumn| -> Result<bool, Denial> {
+        let column_masks = policies.masks(subject, context, column.sensitivity().as_slice())?;
+        Ok(column_masks.is_empty())
     };
-    let sees_all = permits(ALL_ACTIVITY)?;
-    if sees_all || permits(STATISTICS)? {
+    let sees_all_activity = is_permitted(ALL_ACTIVITY)?;
+    let sees_statistics = sees_all_activity || is_permitted(STATISTICS)?;
+
+    // The order matters: statistics that are shown first stay visible when the rest is masked.
+    if sees_statistics {
         crate::show_server_activity(&mut masks);
     }
-    if !sees_all && masks.masks_non_system_column() {
+    if !sees_all_activity && masks.masks_non_system_column() {
         crate::mask_server_activity(catalog, &mut masks);
     }
 

@@ -33,25 +33,40 @@ pub(crate) fn make_opaque_reasons_approvable(
     text: &str,
     facts: &mut StatementFacts,
 ) {
-    let catalog = request.catalog;
-    let replaced = |reason: &OpaqueReason| match user_function_oids(reason, catalog).as_slice() {
-        // An event trigger is stored code that the DDL runs. It returns nothing.
-        [oid]
-            if facts.has_permanent_ddl()
-                && catalog.relation_hooks(0).any(|hook| hook.function == *oid) =>
-        {
-            OpaqueReason::StoredCode(format!("event trigger {}", reason.detail()))
-        }
-        [_, ..] if text.contains(APPROVAL_REQUEST_COMMENT) => {
-            OpaqueReason::UnverifiedCall(reason.detail().to_owned())
-        }
-        _ => reason.clone(),
-    };
-
-    let proposed = facts.opaque.iter().map(replaced).collect();
+    let to_approvable =
+        |reason: &OpaqueReason| approvable_form(reason, request.catalog, text, facts);
+    let proposed = facts.opaque.iter().map(to_approvable).collect();
     if proposed != facts.opaque && is_denied_as_opaque(&request.evaluate_policy(facts)) {
         facts.opaque = proposed;
     }
+}
+
+/// Returns the equivalent of `reason` that policy can hold for approval, or `reason` itself if
+/// there is none. `text` is the statement's SQL.
+fn approvable_form(
+    reason: &OpaqueReason,
+    catalog: &Catalog,
+    text: &str,
+    facts: &StatementFacts,
+) -> OpaqueReason {
+    /// Event triggers belong to no relation, and the catalog lists them under this OID.
+    const NO_RELATION: u32 = 0;
+    let function_oids = user_function_oids(reason, catalog);
+
+    // An event trigger is stored code that the DDL runs. It returns nothing.
+    if let [oid] = function_oids.as_slice()
+        && facts.has_permanent_ddl()
+        && catalog.relation_hooks(NO_RELATION).any(|hook| hook.function == *oid)
+    {
+        return OpaqueReason::StoredCode(format!("event trigger {}", reason.detail()));
+    }
+
+    // Any other user-defined function can be approved only if the author asks with a comment.
+    if !function_oids.is_empty() && text.contains(APPROVAL_REQUEST_COMMENT) {
+        return OpaqueReason::UnverifiedCall(reason.detail().to_owned());
+    }
+
+    reason.clone()
 }
 
 /// Adds the way to ask for an approval to a refusal that one could lift.

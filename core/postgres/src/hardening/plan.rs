@@ -33,6 +33,12 @@ pub struct RoleProblem {
     pub description: String,
 }
 
+impl RoleProblem {
+    fn new(kind: &str, object: &str, description: String) -> Self {
+        Self { kind: kind.to_owned(), object: object.to_owned(), description }
+    }
+}
+
 /// One transaction that corrects a role's privileges on one relation or schema.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RelationRepair {
@@ -141,53 +147,52 @@ impl<'a> RolePlan<'a> {
         self.privileges.role.as_deref().unwrap_or(self.name)
     }
 
-    /// Returns what the role should be able to do with a relation. That is never more than the main login can do.
+    /// Returns what the role should be able to do with a relation. That is never more than
+    /// `main_access`, the access of the main login.
     fn desired_access(
         &self,
         relation: &ReadableRelation,
-        of_main: &RelationAccess,
+        main_access: &RelationAccess,
     ) -> RelationAccess {
-        use RelationKind as K;
-        // Without a privilege, PostgreSQL also refuses the triggers and functions that would see other rows.
+        let mut access = RelationAccess::default();
+
+        // The role gets no access where it would see other rows than the main login. PostgreSQL
+        // then also refuses the triggers and functions that would see them.
         if self.privileges.other_rows.contains(&relation.oid) {
-            return RelationAccess::default();
+            return access;
         }
 
-        let writer_privileges: &[&str] = match relation.kind {
-            K::Table | K::PartitionedTable | K::ForeignTable => &["INSERT", "UPDATE", "DELETE"],
-            K::View if relation.is_harmless_view => &["SELECT", "INSERT", "UPDATE", "DELETE"],
-            K::View if !relation.readable.is_empty() => &["INSERT", "UPDATE", "DELETE"],
-            // A view reads with its owner's privileges, so the edge replaces it with its definition. This
-            // privilege allows nothing, but lists the view in information_schema.
-            K::View => &["REFERENCES"],
-            K::Sequence => &["USAGE", "SELECT"],
-            K::MaterializedView | K::CompositeType | K::Other => &[],
-        };
         let is_writer = self.kind == LoginKind::Writer;
-        let privileges = of_main
-            .privileges
-            .iter()
-            .filter(|privilege| is_writer && writer_privileges.contains(&privilege.as_str()));
+        if is_writer {
+            for privilege in &main_access.privileges {
+                if writer_privileges(relation).contains(&privilege.as_str()) {
+                    access.privileges.insert(privilege.clone());
+                }
+            }
+        }
 
-        // Never the whole table: a new column must not be readable before it is classified.
-        let has_columns = match relation.kind {
-            // Only a write names the view itself.
-            K::View => is_writer && !relation.is_harmless_view,
-            kind => kind != K::Sequence,
+        let needs_column_grants = match relation.kind {
+            // Only a write names the view itself, and a harmless view is granted as a whole.
+            RelationKind::View => is_writer && !relation.is_harmless_view,
+            RelationKind::Sequence => false,
+            _ => true,
         };
-        let columns = relation
-            .readable
-            .iter()
-            .filter(|column| has_columns && of_main.can_read_column(column));
+        if !needs_column_grants {
+            return access;
+        }
+
+        // SELECT is granted per column: a new column must not be readable before it is classified.
+        for column in &relation.readable {
+            if main_access.can_read_column(column) {
+                access.columns.insert(column.clone());
+            }
+        }
 
         // Counting rows requires a privilege on some column, or on a table that has none.
-        let needs_whole_table = has_columns && relation.has_no_columns;
-        let table_select = if needs_whole_table { of_main.privileges.get("SELECT") } else { None };
-
-        RelationAccess {
-            privileges: privileges.chain(table_select).cloned().collect(),
-            columns: columns.cloned().collect(),
+        if relation.has_no_columns && main_access.privileges.contains("SELECT") {
+            access.privileges.insert("SELECT".to_owned());
         }
+        access
     }
 
     fn compare_privileges(self) -> impl Iterator<Item = Comparison<'a>> {
@@ -219,14 +224,17 @@ impl<'a> RolePlan<'a> {
     /// Returns the transactions that correct the privileges of an existing role.
     #[must_use]
     pub fn repair_transactions(&self) -> Vec<RelationRepair> {
+        const NO_RELATION: u32 = 0;
         let role = quote_identifier(self.role_name());
         let mut repairs = Vec::new();
 
-        let schema_sql: String =
-            self.schema_locks_sql().chain(self.schema_usage_grants_sql()).collect();
+        // One transaction grants the use of all schemas that the role lacks.
+        let mut schema_sql = String::new();
+        schema_sql.extend(self.schema_locks_sql());
+        schema_sql.extend(self.schema_usage_grants_sql());
         if !schema_sql.is_empty() {
             repairs.push(RelationRepair {
-                oid: 0,
+                oid: NO_RELATION,
                 sql: schema_sql,
                 revokes: false,
                 is_dangerous: false,
@@ -234,13 +242,17 @@ impl<'a> RolePlan<'a> {
             });
         }
 
+        // Each relation with wrong privileges gets a transaction of its own.
         for comparison in self.compare_privileges().filter(Comparison::needs_repair) {
-            // An urgent revocation takes no lock, because the role's own sessions could hold a conflicting one.
+            // An urgent revocation takes no lock, because the role's own sessions could hold a
+            // conflicting one.
             let is_dangerous = comparison.has_dangerous_privileges();
-            let lock = if is_dangerous { String::new() } else { comparison.lock_sql() };
+            let lock_sql = if is_dangerous { String::new() } else { comparison.lock_sql() };
+            let repair_sql = comparison.repair_sql(&role);
+
             repairs.push(RelationRepair {
                 oid: comparison.relation.oid,
-                sql: format!("{lock}{}", comparison.repair_sql(&role)),
+                sql: format!("{lock_sql}{repair_sql}"),
                 revokes: comparison.needs_revoke(),
                 is_dangerous,
                 is_new: comparison.granted == RelationAccess::default(),
@@ -258,37 +270,34 @@ impl<'a> RolePlan<'a> {
         format!("{head}\nBEGIN;\n\n{}\n\nCOMMIT;\n", roles.join("\n\n"))
     }
 
+    /// Returns the part of the setup script that creates this role and grants its privileges.
     fn role_setup_sql(&self) -> String {
         let RolePrivileges { main_role, database, search_path, .. } = self.privileges;
-        let role = quote_identifier(self.role_name());
-        let in_database = quote_identifier(database);
-        let name = dollar_quote_safe_literal(self.role_name());
-        let main_name = dollar_quote_safe_literal(main_role);
         let (purpose, privileges) = match self.kind {
             LoginKind::Writer => {
                 ("reads the unmasked columns and changes rows", "CONNECT, TEMPORARY")
             }
             LoginKind::Restricted | LoginKind::Main => ("reads the unmasked columns", "CONNECT"),
         };
+        let kind = self.kind.as_str();
 
-        let schemas = crate::parse_search_path(search_path).unwrap_or_default();
-        let quoted_schemas: Vec<_> =
-            schemas.iter().map(|schema| quote_identifier(schema)).collect();
-        let path = if schemas.is_empty() { "''".to_owned() } else { quoted_schemas.join(", ") };
+        // The template is a DO block, so the names in it must be safe inside dollar quotes.
+        let create_role = include_str!("create_role.sql")
+            .trim_end()
+            .replace("$role", &dollar_quote_safe_literal(self.role_name()))
+            .replace("$main", &dollar_quote_safe_literal(main_role));
 
+        let role = quote_identifier(self.role_name());
+        let quoted_database = quote_identifier(database);
+        let path = quote_search_path(search_path);
         let mut lines = vec![
-            format!(
-                "-- The {} {purpose}. It gets the settings of the main login.",
-                self.kind.as_str()
-            ),
-            include_str!("create_role.sql")
-                .trim_end()
-                .replace("$role", &name)
-                .replace("$main", &main_name),
-            format!("GRANT {privileges} ON DATABASE {in_database} TO {role};"),
-            format!("ALTER ROLE {role} IN DATABASE {in_database} SET search_path = {path};"),
+            format!("-- The {kind} {purpose}. It gets the settings of the main login."),
+            create_role,
+            format!("GRANT {privileges} ON DATABASE {quoted_database} TO {role};"),
+            format!("ALTER ROLE {role} IN DATABASE {quoted_database} SET search_path = {path};"),
         ];
 
+        // The script changes only those schemas and relations on which the privileges are wrong.
         lines.extend(self.schema_usage_grants_sql());
         for comparison in self.compare_privileges().filter(Comparison::needs_repair) {
             lines.push(comparison.repair_sql(&role));
@@ -299,60 +308,67 @@ impl<'a> RolePlan<'a> {
     /// Returns everything that is wrong with the role, and the tables that its sessions cannot use.
     #[must_use]
     pub fn find_role_problems(&self) -> Vec<RoleProblem> {
-        let mut problems = Vec::new();
-        let mut add = |kind: &str, object: &str, description: String| {
-            problems.push(RoleProblem {
-                kind: kind.to_owned(),
-                object: object.to_owned(),
-                description,
-            });
-        };
-
         if !self.privileges.exists() {
             let description = "the role does not exist, so its sessions cannot connect";
-            add("no_role", self.name, description.into());
-            return problems;
+            return vec![RoleProblem::new("no_role", self.name, description.into())];
         }
 
+        let mut problems = Vec::new();
         for fault in &self.privileges.faults {
-            let (description, remedy) = fault.description_and_remedy();
-            add(&fault.kind, &fault.object, format!("the role {description}; {remedy}"));
+            let (problem, remedy) = fault.description_and_remedy();
+            let description = format!("the role {problem}; {remedy}");
+            problems.push(RoleProblem::new(&fault.kind, &fault.object, description));
         }
         for schema in &self.privileges.closed_schemas {
-            add("not_granted", schema, "the role cannot use this schema".into());
+            let description = "the role cannot use this schema";
+            problems.push(RoleProblem::new("not_granted", schema, description.into()));
+        }
+        for comparison in self.compare_privileges() {
+            problems.extend(self.find_relation_problems(&comparison));
+        }
+        problems
+    }
+
+    /// Returns what is wrong with the role's access to one relation.
+    fn find_relation_problems(&self, comparison: &Comparison<'_>) -> Vec<RoleProblem> {
+        let relation = comparison.relation;
+        let table = format!("{}.{}", relation.schema, relation.name);
+        let mut problems = Vec::new();
+
+        // The role must see the same rows as the main login.
+        if self.privileges.other_rows.contains(&relation.oid) {
+            let (problem, remedy) = explain_row_visibility_mismatch(relation.kind);
+            problems.push(RoleProblem::new("row_security", &table, format!("{problem}; {remedy}")));
         }
 
-        for comparison in self.compare_privileges() {
-            let relation = &comparison.relation;
-            let table = format!("{}.{}", relation.schema, relation.name);
-            if self.privileges.other_rows.contains(&relation.oid) {
-                let (problem, remedy) = explain_row_visibility_mismatch(relation.kind);
-                add("row_security", &table, format!("{problem}; {remedy}"));
-            }
+        // The role can do too much.
+        for column in comparison.readable_masked_columns() {
+            let object = format!("{table}.{column}");
+            let description = "masked, but the role can read it";
+            problems.push(RoleProblem::new("reads_masked", &object, description.into()));
+        }
+        if let Some(extra) = join_sorted_names(comparison.extra_privileges()) {
+            let description = format!("the role has {extra}, and should not");
+            problems.push(RoleProblem::new("excess", &table, description));
+        }
 
-            for column in comparison.readable_masked_columns() {
-                let object = format!("{table}.{column}");
-                add("reads_masked", &object, "masked, but the role can read it".into());
-            }
+        // The role can do too little.
+        if let Some(missing) = join_sorted_names(comparison.missing_privileges()) {
+            let description = format!("the role lacks {missing}");
+            problems.push(RoleProblem::new("not_granted", &table, description));
+        }
+        if let Some(columns) = join_sorted_names(comparison.missing_columns()) {
+            let description = format!("the role cannot read the unmasked columns {columns}");
+            problems.push(RoleProblem::new("not_granted", &table, description));
+        }
 
-            if let Some(extra) = join_sorted_names(comparison.extra_privileges()) {
-                add("excess", &table, format!("the role has {extra}, and should not"));
-            }
-            if let Some(missing) = join_sorted_names(comparison.missing_privileges()) {
-                add("not_granted", &table, format!("the role lacks {missing}"));
-            }
-            if let Some(columns) = join_sorted_names(comparison.missing_columns()) {
-                let description = format!("the role cannot read the unmasked columns {columns}");
-                add("not_granted", &table, description);
-            }
-
-            if self.kind == LoginKind::Writer {
-                let remedy = "make it SECURITY DEFINER, and revoke EXECUTE from PUBLIC";
-                for function in &relation.triggers {
-                    let problem =
-                        format!("writes may fail, because {function} queries a masked column");
-                    add("trigger", &table, format!("{problem}; {remedy}"));
-                }
+        // These triggers run with the writer's privileges, which do not cover masked columns.
+        if self.kind == LoginKind::Writer {
+            let remedy = "make it SECURITY DEFINER, and revoke EXECUTE from PUBLIC";
+            for function in &relation.triggers {
+                let problem =
+                    format!("writes may fail, because {function} queries a masked column");
+                problems.push(RoleProblem::new("trigger", &table, format!("{problem}; {remedy}")));
             }
         }
 
@@ -372,6 +388,31 @@ pub(super) fn explain_row_visibility_mismatch(kind: RelationKind) -> (&'static s
             "give the role the main login's policies, or a policy USING (true) if the main login bypasses them",
         ),
     }
+}
+
+/// Returns the privileges that the writer role may have on the whole of a relation.
+fn writer_privileges(relation: &ReadableRelation) -> &'static [&'static str] {
+    use RelationKind as K;
+    match relation.kind {
+        K::Table | K::PartitionedTable | K::ForeignTable => &["INSERT", "UPDATE", "DELETE"],
+        K::View if relation.is_harmless_view => &["SELECT", "INSERT", "UPDATE", "DELETE"],
+        K::View if !relation.readable.is_empty() => &["INSERT", "UPDATE", "DELETE"],
+        // A view reads with its owner's privileges, so the edge replaces it with its definition.
+        // This privilege allows nothing, but lists the view in information_schema.
+        K::View => &["REFERENCES"],
+        K::Sequence => &["USAGE", "SELECT"],
+        K::MaterializedView | K::CompositeType | K::Other => &[],
+    }
+}
+
+/// Returns a `search_path` setting as the value of a SET clause, with each schema quoted.
+fn quote_search_path(search_path: &str) -> String {
+    let schemas = crate::parse_search_path(search_path).unwrap_or_default();
+    if schemas.is_empty() {
+        return "''".to_owned();
+    }
+    let quoted_schemas: Vec<_> = schemas.iter().map(|schema| quote_identifier(schema)).collect();
+    quoted_schemas.join(", ")
 }
 
 fn join_sorted_names<'n>(names: impl Iterator<Item = &'n String>) -> Option<String> {

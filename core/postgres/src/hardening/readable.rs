@@ -78,27 +78,36 @@ impl ReadableColumns {
     }
 }
 
+/// Divides the columns of a relation into those that a limited role may read under `masks`, and
+/// those that it may not.
 fn compute_readable_columns(
     catalog: &Catalog,
     masks: &ColumnMasks,
     relation: &Relation,
 ) -> ReadableRelation {
-    let names = || relation.columns.iter().map(|column| column.name.clone());
+    let all_columns = relation.columns.iter().map(|column| column.name.clone());
+
+    // A sequence, and a view that reads no masked column, can be read in full.
     let is_harmless_view =
         relation.kind == RelationKind::View && !view_reads_masked_column(catalog, masks, relation);
-    let readable: BTreeSet<String> = match relation.kind {
-        RelationKind::View if !is_harmless_view => {
-            crate::unmasked_view_columns(catalog, masks, relation).into_iter().collect()
-        }
-        RelationKind::View | RelationKind::Sequence => names().collect(),
-        _ => crate::readable_columns(catalog, masks, relation).into_iter().collect(),
+    let readable: BTreeSet<String> = if is_harmless_view || relation.kind == RelationKind::Sequence
+    {
+        all_columns.clone().collect()
+    } else if relation.kind == RelationKind::View {
+        crate::unmasked_view_columns(catalog, masks, relation).into_iter().collect()
+    } else {
+        crate::readable_columns(catalog, masks, relation).into_iter().collect()
     };
+    let masked = all_columns.filter(|name| !readable.contains(name)).collect();
 
+    // A column that is masked only until it is classified does not make the relation sensitive.
     let column_masks = crate::relation_masks(catalog, masks, relation);
-    let ordering_indexes = crate::indexes_ordered_by_masks(catalog, masks, relation)
-        .into_iter()
-        .map(|(index, column)| (index.to_owned(), column.name.clone()))
-        .collect();
+    let is_sensitive = column_masks.values().any(|mask| mask.tag.as_str() != UNCLASSIFIED);
+
+    let mut ordering_indexes = BTreeSet::new();
+    for (index, column) in crate::indexes_ordered_by_masks(catalog, masks, relation) {
+        ordering_indexes.insert((index.to_owned(), column.name.clone()));
+    }
 
     ReadableRelation {
         ordering_indexes,
@@ -106,11 +115,11 @@ fn compute_readable_columns(
         schema: relation.schema.clone(),
         name: relation.name.clone(),
         kind: relation.kind,
-        masked: names().filter(|name| !readable.contains(name)).collect(),
+        masked,
         readable,
         is_harmless_view,
         has_no_columns: relation.columns.is_empty(),
-        is_sensitive: column_masks.values().any(|mask| mask.tag.as_str() != UNCLASSIFIED),
+        is_sensitive,
         triggers: triggers_that_read_masked(catalog, masks, relation),
     }
 }
@@ -149,30 +158,39 @@ fn triggers_that_read_masked(
     names
 }
 
-/// Returns true if a function's body names a table after FROM, JOIN or UPDATE, and also one of its masked columns.
+/// Returns true if a function's body names a table after FROM, JOIN or UPDATE, and also one of its
+/// masked columns. This is a search for words, so the result is only a hint.
 fn body_names_masked_column(catalog: &Catalog, masks: &ColumnMasks, body: &str) -> bool {
-    let body = body.to_lowercase().replace('"', "");
-    let is_separator = |c: char| !(c.is_alphanumeric() || "_.".contains(c));
-    let words: Vec<&str> = body.split(is_separator).filter(|word| !word.is_empty()).collect();
+    // A qualified name such as `public.orders` counts as one word.
+    let text = body.to_lowercase().replace('"', "");
+    let is_word_char = |c: char| c.is_alphanumeric() || c == '_' || c == '.';
+    let words: Vec<&str> =
+        text.split(|c: char| !is_word_char(c)).filter(|word| !word.is_empty()).collect();
 
-    let mut columns: BTreeSet<&str> = BTreeSet::new();
+    // Any word may name a column. A field of NEW or OLD does not count, because it is not queried.
+    let mut possible_columns: BTreeSet<&str> = BTreeSet::new();
     for word in &words {
         let is_row_field = word.starts_with("new.") || word.starts_with("old.");
         if !is_row_field {
-            columns.insert(word.rsplit('.').next().unwrap_or_default());
+            possible_columns.insert(without_qualifier(word));
         }
     }
 
+    // The table's schema is ignored, so every table of that name is checked.
     for pair in words.windows(2) {
-        let ["from" | "join" | "update", qualified_table] = pair else { continue };
-        let table_name = qualified_table.rsplit('.').next().unwrap_or_default();
-        for table in catalog.relations_named(table_name) {
+        let ["from" | "join" | "update", table_name] = pair else { continue };
+        for table in catalog.relations_named(without_qualifier(table_name)) {
             if let Some(table_masks) = masks.masks_of_relation(&table.schema, &table.name)
-                && table_masks.keys().any(|column| columns.contains(column.as_str()))
+                && table_masks.keys().any(|column| possible_columns.contains(column.as_str()))
             {
                 return true;
             }
         }
     }
     false
+}
+
+/// Returns the last part of a dotted name.
+fn without_qualifier(name: &str) -> &str {
+    name.rsplit('.').next().unwrap_or_default()
 }

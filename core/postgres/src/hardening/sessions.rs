@@ -67,7 +67,8 @@ impl LimitedRoles {
             .then_some("has a new search path")
     }
 
-    /// Returns the refusal of a statement that uses a table for which the role is not set up correctly.
+    /// Returns the refusal of a statement that uses a table for which the limited role of this
+    /// `kind` is not set up correctly.
     #[must_use]
     pub fn misconfiguration_denial(
         &self,
@@ -80,10 +81,13 @@ impl LimitedRoles {
         let privileges = self.privileges.get(&kind)?;
 
         for used in facts.reads.iter().chain(&facts.writes) {
+            let sees_other_rows = privileges.other_rows.contains(&used.oid);
+            let has_excess_privileges = self.excess.contains(&(kind, used.oid));
+            // Under another search path, a name that several schemas have may mean another table.
             let may_be_another_table = privileges.search_path_differs_from_main()
-                && catalog.relations_named(&used.name).nth(1).is_some();
+                && catalog.relations_named(&used.name).count() > 1;
 
-            let (problem, remedy) = if privileges.other_rows.contains(&used.oid) {
+            let (problem, remedy) = if sees_other_rows {
                 let relation = catalog.relation_by_oid(used.oid);
                 let relation_kind = relation.map_or(RelationKind::Table, |relation| relation.kind);
                 explain_row_visibility_mismatch(relation_kind)
@@ -92,7 +96,7 @@ impl LimitedRoles {
                     "several schemas have this name, and the role lacks the main login's search path",
                     "run `writ databases harden --apply`",
                 )
-            } else if self.excess.contains(&(kind, used.oid)) {
+            } else if has_excess_privileges {
                 (
                     "the role has too many privileges on it, and the edge cannot revoke them",
                     "revoke them",

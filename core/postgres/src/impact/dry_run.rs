@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 
 use writ_model::approval::impact::display_name;
 use writ_model::catalog::FIRST_USER_OID;
-use writ_model::implicit_code::{HookEvent, RelationConstraintKind, RelationHook};
+use writ_model::implicit_code::{
+    HookEvent, RelationConstraint, RelationConstraintKind, RelationHook,
+};
 use writ_model::{
     Catalog, ColumnMasks, Function, OpaqueReason, Relation, RelationKind, RelationUse,
     StatementFacts, StatementKind as Kind,
@@ -55,23 +57,26 @@ pub struct DryRunObstacle {
 }
 
 impl DryRunScope {
-    /// Returns the conditions to check in the database before the dry run.
+    /// Returns the conditions to check in the database before the dry run. Each is a query on the
+    /// system catalogs, and the dry run is skipped if one returns a row.
     #[must_use]
     pub fn obstacles_to_check(&self) -> Vec<DryRunObstacle> {
-        let any_of = |oids: &BTreeSet<u32>| {
-            let oids: Vec<String> = oids.iter().map(ToString::to_string).collect();
-            format!("ANY ('{{{}}}')", oids.join(","))
-        };
-        let written = any_of(&self.written);
-        let masked = any_of(&self.masked);
-        let defaulted = any_of(&self.default_tables);
-        let fired = any_of(&self.trigger_functions);
+        let written = any_oid_sql(&self.written);
+        let masked = any_oid_sql(&self.masked);
+        let defaulted = any_oid_sql(&self.default_tables);
+        let fired = any_oid_sql(&self.trigger_functions);
 
-        // A stored expression that calls nextval or setval.
-        let advances = "::text ~ ':funcid (1574|1576|1765) '";
-        let reads_rows = format!(
+        // On a table with masks, a trigger can see masked values through its WHEN condition or its
+        // transition tables.
+        let trigger_sees_masked_data = format!(
             "SELECT FROM pg_trigger WHERE tgrelid = {masked} AND tgfoid = {fired} AND num_nonnulls(tgqual, tgoldtable, tgnewtable) > 0"
         );
+
+        // This matches a stored expression that calls nextval or setval, by the functions' OIDs.
+        let advances = "::text ~ ':funcid (1574|1576|1765) '";
+
+        // The branches cover, in order: trigger conditions, table constraints, column defaults,
+        // domain defaults, domain constraints and identity columns.
         let uses_sequence = format!(
             "SELECT FROM pg_trigger WHERE tgrelid = {written} AND tgqual{advances} \
              UNION ALL SELECT FROM pg_constraint WHERE conrelid = {written} AND conbin{advances} \
@@ -83,7 +88,7 @@ impl DryRunScope {
 
         vec![
             DryRunObstacle {
-                query: reads_rows,
+                query: trigger_sees_masked_data,
                 reason: "a trigger may use data that is masked for the requester",
             },
             DryRunObstacle {
@@ -117,21 +122,23 @@ pub fn dry_run_scope(
     facts: &StatementFacts,
     context: ImpactContext<'_>,
 ) -> Result<DryRunScope, DryRunRefusal> {
-    let is_plain = facts.kinds.iter().all(|kind| ROLLBACK_SAFE_KINDS.contains(kind));
-    if facts.statements != 1 || !is_plain || facts.writes.is_empty() {
+    let is_rollback_safe = facts.kinds.iter().all(|kind| ROLLBACK_SAFE_KINDS.contains(kind));
+    let is_single_write = facts.statements == 1 && !facts.writes.is_empty();
+    if !is_single_write || !is_rollback_safe {
         return Err(DryRunRefusal::NotSingleWrite);
     }
     if !facts.opaque.is_empty() {
         return Err(DryRunRefusal::Opaque);
     }
 
-    let is_default_keyword = |word: &String| word == "default" || word == "insert";
-    let uses_defaults = facts.kinds.contains(&Kind::Insert)
-        || normalized_words(text).is_none_or(|words| words.iter().any(is_default_keyword));
-
+    // Check all code that the statement can run, and collect the tables that it reaches.
+    let uses_defaults = may_use_column_defaults(text, facts);
     let run_check = || {
         let ImpactContext { catalog, names, masks, .. } = context;
-        let mut check = RollbackCheck::new(CodeContext { catalog, names, masks }, true);
+        let is_dry_run = true;
+        let mut check = RollbackCheck::new(CodeContext { catalog, names, masks }, is_dry_run);
+
+        // The rows of the written tables influence the counts, so those tables count as read.
         check.scope.reads.extend(facts.writes.iter().cloned());
         if uses_defaults {
             for write in &facts.writes {
@@ -141,19 +148,33 @@ pub fn dry_run_scope(
 
         let result = check.check_statement(facts, None);
         if check.is_too_deep {
-            return Ok(None);
+            return None;
         }
-        Ok(Some(result.map(|()| check.scope)))
+        Some(result.map(|()| check.scope))
     };
 
-    let Ok(result) = parse::with_enough_stack("", 0, run_check) else {
-        return Err(DryRunRefusal::TooComplex);
-    };
-    result.map_err(DryRunRefusal::UnsafeObject)
+    match run_with_enough_stack(run_check) {
+        Some(Ok(scope)) => Ok(scope),
+        Some(Err(reason)) => Err(DryRunRefusal::UnsafeObject(reason)),
+        None => Err(DryRunRefusal::TooComplex),
+    }
 }
 
-/// Returns true if the query only changes rows, and a rollback undoes everything that it and its triggers do (E6).
-/// `nextval` does not count as an effect: it leaves only a gap in a sequence.
+/// Returns true if a statement may give a column its default value.
+fn may_use_column_defaults(text: &str, facts: &StatementFacts) -> bool {
+    let is_default_keyword = |word: &String| word == "default" || word == "insert";
+    facts.kinds.contains(&Kind::Insert)
+        || normalized_words(text).is_none_or(|words| words.iter().any(is_default_keyword))
+}
+
+/// Runs `check`, which returns `None` if the stack is too small. It is then run again on a large
+/// stack. Returns `None` if that fails too.
+fn run_with_enough_stack<T: Send>(check: impl Fn() -> Option<T> + Sync) -> Option<T> {
+    parse::with_enough_stack("", 0, || Ok(check())).ok()
+}
+
+/// Returns true if the query only changes rows, and a rollback undoes everything that it and its
+/// triggers do (E6). `nextval` does not count as an effect: it leaves only a gap in a sequence.
 #[must_use]
 pub fn is_undone_by_rollback(
     facts: &StatementFacts,
@@ -161,23 +182,29 @@ pub fn is_undone_by_rollback(
     names: &NameContext,
 ) -> bool {
     // The catalog snapshot lacks the defaults and constraints of temporary tables.
-    if !names.temp_relations.is_empty() || !facts.opaque.is_empty() {
+    if !names.temp_relations.is_empty() {
+        return false;
+    }
+
+    // The effects of opaque code, and of a write to a table outside the snapshot, are unknown.
+    let writes_unknown_table =
+        facts.writes.iter().any(|write| catalog.relation_by_oid(write.oid).is_none());
+    if !facts.opaque.is_empty() || writes_unknown_table {
         return false;
     }
 
     let other_safe_kinds = [Kind::CopyIn, Kind::Prepare, Kind::Set, Kind::Transaction];
-    let is_safe =
-        |kind: &Kind| ROLLBACK_SAFE_KINDS.contains(kind) || other_safe_kinds.contains(kind);
-    if !facts.kinds.iter().all(is_safe) {
-        return false;
-    }
-    if facts.writes.iter().any(|write| catalog.relation_by_oid(write.oid).is_none()) {
-        return false;
+    for kind in &facts.kinds {
+        if !ROLLBACK_SAFE_KINDS.contains(kind) && !other_safe_kinds.contains(kind) {
+            return false;
+        }
     }
 
+    // Check all code that the query can run. Masks matter only for a dry run.
     let run_check = || {
         let masks = &ColumnMasks::default();
-        let mut check = RollbackCheck::new(CodeContext { catalog, names, masks }, false);
+        let is_dry_run = false;
+        let mut check = RollbackCheck::new(CodeContext { catalog, names, masks }, is_dry_run);
 
         // PostgreSQL records no dependency on a built-in function, so any write may reach these.
         let are_built_ins_undone = catalog.implicit_code().volatile_built_ins.iter().all(|oid| {
@@ -187,11 +214,11 @@ pub fn is_undone_by_rollback(
         let is_undone = are_built_ins_undone && check.check_statement(facts, None).is_ok();
 
         if check.is_too_deep {
-            return Ok(None);
+            return None;
         }
-        Ok(Some(is_undone))
+        Some(is_undone)
     };
-    parse::with_enough_stack("", 0, run_check).unwrap_or(false)
+    run_with_enough_stack(run_check).unwrap_or(false)
 }
 
 /// The inputs for analyzing the code that a statement runs.
@@ -217,6 +244,22 @@ fn function_display_name(function: &Function) -> String {
     display_name(&format!("{}.{}", function.schema, function.name))
 }
 
+/// Returns an SQL expression that follows `=` and matches any of `oids`.
+fn any_oid_sql(oids: &BTreeSet<u32>) -> String {
+    let oids: Vec<String> = oids.iter().map(ToString::to_string).collect();
+    format!("ANY ('{{{}}}')", oids.join(","))
+}
+
+/// Returns true if reading a relation can run `hook`.
+fn runs_on_read(hook: &RelationHook) -> bool {
+    matches!(hook.event, HookEvent::Policy | HookEvent::Virtual)
+}
+
+/// Returns true if `word` names the row of a trigger.
+fn is_old_or_new(word: &str) -> bool {
+    matches!(word.trim_matches('"'), "new" | "old")
+}
+
 fn masked_data_refusal_message(what: &str) -> String {
     format!("{what} uses data that is masked for the requester")
 }
@@ -233,40 +276,44 @@ impl<'c> RollbackCheck<'c> {
         }
     }
 
-    /// Checks everything that the statement, or a function body, reads, writes and calls. `row` is the
-    /// table whose row the code can see.
+    /// Checks everything that the statement, or a function body, reads, writes and calls. An error
+    /// says what is unsafe. `trigger_table` is the table whose row the code can see.
     fn check_statement(
         &mut self,
         facts: &StatementFacts,
-        row: Option<&Relation>,
+        trigger_table: Option<&Relation>,
     ) -> Result<(), String> {
         let catalog = self.context.catalog;
+
+        // A read can run the code of row security policies and of virtual columns.
         self.scope.reads.extend(facts.reads.iter().cloned());
-        for oid in facts.reads.iter().flat_map(|read| relation_and_descendants(catalog, read.oid)) {
-            let on_read =
-                |hook: &RelationHook| matches!(hook.event, HookEvent::Policy | HookEvent::Virtual);
-            self.check_hooks(oid, on_read)?;
+        for read in &facts.reads {
+            for oid in relation_and_descendants(catalog, read.oid) {
+                self.check_hooks(oid, runs_on_read)?;
+            }
         }
 
+        // A write can run triggers, defaults, constraints and foreign key actions.
         let events = WriteEvents::from_facts(facts, catalog);
         for write in &facts.writes {
             self.check_written_table(write.oid, &events)?;
         }
 
+        // The facts name a function without its argument types, so every overload is checked.
         for name in &facts.functions {
             let (schema, short_name) = name.split_once('.').unwrap_or_default();
-            let mut overloads = catalog
+            let overloads: Vec<&Function> = catalog
                 .functions_named(short_name)
                 .filter(|function| function.schema == schema)
-                .peekable();
-            if overloads.peek().is_none() && schema != "pg_catalog" {
+                .collect();
+            if overloads.is_empty() && schema != "pg_catalog" {
                 return Err(format!("Writ cannot analyze the function {}", display_name(name)));
             }
 
             for function in overloads {
                 // `check_written_table` has checked the triggers that can fire.
                 if !catalog.implicit_code().is_trigger_function(function.oid) {
-                    self.check_function(function, row)?;
+                    self.check_function(function, trigger_table)?;
                 }
             }
         }
@@ -275,56 +322,38 @@ impl<'c> RollbackCheck<'c> {
     }
 
     /// Checks the implicit code of a written table, and the tables that its foreign keys change.
+    /// `events` are the ways in which the table is written. An error says what is unsafe.
     fn check_written_table(&mut self, oid: u32, events: &WriteEvents) -> Result<(), String> {
         let CodeContext { catalog, masks, .. } = self.context;
         for member_oid in relation_and_descendants(catalog, oid) {
             let Some(table) = catalog.relation_by_oid(member_oid) else { continue };
+
+            // Foreign keys and triggers can form cycles, so each write is checked only once.
             let is_new = self.writes.insert((table.oid, events.clone()));
             if !is_new {
                 continue;
             }
 
             self.check_hooks(table.oid, |hook| events.can_fire(hook, catalog))?;
-            let fired =
-                catalog.relation_hooks(table.oid).filter(|hook| events.can_fire(hook, catalog));
-            self.scope.trigger_functions.extend(fired.map(|hook| hook.function));
+
+            // Record what must be checked in the database before the dry run.
+            for hook in catalog.relation_hooks(table.oid) {
+                if events.can_fire(hook, catalog) {
+                    self.scope.trigger_functions.insert(hook.function);
+                }
+            }
             self.scope.written.insert(table.oid);
             if !relation_masks(catalog, masks, table).is_empty() {
                 self.scope.masked.insert(table.oid);
             }
 
-            let keys = catalog
-                .constraints(table.oid)
-                .filter(|key| events.can_cascade() && key.referenced == table.oid);
-            for key in keys {
-                let Some(child) = catalog.relation_by_oid(key.relation) else { continue };
-                // An action can also violate another constraint on the key's columns.
-                let mut overlapping = catalog.constraints(child.oid).filter(|other| {
-                    other.relation == child.oid
-                        && other.columns.iter().any(|number| key.columns.contains(number))
-                });
-                let uses_masked_data = self.has_masked_column(table, &key.referenced_columns)
-                    || overlapping.any(|other| self.has_masked_column(child, &other.columns));
-                if uses_masked_data {
-                    let child_name = display_name(&qualified_name(child));
-                    return Err(masked_data_refusal_message(&format!(
-                        "a foreign key of {child_name}"
-                    )));
-                }
-
-                if key.has_action && key.kind == RelationConstraintKind::Foreign {
-                    let key_columns =
-                        child.columns.iter().filter(|column| key.columns.contains(&column.number));
-                    self.scope.reads.insert(RelationUse {
-                        oid: child.oid,
-                        schema: child.schema.clone(),
-                        name: child.name.clone(),
-                        columns: key_columns.map(|column| column.name.clone()).collect(),
-                        through_view: false,
-                    });
-
-                    let child_events = events.with_partition_moves(table).cascade_events();
-                    self.check_written_table(child.oid, &child_events)?;
+            // A change to existing rows involves the foreign keys that reference them.
+            if !events.can_cascade() {
+                continue;
+            }
+            for key in catalog.constraints(table.oid) {
+                if key.referenced == table.oid {
+                    self.check_referencing_key(table, key, events)?;
                 }
             }
         }
@@ -332,33 +361,91 @@ impl<'c> RollbackCheck<'c> {
         Ok(())
     }
 
+    /// Checks a foreign key that references the written table `parent`, and the write that its
+    /// action makes. An error says what is unsafe.
+    fn check_referencing_key(
+        &mut self,
+        parent: &Relation,
+        key: &RelationConstraint,
+        events: &WriteEvents,
+    ) -> Result<(), String> {
+        let Some(child) = self.context.catalog.relation_by_oid(key.relation) else { return Ok(()) };
+
+        // The errors and row counts of a dry run must not depend on masked values.
+        if self.has_masked_column(parent, &key.referenced_columns)
+            || self.overlaps_masked_constraint(child, &key.columns)
+        {
+            let subject = format!("a foreign key of {}", display_name(&qualified_name(child)));
+            return Err(masked_data_refusal_message(&subject));
+        }
+
+        // Only a referential action, such as CASCADE, changes the referencing table.
+        if !key.has_action || key.kind != RelationConstraintKind::Foreign {
+            return Ok(());
+        }
+
+        // The action reads the key's columns to find the rows to change.
+        let key_columns =
+            child.columns.iter().filter(|column| key.columns.contains(&column.number));
+        self.scope.reads.insert(RelationUse {
+            oid: child.oid,
+            schema: child.schema.clone(),
+            name: child.name.clone(),
+            columns: key_columns.map(|column| column.name.clone()).collect(),
+            through_view: false,
+        });
+
+        let child_events = events.with_partition_moves(parent).cascade_events();
+        self.check_written_table(child.oid, &child_events)
+    }
+
+    /// Returns true if a constraint of `table` uses one of `key_columns` and a masked column. A
+    /// foreign key's action can violate any constraint on the key's columns.
+    fn overlaps_masked_constraint(&self, table: &Relation, key_columns: &[i16]) -> bool {
+        self.context.catalog.constraints(table.oid).any(|constraint| {
+            constraint.relation == table.oid
+                && constraint.columns.iter().any(|number| key_columns.contains(number))
+                && self.has_masked_column(table, &constraint.columns)
+        })
+    }
+
     fn has_masked_column(&self, table: &Relation, numbers: &[i16]) -> bool {
         let masked = relation_masks(self.context.catalog, self.context.masks, table);
         table.columns.iter().any(|it| numbers.contains(&it.number) && masked.contains_key(&it.name))
     }
 
+    /// Checks the implicit code of the relation `oid`, such as its triggers and defaults. `can_run`
+    /// selects the hooks that the statement can run. An error says what is unsafe.
     fn check_hooks(
         &mut self,
         oid: u32,
-        runs: impl Fn(&RelationHook) -> bool,
+        can_run: impl Fn(&RelationHook) -> bool,
     ) -> Result<(), String> {
         let catalog = self.context.catalog;
         let Some(table) = catalog.relation_by_oid(oid) else { return Ok(()) };
-        let name = || display_name(&qualified_name(table));
+        let table_name = || display_name(&qualified_name(table));
         if table.kind == RelationKind::ForeignTable {
-            return Err(format!("{} is a foreign table, which a rollback may not restore", name()));
+            let name = table_name();
+            return Err(format!("{name} is a foreign table, which a rollback may not restore"));
         }
 
-        for hook in catalog.relation_hooks(oid).filter(|hook| runs(hook)) {
-            if hook.event == HookEvent::Rule {
-                return Err(format!("{} has a rule", name()));
+        for hook in catalog.relation_hooks(oid) {
+            if !can_run(hook) {
+                continue;
             }
 
+            // The effect of a rule is not analyzed.
+            if hook.event == HookEvent::Rule {
+                return Err(format!("{} has a rule", table_name()));
+            }
+
+            let has_function = hook.function != 0;
             if let Some(function) = catalog.function_by_oid(hook.function) {
-                let row = if hook.event == HookEvent::Trigger { Some(table) } else { None };
-                self.check_function(function, row)?;
-            } else if hook.function != 0 {
-                return Err(format!("Writ cannot analyze a function of {}", name()));
+                // Only a trigger receives the table's row, as OLD and NEW.
+                let trigger_table = (hook.event == HookEvent::Trigger).then_some(table);
+                self.check_function(function, trigger_table)?;
+            } else if has_function {
+                return Err(format!("Writ cannot analyze a function of {}", table_name()));
             }
         }
         Ok(())
@@ -380,17 +467,23 @@ impl<'c> RollbackCheck<'c> {
         }
     }
 
+    /// Checks that a rollback undoes a call of `function`, and that the call uses no masked data.
+    /// `trigger_table` is set if the function runs as a trigger. An error says what is unsafe.
     fn check_function(
         &mut self,
         function: &Function,
-        row: Option<&Relation>,
+        trigger_table: Option<&Relation>,
     ) -> Result<(), String> {
-        let CodeContext { catalog, names, masks } = self.context;
-        let is_new = self.seen.insert((function.oid, row.map_or(0, |table| table.oid)));
+        let CodeContext { catalog, names, .. } = self.context;
+
+        // Functions can be recursive, so each is checked only once per table.
+        let table_oid = trigger_table.map_or(0, |table| table.oid);
+        let is_new = self.seen.insert((function.oid, table_oid));
         if !is_new {
             return Ok(());
         }
 
+        // Built-in and C functions have no body to analyze, and must be known to be safe.
         let is_compiled =
             function.oid < FIRST_USER_OID || matches!(&*function.language, "c" | "internal");
         if is_compiled {
@@ -401,48 +494,63 @@ impl<'c> RollbackCheck<'c> {
             return Err(format!("a rollback may not undo {name}()"));
         }
 
+        // The analysis of the body is limited in its total work and by the size of the stack.
         let cannot_analyze =
             || format!("Writ cannot analyze the function {}", function_display_name(function));
         if self.seen.len() >= CHECKED_OBJECTS_MAX {
             return Err(cannot_analyze());
         }
-        let body = catalog.function_body(function.oid).and_then(|code| code.body.as_deref());
-        let text = body.ok_or_else(cannot_analyze)?;
-
-        let depth = limits::check_and_estimate_depth(text).map_err(|_| cannot_analyze())?;
+        let source = catalog.function_body(function.oid).and_then(|code| code.body.as_deref());
+        let body = source.ok_or_else(cannot_analyze)?;
+        let depth = limits::check_and_estimate_depth(body).map_err(|_| cannot_analyze())?;
         self.is_too_deep |= !parse::fits_on_stack(depth);
         if self.is_too_deep {
             return Err(cannot_analyze());
         }
-        let facts = analyze_body(function, text, catalog, names).ok_or_else(cannot_analyze)?;
 
-        // Variables look like unknown columns. Functions are checked one by one below.
-        let is_followed = |reason: &OpaqueReason| match reason {
-            OpaqueReason::UntrustedFunction(name) => facts.functions.contains(name),
-            other => matches!(other, OpaqueReason::UnknownColumn(_)),
-        };
-        if !facts.opaque.iter().all(is_followed)
-            || !facts.kinds.iter().all(|kind| ROLLBACK_SAFE_KINDS.contains(kind))
-            || self.may_use_domain_with_user_code(text)
-        {
+        let facts = analyze_body(function, body, catalog, names).ok_or_else(cannot_analyze)?;
+        if !self.is_body_understood(&facts, body) {
             return Err(cannot_analyze());
         }
-
-        let has_masks_and_row_security = |used: &RelationUse| {
-            let Some(table) = catalog.relation_by_oid(used.oid) else { return false };
-            table.row_security && !relation_masks(catalog, masks, table).is_empty()
-        };
-        let may_use_masked_data = mask::reads_masked_column(catalog, masks, &facts)
-            || !constraint_oracles::probed_constraints(catalog, masks, &facts).is_empty()
-            || masks.leaked_bits_per_changed_row(&facts) > 0
-            || facts.reads.iter().chain(&facts.writes).any(has_masks_and_row_security)
-            || row.is_some_and(|table| self.trigger_may_read_masked_column(table, text));
-        if may_use_masked_data {
+        if self.may_body_use_masked_data(&facts, body, trigger_table) {
             let subject = format!("the function {}", function_display_name(function));
             return Err(masked_data_refusal_message(&subject));
         }
 
+        // The body's own reads, writes and calls are checked like those of a statement.
         self.check_statement(&facts, None)
+    }
+
+    /// Returns true if `facts` describe everything that a function's body does, and the body has
+    /// only kinds of statement that a rollback undoes.
+    fn is_body_understood(&self, facts: &StatementFacts, body: &str) -> bool {
+        // Variables look like unknown columns. `check_statement` checks the functions one by one.
+        let is_acceptable = |reason: &OpaqueReason| match reason {
+            OpaqueReason::UntrustedFunction(name) => facts.functions.contains(name),
+            other => matches!(other, OpaqueReason::UnknownColumn(_)),
+        };
+        facts.opaque.iter().all(is_acceptable)
+            && facts.kinds.iter().all(|kind| ROLLBACK_SAFE_KINDS.contains(kind))
+            && !self.may_use_domain_with_user_code(body)
+    }
+
+    /// Returns true if the outcome of a function's body may depend on masked values.
+    fn may_body_use_masked_data(
+        &self,
+        facts: &StatementFacts,
+        body: &str,
+        trigger_table: Option<&Relation>,
+    ) -> bool {
+        let CodeContext { catalog, masks, .. } = self.context;
+        let has_masks_and_row_security = |used: &RelationUse| {
+            let Some(table) = catalog.relation_by_oid(used.oid) else { return false };
+            table.row_security && !relation_masks(catalog, masks, table).is_empty()
+        };
+        mask::reads_masked_column(catalog, masks, facts)
+            || !constraint_oracles::probed_constraints(catalog, masks, facts).is_empty()
+            || masks.leaked_bits_per_changed_row(facts) > 0
+            || facts.reads.iter().chain(&facts.writes).any(has_masks_and_row_security)
+            || trigger_table.is_some_and(|table| self.trigger_may_read_masked_column(table, body))
     }
 
     /// Returns true if a body may have a variable whose domain runs a user-defined function.
@@ -456,31 +564,39 @@ impl<'c> RollbackCheck<'c> {
         })
     }
 
-    /// Returns true if a trigger's body may read a masked column of OLD or NEW. Returning the row is
-    /// not a read.
-    fn trigger_may_read_masked_column(&self, table: &Relation, text: &str) -> bool {
+    /// Returns true if the body of a trigger on `table` may read a masked column of OLD or NEW.
+    fn trigger_may_read_masked_column(&self, table: &Relation, body: &str) -> bool {
         let masked = relation_masks(self.context.catalog, self.context.masks, table);
         if masked.is_empty() {
             return false;
         }
-
-        let Some(words) = normalized_words(text) else { return true };
-        let is_row = |word: &str| matches!(word.trim_matches('"'), "new" | "old");
-        let is_open = |field: &str| {
+        let is_unmasked_column = |field: &str| {
             let name = field.trim_matches('"');
             name.chars().all(|c| c.is_alphanumeric() || c == '_') && !masked.contains_key(name)
         };
 
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let mut rest = words.as_slice();
+        // A body that cannot be split into words may read anything.
+        let Some(owned_words) = normalized_words(body) else { return true };
+        let words: Vec<&str> = owned_words.iter().map(String::as_str).collect();
+
+        let mut remaining = words.as_slice();
         loop {
-            rest = match rest {
+            remaining = match remaining {
                 [] => return false,
-                ["return", row, ";", rest @ ..] if is_row(row) => rest,
-                ["return", "coalesce", "(", "new", ",", "old", ")", ";", rest @ ..] => rest,
-                [row, ".", field, rest @ ..] if is_row(row) && is_open(field) => rest,
-                [word, ..] if is_row(word) || is_numbered_or_escaped_name(word) => return true,
-                [_, rest @ ..] => rest,
+                // Returning the row is not a read.
+                ["return", row, ";", after @ ..] if is_old_or_new(row) => after,
+                ["return", "coalesce", "(", "new", ",", "old", ")", ";", after @ ..] => after,
+                [row, ".", field, after @ ..]
+                    if is_old_or_new(row) && is_unmasked_column(field) =>
+                {
+                    after
+                }
+                // Any other use of the row counts as a read. So does a name such as `$1`, which
+                // could refer to the row.
+                [word, ..] if is_old_or_new(word) || is_numbered_or_escaped_name(word) => {
+                    return true;
+                }
+                [_, after @ ..] => after,
             };
         }
     }

@@ -7,12 +7,17 @@ use LockMode::{AccessExclusive, Exclusive, Share, ShareRowExclusive, ShareUpdate
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::approval::impact::TableLock;
 use writ_model::catalog::Volatility;
-use writ_model::{Relation, StatementFacts, StatementKind as Kind};
+use writ_model::{OpaqueReason, Relation, StatementFacts, StatementKind as Kind};
 
 use super::{ImpactContext, qualified_name};
 use crate::mask_sql::mask_expressions::split_type_and_length;
 use crate::names::search_path::ResolvedRelation;
 use crate::syntax_tree::parse;
+
+/// The statement copies the table's rows into new files while it holds the lock.
+const REWRITES_TABLE: bool = true;
+/// The statement does not rewrite the table.
+const NO_REWRITE: bool = false;
 
 /// The lock modes that DDL takes, weakest first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,34 +41,23 @@ impl LockMode {
     }
 }
 
-/// Returns the locks that the statements of `text` take on existing relations.
+/// Returns the locks that the statements of `text` take on existing relations. The result is empty
+/// if the text has no DDL or maintenance command, or cannot be parsed.
 pub(super) fn find_locks<'c>(
     text: &str,
     facts: &StatementFacts,
     context: ImpactContext<'c>,
 ) -> Vec<(&'c Relation, TableLock)> {
-    let kinds =
+    let locking_kinds =
         [Kind::Create, Kind::Alter, Kind::AlterNew, Kind::Drop, Kind::Truncate, Kind::Maintenance];
-    if !kinds.iter().any(|kind| facts.kinds.contains(kind)) {
+    if !locking_kinds.iter().any(|kind| facts.kinds.contains(kind)) {
         return Vec::new();
     }
 
-    let find = || {
-        let tree = parse::parse(text)?;
-        let mut finder = LockFinder { context, text, locks: Vec::new() };
-        for statement in tree.stmts.iter().filter_map(|raw| raw.stmt.as_deref()?.node.as_ref()) {
-            finder.add_statement_locks(statement);
-        }
-
-        let mut locks = Vec::new();
-        for (table, mode, rewrites) in finder.locks {
-            let lock =
-                TableLock { table: qualified_name(table), mode: mode.name().to_owned(), rewrites };
-            locks.push((table.oid, lock));
-        }
-        Ok(Some(locks))
-    };
-    let locks_by_oid = parse::with_enough_stack(text, 0, find).unwrap_or_default();
+    // The search follows no views, so it needs no stack beyond that for the parse tree.
+    let extra_levels = 0;
+    let search = || parse_and_find_locks(text, context).map(Some);
+    let locks_by_oid = parse::with_enough_stack(text, extra_levels, search).unwrap_or_default();
 
     let mut locks = Vec::new();
     for (oid, lock) in locks_by_oid {
@@ -72,6 +66,26 @@ pub(super) fn find_locks<'c>(
         }
     }
     locks
+}
+
+/// Parses `text`, and returns the strongest lock that it takes on each table, with the table's OID.
+fn parse_and_find_locks(
+    text: &str,
+    context: ImpactContext<'_>,
+) -> Result<Vec<(u32, TableLock)>, OpaqueReason> {
+    let tree = parse::parse(text)?;
+    let mut finder = LockFinder { context, text, locks: Vec::new() };
+    for statement in tree.stmts.iter().filter_map(|raw| raw.stmt.as_deref()?.node.as_ref()) {
+        finder.add_statement_locks(statement);
+    }
+
+    let mut locks = Vec::new();
+    for (table, mode, rewrites) in finder.locks {
+        let lock =
+            TableLock { table: qualified_name(table), mode: mode.name().to_owned(), rewrites };
+        locks.push((table.oid, lock));
+    }
+    Ok(locks)
 }
 
 struct LockFinder<'c, 't> {
@@ -104,9 +118,12 @@ impl<'c> LockFinder<'c, '_> {
         }
     }
 
-    fn add_statement_locks(&mut self, node: &NodeEnum) {
+    /// Records the table locks that one statement takes, and whether it rewrites the tables. The
+    /// modes are those of "Explicit Locking" in the PostgreSQL manual.
+    fn add_statement_locks(&mut self, statement: &NodeEnum) {
         use NodeEnum as N;
-        let (name, mode, rewrites) = match node {
+        let (name, mode, rewrites) = match statement {
+            // These statements can lock several tables, and record their locks themselves.
             N::AlterTableStmt(alter) => return self.add_alter_locks(alter),
             N::DropStmt(drop) => {
                 for object in &drop.objects {
@@ -115,34 +132,39 @@ impl<'c> LockFinder<'c, '_> {
                 return;
             }
             N::TruncateStmt(truncate) => {
-                return self.add_locks(&truncate.relations, AccessExclusive, false);
+                return self.add_locks(&truncate.relations, AccessExclusive, NO_REWRITE);
+            }
+            N::VacuumStmt(vacuum) if has_option(&vacuum.options, "full") => {
+                return self.add_locks(&vacuum.rels, AccessExclusive, REWRITES_TABLE);
             }
             N::VacuumStmt(vacuum) => {
-                let is_full = has_option(&vacuum.options, "full");
-                let mode = if is_full { AccessExclusive } else { ShareUpdateExclusive };
-                return self.add_locks(&vacuum.rels, mode, is_full);
+                return self.add_locks(&vacuum.rels, ShareUpdateExclusive, NO_REWRITE);
             }
+
+            // These take a weaker lock with CONCURRENTLY.
             N::IndexStmt(index) => {
                 let mode = if index.concurrent { ShareUpdateExclusive } else { Share };
-                (&index.relation, mode, false)
+                (&index.relation, mode, NO_REWRITE)
             }
             N::ReindexStmt(reindex) => {
                 let is_concurrent = has_option(&reindex.params, "concurrently");
                 let mode = if is_concurrent { ShareUpdateExclusive } else { Share };
-                (&reindex.relation, mode, false)
+                (&reindex.relation, mode, NO_REWRITE)
             }
-            N::RefreshMatViewStmt(refresh) => {
-                let mode = if refresh.concurrent { Exclusive } else { AccessExclusive };
-                (&refresh.relation, mode, !refresh.concurrent)
+            N::RefreshMatViewStmt(refresh) if refresh.concurrent => {
+                (&refresh.relation, Exclusive, NO_REWRITE)
             }
-            N::CreateTrigStmt(trigger) => (&trigger.relation, ShareRowExclusive, false),
-            N::ClusterStmt(cluster) => (&cluster.relation, AccessExclusive, true),
-            N::RenameStmt(rename) => (&rename.relation, AccessExclusive, false),
-            N::AlterObjectSchemaStmt(alter) => (&alter.relation, AccessExclusive, false),
-            N::RuleStmt(rule) => (&rule.relation, AccessExclusive, false),
-            N::ViewStmt(view) => (&view.view, AccessExclusive, false),
-            N::CreatePolicyStmt(policy) => (&policy.table, AccessExclusive, false),
-            N::AlterPolicyStmt(policy) => (&policy.table, AccessExclusive, false),
+            N::RefreshMatViewStmt(refresh) => (&refresh.relation, AccessExclusive, REWRITES_TABLE),
+
+            // These always take the same lock.
+            N::CreateTrigStmt(trigger) => (&trigger.relation, ShareRowExclusive, NO_REWRITE),
+            N::ClusterStmt(cluster) => (&cluster.relation, AccessExclusive, REWRITES_TABLE),
+            N::RenameStmt(rename) => (&rename.relation, AccessExclusive, NO_REWRITE),
+            N::AlterObjectSchemaStmt(alter) => (&alter.relation, AccessExclusive, NO_REWRITE),
+            N::RuleStmt(rule) => (&rule.relation, AccessExclusive, NO_REWRITE),
+            N::ViewStmt(view) => (&view.view, AccessExclusive, NO_REWRITE),
+            N::CreatePolicyStmt(policy) => (&policy.table, AccessExclusive, NO_REWRITE),
+            N::AlterPolicyStmt(policy) => (&policy.table, AccessExclusive, NO_REWRITE),
             _ => return,
         };
 
@@ -175,53 +197,81 @@ impl<'c> LockFinder<'c, '_> {
         self.add_lock(self.resolve(&schema, &name), AccessExclusive, false);
     }
 
+    /// Records the lock that each subcommand of ALTER TABLE takes, and whether it rewrites the
+    /// table.
     fn add_alter_locks(&mut self, statement: &pb::AlterTableStmt) {
         use pb::AlterTableType as A;
         let table = self.resolve_table(statement.relation.as_ref());
+
         for command in &statement.cmds {
             let Some(NodeEnum::AlterTableCmd(command)) = &command.node else { continue };
             let definition = command.def.as_deref().and_then(|definition| definition.node.as_ref());
+
             let (mode, rewrites) = match (command.subtype(), definition) {
+                // A foreign key also locks the table that it references.
                 (A::AtAddConstraint, Some(NodeEnum::Constraint(key))) if key.pktable.is_some() => {
                     let referenced_table = self.resolve_table(key.pktable.as_ref());
-                    self.add_lock(referenced_table, ShareRowExclusive, false);
-                    (ShareRowExclusive, false)
+                    self.add_lock(referenced_table, ShareRowExclusive, NO_REWRITE);
+                    (ShareRowExclusive, NO_REWRITE)
                 }
+                // A new column rewrites the table if each row needs a value of its own.
                 (A::AtAddColumn, Some(NodeEnum::ColumnDef(column))) => {
                     (AccessExclusive, self.needs_backfill(column))
                 }
+                // A change of type rewrites the table, unless a string type only gets longer.
                 (A::AtAlterColumnType, Some(NodeEnum::ColumnDef(new_column))) => {
                     let old_column = table.and_then(|table| table.column(&command.name));
                     let is_widening = old_column
                         .is_some_and(|old| is_string_widening(&old.type_name, new_column));
                     (AccessExclusive, !is_widening)
                 }
-                (A::AtSetTableSpace | A::AtSetLogged | A::AtSetUnLogged, _)
-                | (A::AtSetAccessMethod | A::AtSetExpression, _) => (AccessExclusive, true),
-                (A::AtEnableTrig | A::AtEnableAlwaysTrig | A::AtEnableReplicaTrig, _)
-                | (A::AtEnableTrigAll | A::AtEnableTrigUser | A::AtDisableTrig, _)
-                | (A::AtDisableTrigAll | A::AtDisableTrigUser, _) => (ShareRowExclusive, false),
-                (A::AtSetStatistics | A::AtSetOptions | A::AtResetOptions | A::AtClusterOn, _)
-                | (A::AtDropCluster | A::AtValidateConstraint | A::AtAttachPartition, _)
-                | (A::AtSetRelOptions | A::AtResetRelOptions, _) => (ShareUpdateExclusive, false),
-                _ => (AccessExclusive, false),
+                (subtype, _) => Self::lock_of_subcommand(subtype),
             };
-
             self.add_lock(table, mode, rewrites);
         }
     }
 
-    /// Returns true if a new column needs a value of its own in each existing row.
+    /// Returns the lock mode of an ALTER TABLE subcommand, and whether it rewrites the table.
+    fn lock_of_subcommand(subtype: pb::AlterTableType) -> (LockMode, bool) {
+        use pb::AlterTableType as A;
+        match subtype {
+            A::AtSetTableSpace
+            | A::AtSetLogged
+            | A::AtSetUnLogged
+            | A::AtSetAccessMethod
+            | A::AtSetExpression => (AccessExclusive, REWRITES_TABLE),
+            A::AtEnableTrig
+            | A::AtEnableAlwaysTrig
+            | A::AtEnableReplicaTrig
+            | A::AtEnableTrigAll
+            | A::AtEnableTrigUser
+            | A::AtDisableTrig
+            | A::AtDisableTrigAll
+            | A::AtDisableTrigUser => (ShareRowExclusive, NO_REWRITE),
+            A::AtSetStatistics
+            | A::AtSetOptions
+            | A::AtResetOptions
+            | A::AtClusterOn
+            | A::AtDropCluster
+            | A::AtValidateConstraint
+            | A::AtAttachPartition
+            | A::AtSetRelOptions
+            | A::AtResetRelOptions => (ShareUpdateExclusive, NO_REWRITE),
+            _ => (AccessExclusive, NO_REWRITE),
+        }
+    }
+
+    /// Returns true if a new column may need a value of its own in each existing row, so that
+    /// PostgreSQL rewrites the table.
     fn needs_backfill(&self, column: &pb::ColumnDef) -> bool {
         use pb::ConstrType as C;
         let catalog = self.context.catalog;
         let type_name = column_type(column).map(|(name, _)| name).unwrap_or_default();
+
+        // A domain's constraints are checked for each row, and a serial column numbers the rows.
         let domain_suffix = format!(".{type_name}");
-        let is_domain = catalog
-            .implicit_code()
-            .domains
-            .iter()
-            .any(|domain| domain.name.ends_with(&domain_suffix));
+        let domains = &catalog.implicit_code().domains;
+        let is_domain = domains.iter().any(|domain| domain.name.ends_with(&domain_suffix));
         if is_domain || type_name.contains("serial") {
             return true;
         }
@@ -230,10 +280,11 @@ impl<'c> LockFinder<'c, '_> {
             let Some(NodeEnum::Constraint(constraint)) = &constraint.node else { return false };
             match constraint.contype() {
                 C::ConstrIdentity | C::ConstrGenerated => true,
+                // A default is the same for all rows, unless it calls a volatile function.
                 C::ConstrDefault => {
                     let start = usize::try_from(constraint.location).unwrap_or(0);
-                    let rest = self.text.get(start..).unwrap_or_default();
-                    may_call_volatile_function(catalog, rest)
+                    let sql_from_default = self.text.get(start..).unwrap_or_default();
+                    may_call_volatile_function(catalog, sql_from_default)
                 }
                 _ => false,
             }

@@ -12,9 +12,9 @@ use writ_model::approval::impact::{
     DependentView, ENTRIES_MAX, Impact, SensitiveFlow, WriteCause, WrittenTable,
 };
 use writ_model::facts::ValueRetention;
-use writ_model::lineage::{Derivation, ValueLineage};
+use writ_model::lineage::{Derivation, SourceColumn, ValueLineage};
 use writ_model::{
-    Catalog, ColumnMasks, ColumnRef, Relation, StatementFacts, StatementKind as Kind,
+    Catalog, Column, ColumnMasks, ColumnRef, Relation, StatementFacts, StatementKind as Kind,
 };
 
 use crate::names::scope::relation_and_descendants;
@@ -43,18 +43,22 @@ fn qualified_name(relation: &Relation) -> String {
 #[must_use]
 pub fn assess_impact(statements: &[(&str, &StatementFacts)], context: ImpactContext<'_>) -> Impact {
     let mut impact = Impact::default();
-    let mut changed = Vec::new();
+    let mut changed_tables = Vec::new();
 
     for (text, facts) in statements {
-        let locks = locks::find_locks(text, facts, context);
-        let mut tables = written_tables(facts, context);
-        // DDL changes the table that it locks, though it may write none of its columns.
-        let altered = locks.iter().map(|(relation, _)| *relation);
-        let altered = altered.filter(|it| tables.iter().all(|known| known.table.oid != it.oid));
-        tables.extend(altered.map(ReachedTable::direct).collect::<Vec<_>>());
+        let mut reached_tables = written_tables(facts, context);
 
-        for ReachedTable { table, cause, via } in tables {
-            changed.push(table);
+        // DDL changes the table that it locks, though it may write none of its columns.
+        for (table, lock) in locks::find_locks(text, facts, context) {
+            let is_listed = reached_tables.iter().any(|reached| reached.table.oid == table.oid);
+            if !is_listed {
+                reached_tables.push(ReachedTable::direct(table));
+            }
+            impact.locks.insert(lock);
+        }
+
+        for ReachedTable { table, cause, via } in reached_tables {
+            changed_tables.push(table);
             impact.writes.insert(WrittenTable {
                 cause,
                 table: qualified_name(table),
@@ -62,11 +66,10 @@ pub fn assess_impact(statements: &[(&str, &StatementFacts)], context: ImpactCont
             });
         }
 
-        impact.locks.extend(locks.into_iter().map(|(_, lock)| lock));
         impact.flows.extend(find_sensitive_data_flows(text, facts, context));
     }
 
-    impact.views = dependent_views(changed, context.catalog);
+    impact.views = dependent_views(changed_tables, context.catalog);
     impact.truncate();
     impact
 }
@@ -86,14 +89,16 @@ impl<'c> ReachedTable<'c> {
     }
 }
 
-/// Returns the tables that a statement may write, each with the shortest way to it. A partition
-/// counts as its parent.
+/// Returns the tables that a statement may write, directly or through foreign keys and triggers. A
+/// partition counts as its parent.
+///
+/// The search is breadth-first, so each table is reported with the shortest way to it.
 fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec<ReachedTable<'c>> {
     let ImpactContext { catalog, names, .. } = context;
     let has_kind = |kinds: &[Kind]| kinds.iter().any(|kind| facts.kinds.contains(kind));
     let removes_rows = has_kind(&[Kind::Delete, Kind::Merge, Kind::Truncate]);
-    let can_cascade = removes_rows || has_kind(&[Kind::Update]) || facts.rows.upserts;
-    let fires_triggers = can_cascade || has_kind(&[Kind::Insert, Kind::CopyIn]);
+    let changes_existing_rows = removes_rows || has_kind(&[Kind::Update]) || facts.rows.upserts;
+    let fires_triggers = changes_existing_rows || has_kind(&[Kind::Insert, Kind::CopyIn]);
 
     // Each table comes with its written columns, or with `None` if any column counts as written.
     let mut queue: VecDeque<(ReachedTable<'c>, Option<&BTreeSet<String>>)> = VecDeque::new();
@@ -103,53 +108,78 @@ fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec
         queue.push_back((ReachedTable::direct(table), columns));
     }
 
-    let mut found: Vec<ReachedTable<'c>> = Vec::new();
-    let mut seen = BTreeSet::new();
-    while let Some((entry, columns)) = queue.pop_front() {
-        let ReachedTable { table, cause, .. } = entry;
-        if found.len() > ENTRIES_MAX || !seen.insert(table.oid) {
+    let mut written: Vec<ReachedTable<'c>> = Vec::new();
+    let mut seen_oids = BTreeSet::new();
+    while let Some((reached, columns)) = queue.pop_front() {
+        let table = reached.table;
+        if written.len() > ENTRIES_MAX || seen_oids.contains(&table.oid) {
             continue;
         }
-        found.push(entry);
+        written.push(reached);
+        let members = relation_and_descendants(catalog, table.oid);
+        seen_oids.insert(table.oid);
+        seen_oids.extend(&members);
 
-        let is_written = |number: &i16| {
-            let Some(written) = columns else { return true };
-            let column = table.columns.iter().find(|column| column.number == *number);
-            column.is_none_or(|column| written.contains(&column.name))
-        };
-        let mut enqueue = |oid: u32, cause: WriteCause| {
-            if let Some(target) = catalog.relation_by_oid(oid) {
-                queue.push_back((ReachedTable { table: target, cause, via: Some(table) }, None));
-            }
-        };
+        // An indirect write may change existing rows even if the statement only inserts.
+        let can_cascade = changes_existing_rows || reached.cause != WriteCause::Direct;
+        let has_trigger_write = written.iter().any(|other| other.cause == WriteCause::Trigger);
 
-        let follows_keys = can_cascade || cause != WriteCause::Direct;
-        let family = relation_and_descendants(catalog, table.oid);
-        seen.extend(&family);
-        for oid in family {
-            for key in catalog.constraints(oid) {
-                let acts_on_change = follows_keys && key.has_action && key.referenced == oid;
-                let is_changed = oid != table.oid || key.referenced_columns.iter().any(is_written);
-                if acts_on_change && is_changed {
-                    enqueue(key.relation, WriteCause::ForeignKey);
+        let mut indirect_writes = Vec::new();
+        for member in members {
+            if can_cascade {
+                for target in tables_changed_by_foreign_keys(catalog, table, member, columns) {
+                    indirect_writes.push((target, WriteCause::ForeignKey));
                 }
             }
-            if !fires_triggers {
-                continue;
-            }
 
-            let events = if found.iter().any(|reached| reached.cause == WriteCause::Trigger) {
-                WriteEvents::ANY
-            } else {
-                WriteEvents::from_facts(facts, catalog).events_reaching_table(oid, catalog, &seen)
-            };
-            for target in relations_written_by_triggers(oid, events, catalog, names) {
-                enqueue(target, WriteCause::Trigger);
+            if fires_triggers {
+                // Once a trigger writes a table, any kind of write is assumed.
+                let events = if has_trigger_write {
+                    WriteEvents::ANY
+                } else {
+                    let statement_events = WriteEvents::from_facts(facts, catalog);
+                    statement_events.events_reaching_table(member, catalog, &seen_oids)
+                };
+                for target in relations_written_by_triggers(member, events, catalog, names) {
+                    indirect_writes.push((target, WriteCause::Trigger));
+                }
             }
+        }
+
+        for (oid, cause) in indirect_writes {
+            let Some(target) = catalog.relation_by_oid(oid) else { continue };
+            queue.push_back((ReachedTable { table: target, cause, via: Some(table) }, None));
         }
     }
 
-    found
+    written
+}
+
+/// Returns the OIDs of the tables that foreign key actions change when `table` is written. `member`
+/// is the referenced relation: `table` itself or one of its descendants.
+fn tables_changed_by_foreign_keys(
+    catalog: &Catalog,
+    table: &Relation,
+    member: u32,
+    written_columns: Option<&BTreeSet<String>>,
+) -> Vec<u32> {
+    let is_written = |number: &i16| {
+        let Some(written) = written_columns else { return true };
+        let column = table.columns.iter().find(|column| column.number == *number);
+        column.is_none_or(|column| written.contains(&column.name))
+    };
+
+    // A descendant may number its columns differently, so all of its keys count as changed.
+    let is_descendant = member != table.oid;
+    let mut targets = Vec::new();
+    for key in catalog.constraints(member) {
+        let acts_on_change = key.has_action && key.referenced == member;
+        let is_changed = is_descendant || key.referenced_columns.iter().any(is_written);
+        if acts_on_change && is_changed {
+            targets.push(key.relation);
+        }
+    }
+    targets
 }
 
 /// Returns the views that read `tables`, directly or through other views. The catalog has their
@@ -158,30 +188,43 @@ fn dependent_views<'c>(
     mut tables: Vec<&'c Relation>,
     catalog: &'c Catalog,
 ) -> BTreeSet<DependentView> {
-    let user_relations = catalog.relations().iter().filter(|relation| !relation.is_system());
-    let views: Vec<_> =
-        user_relations.filter_map(|view| Some((view, view.definition.as_deref()?))).collect();
+    let mut views = Vec::new();
+    for relation in catalog.relations() {
+        if !relation.is_system()
+            && let Some(definition) = relation.definition.as_deref()
+        {
+            views.push((relation, definition));
+        }
+    }
 
-    let mut found = BTreeSet::new();
-    let mut seen = BTreeSet::new();
+    let mut dependents = BTreeSet::new();
+    let mut visited_oids = BTreeSet::new();
     while let Some(table) = tables.pop()
-        && found.len() <= ENTRIES_MAX
+        && dependents.len() <= ENTRIES_MAX
     {
-        if !seen.insert(table.oid) {
+        let is_new = visited_oids.insert(table.oid);
+        if !is_new {
             continue;
         }
 
         let name = qualified_name(table);
-        for (view, definition) in views.iter().filter(|(_, text)| text.contains(&table.name)) {
-            let text = definition.replace('"', "");
-            if view.oid != table.oid && contains_whole_name(&text, &name) {
-                found.insert(DependentView { view: qualified_name(view), reads: name.clone() });
+        for &(view, definition) in &views {
+            // The plain substring test rules out most views cheaply.
+            if view.oid == table.oid || !definition.contains(&table.name) {
+                continue;
+            }
+
+            let unquoted_definition = definition.replace('"', "");
+            if contains_whole_name(&unquoted_definition, &name) {
+                let view_name = qualified_name(view);
+                dependents.insert(DependentView { view: view_name, reads: name.clone() });
+                // Other views may read this one.
                 tables.push(view);
             }
         }
     }
 
-    found
+    dependents
 }
 
 /// Returns the sensitive columns whose values a statement stores elsewhere. Where the lineage of a
@@ -191,7 +234,61 @@ fn find_sensitive_data_flows(
     facts: &StatementFacts,
     context: ImpactContext<'_>,
 ) -> Vec<SensitiveFlow> {
-    let ImpactContext { catalog, names, masks, tag_of } = context;
+    let ImpactContext { catalog, names, masks, .. } = context;
+    let sensitive_reads = sensitive_columns_read(facts, context);
+    if sensitive_reads.is_empty() || !facts.may_write() {
+        return Vec::new();
+    }
+
+    // List each stored value with the name of its destination and, if known, the target column.
+    let lineage = analyze(text, catalog, names).lineage(catalog, names);
+    let mut stored_values = Vec::new();
+    for (target, value) in &lineage.assignments {
+        if let Some(table) = catalog.relation_by_oid(target.relation) {
+            stored_values.push((qualified_name(table), Some(*target), value));
+        }
+    }
+
+    // If values are kept without a known assignment, any changed object may receive any of them.
+    let unknown_value = ValueLineage { derivation: Derivation::Unknown, sources: Vec::new() };
+    let keeps_values =
+        facts.rows.retention != ValueRetention::No && !facts.kinds.contains(&Kind::Delete);
+    if stored_values.is_empty() && keeps_values {
+        for object in facts.changed_objects() {
+            stored_values.push((object, None, &unknown_value));
+        }
+    }
+
+    let mut flows = Vec::new();
+    for (destination, target, value) in stored_values {
+        let is_untraceable = has_unknown_sources(value, catalog);
+        for (relation, column, tag) in &sensitive_reads {
+            let source = SourceColumn { relation: relation.oid, column: column.number };
+            let may_be_copied = is_untraceable || value.sources.contains(&source);
+            let stays_in_column = target == Some(source);
+            if !may_be_copied || stays_in_column {
+                continue;
+            }
+
+            let column_masks = crate::relation_masks(catalog, masks, relation);
+            flows.push(SensitiveFlow {
+                column: format!("{}.{}", qualified_name(relation), column.name),
+                tag: tag.clone(),
+                into: destination.clone(),
+                masked: column_masks.contains_key(&column.name),
+            });
+        }
+    }
+
+    flows
+}
+
+/// Returns the sensitive columns that a statement reads, each with its relation and its tag.
+fn sensitive_columns_read<'c>(
+    facts: &StatementFacts,
+    context: ImpactContext<'c>,
+) -> Vec<(&'c Relation, &'c Column, String)> {
+    let ImpactContext { catalog, tag_of, .. } = context;
     let mut sensitive = Vec::new();
     for read in &facts.reads {
         let Some(relation) = catalog.relation_by_oid(read.oid) else { continue };
@@ -206,49 +303,15 @@ fn find_sensitive_data_flows(
             }
         }
     }
-    if sensitive.is_empty() || !facts.may_write() {
-        return Vec::new();
-    }
+    sensitive
+}
 
-    let lineage = analyze(text, catalog, names).lineage(catalog, names);
-    let unknown = ValueLineage { derivation: Derivation::Unknown, sources: Vec::new() };
-    let mut stored = Vec::new();
-    for (target, value) in &lineage.assignments {
-        if let Some(table) = catalog.relation_by_oid(target.relation) {
-            stored.push((qualified_name(table), Some(*target), value));
-        }
-    }
-    let keeps_values =
-        facts.rows.retention != ValueRetention::No && !facts.kinds.contains(&Kind::Delete);
-    if stored.is_empty() && keeps_values {
-        stored.extend(facts.changed_objects().map(|name| (name, None, &unknown)));
-    }
-
+/// Returns true if a value cannot be traced to the columns of tables.
+fn has_unknown_sources(value: &ValueLineage, catalog: &Catalog) -> bool {
     let is_view =
         |oid| catalog.relation_by_oid(oid).is_none_or(|relation| relation.definition.is_some());
-    let mut found = Vec::new();
-    for (into, target, value) in stored {
-        let is_unknown = value.derivation == Derivation::Unknown
-            || value.sources.iter().any(|source| is_view(source.relation));
-        for (relation, column, tag) in &sensitive {
-            let source =
-                writ_model::lineage::SourceColumn { relation: relation.oid, column: column.number };
-            let may_be_copied = is_unknown || value.sources.contains(&source);
-            if !may_be_copied || target == Some(source) {
-                continue;
-            }
-
-            let masked = crate::relation_masks(catalog, masks, relation).contains_key(&column.name);
-            found.push(SensitiveFlow {
-                column: format!("{}.{}", qualified_name(relation), column.name),
-                tag: tag.clone(),
-                into: into.clone(),
-                masked,
-            });
-        }
-    }
-
-    found
+    value.derivation == Derivation::Unknown
+        || value.sources.iter().any(|source| is_view(source.relation))
 }
 
 /// Returns true if `name` occurs in `text`, and not only as part of a longer word.

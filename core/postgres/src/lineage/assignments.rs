@@ -53,38 +53,49 @@ impl NameCollector {
         }
     }
 
-    /// Records that the rows of `query` are stored in `columns`, or by position if there is no such list.
+    /// Records that the rows of `query` are stored in `columns`, or by position if there is no such
+    /// list.
     fn record_query_assignments(&mut self, query: &mut pb::SelectStmt, columns: &[Node]) {
+        // This visit records the query's tables and aliases.
         self.collect_sources(query);
+
+        // Both sides of a set operation fill the same columns.
         for operand in [&mut query.larg, &mut query.rarg].into_iter().flatten() {
             self.record_query_assignments(operand, columns);
         }
 
-        if let ([value], [from]) = (&mut query.target_list[..], &query.from_clause[..])
-            && self.collect_sources(value).contains("*")
+        // `SELECT * FROM item` stores the columns of that item.
+        if let [only_output] = &mut query.target_list[..]
+            && let [only_item] = &query.from_clause[..]
+            && self.collect_sources(only_output).contains("*")
         {
-            return self.record_from_item_assignments(from, columns);
+            return self.record_from_item_assignments(only_item, columns);
         }
 
-        // A loop inserts one row at a time. Longer lists are constants.
+        // A loop inserts one row at a time. Longer VALUES lists are constants.
         let first_row = query.values_lists.iter_mut().find_map(|row| match &mut row.node {
             Some(NodeEnum::List(row)) => Some(&mut row.items),
             _ => None,
         });
-        for values in first_row.into_iter().chain([&mut query.target_list]) {
+
+        let value_lists = first_row.into_iter().chain([&mut query.target_list]);
+        for values in value_lists {
             for (position, value) in values.iter_mut().enumerate() {
                 let sources = self.collect_sources(value);
-                // The later positions are unknown.
+                // After a `*`, the positions of the values are unknown.
                 if sources.contains("*") {
                     return;
                 }
-
-                let column = match columns.get(position).and_then(|column| column.node.as_ref()) {
-                    Some(NodeEnum::ResTarget(target)) => AssignedColumn::Named(target.name.clone()),
-                    _ => AssignedColumn::Position(position),
-                };
-                self.assigned.push((column, sources));
+                self.assigned.push((Self::column_at(columns, position), sources));
             }
+        }
+    }
+
+    /// Returns the column that the list `columns` names at `position`, or else just the position.
+    fn column_at(columns: &[Node], position: usize) -> AssignedColumn {
+        match columns.get(position).and_then(|column| column.node.as_ref()) {
+            Some(NodeEnum::ResTarget(target)) => AssignedColumn::Named(target.name.clone()),
+            _ => AssignedColumn::Position(position),
         }
     }
 
@@ -140,7 +151,9 @@ impl NameCollector {
 }
 
 impl Visitor for NameCollector {
+    /// Collects the columns that `node` is computed from, and the tables and aliases in it.
     fn node(&mut self, node: &mut Node) {
+        // Subqueries are visited several times, so the work needs a limit.
         self.visits += 1;
         if self.visits >= NODE_VISITS_MAX {
             return;
@@ -149,22 +162,27 @@ impl Visitor for NameCollector {
         match node.node.as_mut() {
             None => {}
             Some(NodeEnum::ColumnRef(column)) => {
-                self.columns.extend(parse::strings(&column.fields).pop())
+                let unqualified_name = parse::strings(&column.fields).pop();
+                self.columns.extend(unqualified_name);
             }
             Some(NodeEnum::ResTarget(target)) => {
+                // An outer query can refer to these sources by the output's name.
                 let sources = self.collect_sources(&mut target.val);
                 self.columns.extend(sources.clone());
                 self.aliases.push((target.name.clone(), sources));
             }
             Some(NodeEnum::FuncCall(call)) => {
+                // A count does not carry the values of its argument.
                 let name = call.funcname.last().and_then(parse::as_string);
                 if name != Some("count") {
                     call.args.children(self);
                 }
             }
             Some(NodeEnum::RangeSubselect(subselect)) => {
-                let column_names: &[Node] =
-                    subselect.alias.as_ref().map_or(&[], |alias| &alias.colnames);
+                let column_names: &[Node] = match &subselect.alias {
+                    Some(alias) => &alias.colnames,
+                    None => &[],
+                };
                 self.visit_subquery(&mut subselect.subquery, column_names);
             }
             Some(NodeEnum::CommonTableExpr(cte)) => {
@@ -172,6 +190,7 @@ impl Visitor for NameCollector {
                 self.named_queries.push((cte.ctename.clone(), cte.ctequery.clone()));
             }
             Some(NodeEnum::MultiAssignRef(assignment)) => {
+                // In `SET (a, b) = (x, y)`, each column gets only the value at its own position.
                 self.collect_sources(&mut assignment.source);
                 let source = assignment.source.take().and_then(|source| source.node);
                 let values = match source {
@@ -180,8 +199,10 @@ impl Visitor for NameCollector {
                     _ => Vec::new(),
                 };
                 let position = usize::try_from(assignment.colno - 1).unwrap_or(0);
-                values.into_iter().nth(position).children(self);
+                let mut assigned_value = values.into_iter().nth(position);
+                assigned_value.children(self);
             }
+            // The condition only chooses a branch, so it is not a source.
             Some(NodeEnum::CaseWhen(branch)) => branch.result.children(self),
             Some(NodeEnum::SelectStmt(select)) => self.select(select),
             Some(NodeEnum::RangeVar(relation)) => self.range_var(relation),
@@ -243,8 +264,11 @@ pub(super) fn expand_aliases(
     names
 }
 
+/// Returns the assignments of one statement whose values come from columns.
 fn statement_assignments(statement: NodeEnum) -> Vec<ColumnAssignment> {
     let mut names = NameCollector::default();
+
+    // Each arm records what the statement assigns, and yields the table that receives the values.
     let target = match statement {
         NodeEnum::DoStmt(block) => {
             return super::blocks::block_assignments(&block).unwrap_or_default();
@@ -267,15 +291,18 @@ fn statement_assignments(statement: NodeEnum) -> Vec<ColumnAssignment> {
             names.record_create_as(&mut query);
             create.into.and_then(|into| into.rel)
         }
+        // SELECT INTO creates a table, like CREATE TABLE AS.
         NodeEnum::SelectStmt(mut select) if select.into_clause.is_some() => {
             names.record_create_as(&mut select);
             select.into_clause.and_then(|into| into.rel)
         }
+        // A rename counts as a copy from the old name to the new one.
         NodeEnum::RenameStmt(mut rename)
             if rename.rename_type() == pb::ObjectType::ObjectColumn =>
         {
             names.collect_sources(&mut rename.relation);
-            names.assigned.push((AssignedColumn::Named(rename.newname), [rename.subname].into()));
+            let new_column = AssignedColumn::Named(rename.newname);
+            names.assigned.push((new_column, BTreeSet::from([rename.subname])));
             rename.relation
         }
         NodeEnum::RenameStmt(mut rename) if rename.rename_type() == pb::ObjectType::ObjectTable => {
@@ -285,14 +312,19 @@ fn statement_assignments(statement: NodeEnum) -> Vec<ColumnAssignment> {
         }
         _ => None,
     };
-
     let Some(target) = target else { return Vec::new() };
-    let NameCollector { tables, aliases, assigned, .. } = names;
-    let resolved = |(column, sources)| ColumnAssignment {
-        table: target.relname.clone(),
-        column,
-        source_tables: tables.clone(),
-        source_columns: expand_aliases(&aliases, sources),
-    };
-    assigned.into_iter().filter(|(_, sources)| !sources.is_empty()).map(resolved).collect()
+
+    let mut assignments = Vec::new();
+    for (column, sources) in names.assigned {
+        if sources.is_empty() {
+            continue;
+        }
+        assignments.push(ColumnAssignment {
+            table: target.relname.clone(),
+            column,
+            source_tables: names.tables.clone(),
+            source_columns: expand_aliases(&names.aliases, sources),
+        });
+    }
+    assignments
 }

@@ -71,31 +71,46 @@ fn string_value(constant: &str) -> Option<String> {
 
 /// Returns the SQL that `EXECUTE` runs, with the expressions of its values in their places.
 fn reconstruct_dynamic_sql(statement: &[Word<'_>]) -> Option<String> {
-    let (command, using) =
+    // The statement has the form `EXECUTE command [INTO variables] [USING values]`.
+    let (before_using, using_clause) =
         split_before_any_token(statement, &[T::Using]).unwrap_or((statement, &[]));
-    let (command, into) = split_before_any_token(command, &[T::Into]).unwrap_or((command, &[]));
+    let (command, into_clause) =
+        split_before_any_token(before_using, &[T::Into]).unwrap_or((before_using, &[]));
 
+    // The command is a call of `format`, or else a concatenation of strings and expressions.
     let mut sql = match command {
-        [_, function, _, list @ .., _] if identifier_name(function) == "format" => {
-            let mut values = split_into_values(list).into_iter();
-            let pattern = values.next()?.replace("%I", "%s").replace("%L", "%s");
-            let mut formatted = String::new();
-            for literal in pattern.split("%s") {
-                formatted.push_str(literal);
-                formatted.push_str(&values.next().unwrap_or_default());
-            }
-            formatted
+        [_execute, function, _open, arguments @ .., _close]
+            if identifier_name(function) == "format" =>
+        {
+            expand_format_call(arguments)?
         }
-        _ => split_into_values(command.get(1..)?).concat(),
+        [_execute, operands @ ..] => split_into_values(operands).concat(),
+        [] => return None,
     };
 
-    let parameters = using.get(1..).map(split_into_values).unwrap_or_default();
-    // Backwards, because `$1` is a prefix of `$10`.
+    let parameters = match using_clause {
+        [_using, values @ ..] => split_into_values(values),
+        [] => Vec::new(),
+    };
+    // The parameters are replaced from the last to the first, because `$1` is a prefix of `$10`.
     for (index, value) in parameters.iter().enumerate().rev() {
         let placeholder = format!("${}", index + 1);
         sql = sql.replacen(&placeholder, &format!("({value})"), 1);
     }
-    Some(format!("{sql} {}", join_words(into)))
+    Some(format!("{sql} {}", join_words(into_clause)))
+}
+
+/// Returns the pattern of a `format` call, with the other `arguments` in place of its specifiers.
+fn expand_format_call(arguments: &[Word<'_>]) -> Option<String> {
+    let mut values = split_into_values(arguments).into_iter();
+    let pattern = values.next()?.replace("%I", "%s").replace("%L", "%s");
+
+    let mut formatted = String::new();
+    for literal in pattern.split("%s") {
+        formatted.push_str(literal);
+        formatted.push_str(&values.next().unwrap_or_default());
+    }
+    Some(formatted)
 }
 
 /// The flow of values in a block so far.
@@ -120,11 +135,14 @@ impl BlockFlow {
         self.variables.extend(results);
     }
 
-    fn trace_statement(&mut self, words: &[Word<'_>]) {
-        // RETURNING … INTO is not SQL.
+    /// Records the variables and columns that one PL/pgSQL statement assigns.
+    fn trace_statement(&mut self, statement: &[Word<'_>]) {
+        // RETURNING … INTO is not SQL, so it is split off and traced as a query of its own.
         let (words, returning) =
-            split_before_any_token(words, &[T::Returning]).unwrap_or((words, &[]));
-        if let Some(([_, values @ ..], into)) = split_before_any_token(returning, &[T::Into]) {
+            split_before_any_token(statement, &[T::Returning]).unwrap_or((statement, &[]));
+        if let Some((before_into, into)) = split_before_any_token(returning, &[T::Into])
+            && let [_returning, values @ ..] = before_into
+        {
             // The table is one of these names. The others match no table.
             self.tables.extend(words.iter().map(identifier_name));
             let (variables, _) = split_target_variables(into);
@@ -132,50 +150,63 @@ impl BlockFlow {
             self.trace_query_into_variables(&query, variables);
         }
 
+        // FETCH … INTO may read the results of any earlier query.
         if let Some((_, fetch)) = split_before_any_token(words, &[T::Fetch])
             && let Some((_, into)) = split_before_any_token(fetch, &[T::Into])
         {
             let (variables, _) = split_target_variables(into);
-            self.variables.extend(variables.into_iter().zip(self.fetchable.clone()));
+            let fetched = variables.into_iter().zip(self.fetchable.clone());
+            self.variables.extend(fetched);
         }
 
+        // A write is plain SQL from its first keyword on.
         let write_keywords = [T::Update, T::Insert, T::Create, T::Alter, T::With];
         if let Some((_, write)) = split_before_any_token(words, &write_keywords) {
             self.assignments.extend(column_assignments(&join_words(write)));
         }
 
-        if let Some((left, [_, value @ ..])) = split_before_any_token(words, &[T::ColonEquals]) {
-            // A declaration has its type after the name.
-            let mut parts =
-                left.rsplit(|word| matches!(word.token, T::Declare | T::Then | T::Else));
-            let target = parts.next().unwrap_or_default();
-            let variables = target.iter().take(1).map(identifier_name).collect();
-            let query = format!("SELECT {}", join_words(value));
-            self.trace_query_into_variables(&query, variables);
+        if let Some((left, [_operator, value @ ..])) =
+            split_before_any_token(words, &[T::ColonEquals])
+        {
+            self.trace_variable_assignment(left, value);
         } else if let Some((before, query)) = split_before_any_token(words, &[T::Select]) {
-            let (head, into) = split_before_any_token(query, &[T::Into]).unwrap_or((query, &[]));
-            let (mut variables, tail) = split_target_variables(into);
-            if let Some((_, for_loop)) = split_before_any_token(before, &[T::For]) {
-                let (loop_variables, _) = split_target_variables(for_loop);
-                variables.extend(loop_variables);
-            }
-
-            let query = join_words(&[head, tail].concat());
-            self.trace_query_into_variables(&query, variables);
+            self.trace_select_into(before, query);
         }
+    }
+
+    /// Traces `variable := value`. `left` is the whole statement up to the operator.
+    fn trace_variable_assignment(&mut self, left: &[Word<'_>], value: &[Word<'_>]) {
+        let mut parts = left.rsplit(|word| matches!(word.token, T::Declare | T::Then | T::Else));
+        let target = parts.next().unwrap_or_default();
+        // A declaration has its type after the name.
+        let variables = target.iter().take(1).map(identifier_name).collect();
+        let query = format!("SELECT {}", join_words(value));
+        self.trace_query_into_variables(&query, variables);
+    }
+
+    /// Traces a query into the variables of its INTO clause, and of a FOR loop in `before`.
+    fn trace_select_into(&mut self, before: &[Word<'_>], query: &[Word<'_>]) {
+        let (head, into) = split_before_any_token(query, &[T::Into]).unwrap_or((query, &[]));
+        let (mut variables, tail) = split_target_variables(into);
+        if let Some((_, for_loop)) = split_before_any_token(before, &[T::For]) {
+            let (loop_variables, _) = split_target_variables(for_loop);
+            variables.extend(loop_variables);
+        }
+
+        let query_without_into = join_words(&[head, tail].concat());
+        self.trace_query_into_variables(&query_without_into, variables);
     }
 }
 
-/// Returns the assignments of the statements in a block.
+/// Returns the assignments of the statements in a DO block, or `None` if its body is not PL/pgSQL
+/// or cannot be scanned.
 pub(super) fn block_assignments(block: &DoStmt) -> Option<Vec<ColumnAssignment>> {
     let (_, body) = crate::syntax_tree::nodes::plpgsql_do_block_body(block)?;
     let words = scan_words(body)?;
-    let ends_statement = |word: &Word<'_>| {
-        matches!(word.token, T::Ascii59 | T::BeginP) || word.text.eq_ignore_ascii_case("loop")
-    };
 
     let mut flow = BlockFlow::default();
     for statement in words.split(ends_statement) {
+        // If the SQL that EXECUTE runs can be reconstructed, it is traced in place of the EXECUTE.
         if let Some((before, execute)) = split_before_any_token(statement, &[T::Execute])
             && let Some(dynamic_sql) = reconstruct_dynamic_sql(execute)
         {
@@ -190,6 +221,7 @@ pub(super) fn block_assignments(block: &DoStmt) -> Option<Vec<ColumnAssignment>>
         flow.trace_statement(statement);
     }
 
+    // A source may be a variable, whose value can come from any table that the block reads.
     let BlockFlow { tables, variables, mut assignments, fetchable: _ } = flow;
     for assignment in &mut assignments {
         assignment.source_tables.extend(tables.clone());
@@ -197,6 +229,11 @@ pub(super) fn block_assignments(block: &DoStmt) -> Option<Vec<ColumnAssignment>>
         assignment.source_columns = expand_aliases(&variables, source_columns);
     }
     Some(assignments)
+}
+
+/// Returns true if `word` is a semicolon, BEGIN or LOOP.
+fn ends_statement(word: &Word<'_>) -> bool {
+    matches!(word.token, T::Ascii59 | T::BeginP) || word.text.eq_ignore_ascii_case("loop")
 }
 
 /// Splits a list at each comma and `||` outside parentheses. A string constant becomes its value.

@@ -59,7 +59,7 @@ const AGGREGATES: &[&str] = &[
 ];
 
 impl<'a> LineagePass<'a> {
-    /// The columns of a SELECT or RETURNING list.
+    /// Returns the columns of a SELECT or RETURNING list, each with its lineage.
     pub(super) fn trace_select_list(
         &mut self,
         list: &'a [Node],
@@ -69,19 +69,24 @@ impl<'a> LineagePass<'a> {
         for node in list {
             let Some(NodeEnum::ResTarget(target)) = &node.node else { continue };
             let value = target.val.as_deref();
-            if let Some(NodeEnum::ColumnRef(column)) = value.and_then(|v| v.node.as_ref())
-                && column.fields.last().is_some_and(|f| parse::as_string(f).is_none())
+
+            // A reference whose last field is not a name is `*` or `alias.*`.
+            if let Some(Node { node: Some(NodeEnum::ColumnRef(reference)) }) = value
+                && let Some(last_field) = reference.fields.last()
+                && parse::as_string(last_field).is_none()
             {
-                self.expand_star(column, scope, &mut columns);
+                self.expand_star(reference, scope, &mut columns);
                 continue;
             }
 
             let mut sum = LineageAccumulator::new();
             self.trace_optional_expr(value, scope, &mut sum);
             let name = if target.name.is_empty() { output_name(value) } else { &target.name };
-            // The name of a FROM item is its whole row, which is made of its columns.
-            let identity = is_column(value) && sum.sources.len() == 1;
-            columns.push(TracedColumn { name: name.to_owned(), value: sum.into_lineage(identity) });
+
+            // A reference with several sources, such as a whole row, is not a copy of one column.
+            let is_identity = is_column(value) && sum.sources.len() == 1;
+            let lineage = sum.into_lineage(is_identity);
+            columns.push(TracedColumn { name: name.to_owned(), value: lineage });
         }
 
         columns
@@ -141,67 +146,96 @@ impl<'a> LineagePass<'a> {
         scope: &LineageScope<'a, '_>,
         sum: &mut LineageAccumulator,
     ) {
-        let Some(inner) = &node.node else { return };
-        match inner {
+        let Some(expression) = &node.node else { return };
+        match expression {
+            // These read no column.
             NodeEnum::AConst(_)
             | NodeEnum::ParamRef(_)
             | NodeEnum::SqlvalueFunction(_)
             | NodeEnum::SetToDefault(_)
             | NodeEnum::Integer(_)
             | NodeEnum::String(_) => {}
+
             NodeEnum::ColumnRef(column) => self.trace_column(column, scope, sum),
-            NodeEnum::AExpr(e) => {
-                let operands = |pass: &mut Self, sum: &mut LineageAccumulator| {
-                    pass.trace_optional_expr(e.lexpr.as_deref(), scope, sum);
-                    pass.trace_optional_expr(e.rexpr.as_deref(), scope, sum);
-                };
-                if masked::operator_keeps_masks_visible(e) {
-                    operands(self, sum);
-                } else {
-                    masked::trace_predicate(self, sum, operands);
-                }
-            }
-            NodeEnum::BoolExpr(e) => self.trace_predicate_operands(&e.args, scope, sum),
+            NodeEnum::AExpr(operator) => self.trace_operator(operator, scope, sum),
             NodeEnum::FuncCall(call) => self.trace_call(call, scope, sum),
-            NodeEnum::TypeCast(e) => self.trace_optional_expr(e.arg.as_deref(), scope, sum),
-            NodeEnum::CollateClause(e) => self.trace_optional_expr(e.arg.as_deref(), scope, sum),
-            NodeEnum::NullTest(e) => masked::trace_predicate(self, sum, |pass, sum| {
-                masked::trace_null_test(pass, e.arg.as_deref(), scope, sum)
+
+            // These test their operands. The result does not show that an operand was masked.
+            NodeEnum::BoolExpr(logic) => self.trace_predicate_operands(&logic.args, scope, sum),
+            NodeEnum::MinMaxExpr(call) => self.trace_predicate_operands(&call.args, scope, sum),
+            NodeEnum::BooleanTest(test) => {
+                self.trace_predicate_operand(test.arg.as_deref(), scope, sum)
+            }
+            NodeEnum::NullTest(test) => masked::trace_predicate(self, sum, |pass, sum| {
+                masked::trace_null_test(pass, test.arg.as_deref(), scope, sum)
             }),
-            NodeEnum::BooleanTest(e) => self.trace_predicate_operand(e.arg.as_deref(), scope, sum),
-            NodeEnum::NamedArgExpr(e) => self.trace_optional_expr(e.arg.as_deref(), scope, sum),
-            NodeEnum::CoalesceExpr(e) => self.trace_exprs(&e.args, scope, sum),
-            NodeEnum::MinMaxExpr(e) => self.trace_predicate_operands(&e.args, scope, sum),
-            NodeEnum::AArrayExpr(e) => self.trace_exprs(&e.elements, scope, sum),
-            NodeEnum::RowExpr(e) => self.trace_exprs(&e.args, scope, sum),
-            NodeEnum::List(e) => self.trace_exprs(&e.items, scope, sum),
-            NodeEnum::GroupingSet(e) => self.trace_exprs(&e.content, scope, sum),
-            NodeEnum::MultiAssignRef(e) => {
-                self.trace_optional_expr(e.source.as_deref(), scope, sum)
+
+            // CASE tests its conditions, and passes its results on.
+            NodeEnum::CaseExpr(case) => {
+                self.trace_predicate_operand(case.arg.as_deref(), scope, sum);
+                self.trace_exprs(&case.args, scope, sum);
+                self.trace_optional_expr(case.defresult.as_deref(), scope, sum);
             }
-            NodeEnum::SortBy(e) => self.trace_optional_expr(e.node.as_deref(), scope, sum),
-            NodeEnum::CaseExpr(e) => {
-                self.trace_predicate_operand(e.arg.as_deref(), scope, sum);
-                self.trace_exprs(&e.args, scope, sum);
-                self.trace_optional_expr(e.defresult.as_deref(), scope, sum);
+            NodeEnum::CaseWhen(branch) => {
+                self.trace_predicate_operand(branch.expr.as_deref(), scope, sum);
+                self.trace_optional_expr(branch.result.as_deref(), scope, sum);
             }
-            NodeEnum::CaseWhen(e) => {
-                self.trace_predicate_operand(e.expr.as_deref(), scope, sum);
-                self.trace_optional_expr(e.result.as_deref(), scope, sum);
-            }
-            NodeEnum::WindowDef(e) => {
-                self.trace_exprs(&e.partition_clause, scope, sum);
-                self.trace_exprs(&e.order_clause, scope, sum);
-            }
-            NodeEnum::AIndirection(e) => self.trace_optional_expr(e.arg.as_deref(), scope, sum),
+
+            // A subquery with a test expression, as in `x IN (SELECT …)`, is a test too.
             NodeEnum::SubLink(link) if link.testexpr.is_some() => {
                 masked::trace_predicate(self, sum, |pass, sum| {
                     pass.trace_subquery(link, scope, sum)
                 })
             }
             NodeEnum::SubLink(link) => self.trace_subquery(link, scope, sum),
+
+            // These have the sources of their one operand.
+            NodeEnum::TypeCast(cast) => self.trace_optional_expr(cast.arg.as_deref(), scope, sum),
+            NodeEnum::SortBy(key) => self.trace_optional_expr(key.node.as_deref(), scope, sum),
+            NodeEnum::CollateClause(collate) => {
+                self.trace_optional_expr(collate.arg.as_deref(), scope, sum)
+            }
+            NodeEnum::NamedArgExpr(argument) => {
+                self.trace_optional_expr(argument.arg.as_deref(), scope, sum)
+            }
+            NodeEnum::MultiAssignRef(assignment) => {
+                self.trace_optional_expr(assignment.source.as_deref(), scope, sum)
+            }
+            NodeEnum::AIndirection(access) => {
+                self.trace_optional_expr(access.arg.as_deref(), scope, sum)
+            }
+
+            // These have the sources of all their elements.
+            NodeEnum::CoalesceExpr(call) => self.trace_exprs(&call.args, scope, sum),
+            NodeEnum::AArrayExpr(array) => self.trace_exprs(&array.elements, scope, sum),
+            NodeEnum::RowExpr(row) => self.trace_exprs(&row.args, scope, sum),
+            NodeEnum::List(list) => self.trace_exprs(&list.items, scope, sum),
+            NodeEnum::GroupingSet(set) => self.trace_exprs(&set.content, scope, sum),
+            NodeEnum::WindowDef(window) => {
+                self.trace_exprs(&window.partition_clause, scope, sum);
+                self.trace_exprs(&window.order_clause, scope, sum);
+            }
+
             // Anything else is rare, and may look at any column.
             _ => sum.unknown = true,
+        }
+    }
+
+    /// Adds the operands of an operator to `sum`. An operator that hides masks counts as a test.
+    fn trace_operator(
+        &mut self,
+        operator: &'a pb::AExpr,
+        scope: &LineageScope<'a, '_>,
+        sum: &mut LineageAccumulator,
+    ) {
+        let trace_operands = |pass: &mut Self, sum: &mut LineageAccumulator| {
+            pass.trace_optional_expr(operator.lexpr.as_deref(), scope, sum);
+            pass.trace_optional_expr(operator.rexpr.as_deref(), scope, sum);
+        };
+        if masked::operator_keeps_masks_visible(operator) {
+            trace_operands(self, sum);
+        } else {
+            masked::trace_predicate(self, sum, trace_operands);
         }
     }
 
@@ -223,6 +257,7 @@ impl<'a> LineagePass<'a> {
         masked::trace_predicate(self, sum, |pass, sum| pass.trace_exprs(nodes, scope, sum));
     }
 
+    /// Adds the columns that determine the value of a subquery expression to `sum`.
     fn trace_subquery(
         &mut self,
         link: &'a pb::SubLink,
@@ -238,10 +273,12 @@ impl<'a> LineagePass<'a> {
 
         let earlier_use_count = self.lineage.uses.len();
         let columns = self.trace_select(query, Some(scope));
-        let ignores_columns =
-            self.masks.is_some() && link.sub_link_type() == pb::SubLinkType::ExistsSublink;
+
+        // EXISTS does not look at the output columns, so their masks cannot falsify it.
+        let is_mask_pass = self.masks.is_some();
+        let is_exists = link.sub_link_type() == pb::SubLinkType::ExistsSublink;
         match columns {
-            Some(_) if ignores_columns => {}
+            Some(_) if is_mask_pass && is_exists => {}
             Some(columns) => {
                 for column in &columns {
                     self.add_sources(sum, &column.value);
@@ -249,11 +286,12 @@ impl<'a> LineagePass<'a> {
             }
             None => sum.unknown = true,
         }
-        if self.masks.is_some() {
+
+        // The columns that filter the subquery's rows also determine its value. The pass that looks
+        // for computations on masks needs them only as uses, which are already recorded.
+        if is_mask_pass {
             return;
         }
-
-        // The columns that filter the subquery's rows also determine its value.
         let new_use_count = self.lineage.uses.len() - earlier_use_count;
         if !self.charge_budget(new_use_count) {
             sum.unknown = true;
@@ -264,22 +302,23 @@ impl<'a> LineagePass<'a> {
         }
     }
 
+    /// Adds the columns that a function call reads to `sum`, and records whether it aggregates.
     fn trace_call(
         &mut self,
         call: &'a pb::FuncCall,
         scope: &LineageScope<'a, '_>,
         sum: &mut LineageAccumulator,
     ) {
-        let name = call.funcname.last().and_then(parse::as_string).unwrap_or_default();
+        // The pass that looks for computations on masks has its own rules for calls.
         if self.masks.is_some() {
             return masked::trace_call(self, call, scope, sum);
         }
 
-        sum.aggregate |= call.agg_star
-            || call.agg_distinct
-            || call.agg_within_group
-            || call.over.is_some()
-            || AGGREGATES.binary_search(&name).is_ok();
+        // An aggregate is recognized by its syntax or by its name. A window function counts as one.
+        let name = call.funcname.last().and_then(parse::as_string).unwrap_or_default();
+        let has_aggregate_syntax =
+            call.agg_star || call.agg_distinct || call.agg_within_group || call.over.is_some();
+        sum.aggregate |= has_aggregate_syntax || AGGREGATES.binary_search(&name).is_ok();
 
         self.trace_exprs(&call.args, scope, sum);
         self.trace_exprs(&call.agg_order, scope, sum);
@@ -290,12 +329,14 @@ impl<'a> LineagePass<'a> {
         }
     }
 
+    /// Resolves a column reference, and adds its sources to `sum`.
     fn trace_column(
         &mut self,
         column: &pb::ColumnRef,
         scope: &LineageScope<'a, '_>,
         sum: &mut LineageAccumulator,
     ) {
+        // The last field is the column's name, and the one before it is the FROM item's alias.
         let qualifier = column.fields.iter().rev().nth(1).and_then(parse::as_string);
         let Some(name) = column.fields.last().and_then(parse::as_string) else {
             // `count(t.*)` looks at whole rows.
@@ -306,9 +347,10 @@ impl<'a> LineagePass<'a> {
             return;
         }
 
+        // The name belongs to the innermost query level that has a match.
         let mut next_level = Some(scope);
         while let Some(level) = next_level {
-            let mut is_found = false;
+            let mut is_resolved = false;
             for item in &level.items {
                 let is_candidate = match qualifier {
                     Some(alias) => item.alias == alias,
@@ -318,22 +360,25 @@ impl<'a> LineagePass<'a> {
                     continue;
                 }
 
-                let is_column = self.trace_from_item_column(item, name, sum);
-                let is_call = !is_column && qualifier.is_some();
-                // `t.f` can mean `f(t)`. A row's masks stay visible in such a call.
-                if is_call && self.masks.is_none() {
-                    self.trace_whole_row(qualifier, level, sum);
+                let has_column = self.trace_from_item_column(item, name, sum);
+                if has_column {
+                    is_resolved = true;
+                } else if qualifier.is_some() {
+                    // `t.f` can mean `f(t)`. A row's masks stay visible in such a call.
+                    if self.masks.is_none() {
+                        self.trace_whole_row(qualifier, level, sum);
+                    }
+                    is_resolved = true;
                 }
-                is_found |= is_column || is_call;
             }
-            if is_found {
+            if is_resolved {
                 return;
             }
             next_level = level.outer;
         }
 
         if qualifier.is_none() {
-            // A name that is no column is a whole row.
+            // A name that is not a column refers to the whole row of a FROM item.
             return self.trace_whole_row(Some(name), scope, sum);
         }
         sum.unknown = true;
@@ -372,6 +417,8 @@ impl<'a> LineagePass<'a> {
         name: &str,
         sum: &mut LineageAccumulator,
     ) -> bool {
+        // An alias list, as in `t AS x (a, b)`, renames the first columns by position. Only the
+        // columns after those keep their own names.
         let renamed_position =
             item.renames.iter().position(|rename| parse::as_string(rename) == Some(name));
         let renamed_count = item.renames.len();
@@ -387,6 +434,7 @@ impl<'a> LineagePass<'a> {
                     None => columns.iter().skip(renamed_count).find(|column| column.name == name),
                 };
                 let Some(column) = column else { return false };
+
                 self.add_sources(sum, &column.value);
                 true
             }
@@ -396,8 +444,11 @@ impl<'a> LineagePass<'a> {
                     Some(position) => columns.get(position),
                     None => columns.iter().skip(renamed_count).find(|column| column.name == name),
                 };
-                // System columns reveal little about a row's contents.
-                let Some(column) = column else { return SYSTEM_COLUMNS.contains(&name) };
+                let Some(column) = column else {
+                    // A system column reveals little about a row's contents, so it adds no source.
+                    return SYSTEM_COLUMNS.contains(&name);
+                };
+
                 sum.sources.push(source_column(relation, column.number));
                 true
             }

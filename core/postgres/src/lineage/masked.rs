@@ -53,32 +53,35 @@ pub(crate) fn find_computations_on_masks(
     names: &NameContext,
     masks: &ColumnMasks,
 ) -> Vec<MaskComputation> {
-    let mut pass = LineagePass {
-        masks: Some(masks),
-        ..LineagePass::new(catalog, names, ViewExpansion::Views)
-    };
+    let mut pass = LineagePass::new(catalog, names, ViewExpansion::Views);
+    pass.masks = Some(masks);
 
+    // This pass marks each returned or stored value that is computed from a mask as an aggregate.
     let mut sources: BTreeSet<SourceColumn> = BTreeSet::new();
     for statement in tree.stmts.iter().filter_map(|raw| raw.stmt.as_deref()) {
         pass.trace_statement(statement);
-        let assigned = pass.lineage.assignments.iter().map(|(_, value)| value);
-        let values = pass.lineage.outputs.iter().chain(assigned);
-        let aggregates = values.filter(|value| value.derivation == Derivation::Aggregate);
-        sources.extend(aggregates.flat_map(|value| &value.sources));
+        let stored_values = pass.lineage.assignments.iter().map(|(_, value)| value);
+        for value in pass.lineage.outputs.iter().chain(stored_values) {
+            if value.derivation == Derivation::Aggregate {
+                sources.extend(&value.sources);
+            }
+        }
     }
 
-    let uses = pass.lineage.uses.iter().filter(|(place, _)| *place != IndirectUse::Order);
-    sources.extend(uses.map(|(_, source)| *source));
+    // Filtering, joining and grouping also count as computations, but sorting does not.
+    for (usage, source) in &pass.lineage.uses {
+        if *usage != IndirectUse::Order {
+            sources.insert(*source);
+        }
+    }
 
-    let computation = |source| {
-        let (name, _, mask) = find_masked_column(&pass, source)?;
-        Some(MaskComputation {
-            column: name,
-            is_constant: mask_expressions::is_constant(&mask),
-            mask,
-        })
-    };
-    sources.into_iter().filter_map(computation).collect()
+    let mut computations = Vec::new();
+    for source in sources {
+        let Some((column, _, mask)) = find_masked_column(&pass, source) else { continue };
+        let is_constant = mask_expressions::is_constant(&mask);
+        computations.push(MaskComputation { column, mask, is_constant });
+    }
+    computations
 }
 
 fn find_masked_column<'a>(
@@ -147,15 +150,16 @@ pub(super) fn trace_null_test<'a>(
     });
 }
 
-/// Adds a condition. With the Match right, a top-level equality compares the real values.
+/// Adds the columns that a condition reads to `sum`. With the Match right, a top-level equality
+/// compares the real values, so its column is left out.
 pub(super) fn trace_filter<'a>(
     pass: &mut LineagePass<'a>,
     condition: &'a Node,
     scope: &LineageScope<'a, '_>,
     sum: &mut LineageAccumulator,
 ) {
-    use pb::AExprKind as K;
     match &condition.node {
+        // Each term of an AND is still at the top level.
         Some(NodeEnum::BoolExpr(conjunction))
             if conjunction.boolop() == pb::BoolExprType::AndExpr =>
         {
@@ -163,28 +167,37 @@ pub(super) fn trace_filter<'a>(
                 trace_filter(pass, term, scope, sum);
             }
         }
-        Some(NodeEnum::AExpr(compared))
-            if matches!(compared.kind(), K::AexprOp | K::AexprIn | K::AexprOpAny)
-                && compared.name.last().and_then(parse::as_string) == Some("=")
-                && is_column(compared.lexpr.as_deref()) != is_column(compared.rexpr.as_deref()) =>
-        {
-            let mut part = LineageAccumulator::new();
-            pass.trace_optional_expr(compared.lexpr.as_deref(), scope, &mut part);
-            pass.trace_optional_expr(compared.rexpr.as_deref(), scope, &mut part);
-            let has_one_source = part.sources.len() == 1;
-            add_sources_unless_exact(sum, part, |source| {
-                if !has_one_source {
-                    return false;
-                }
-                let Some((column, ..)) = find_masked_column(pass, source) else { return false };
-                pass.masks.is_some_and(|masks| masks.may_match_real_values(&column))
+        Some(NodeEnum::AExpr(equality)) if equates_column_with_value(equality) => {
+            let mut operands = LineageAccumulator::new();
+            pass.trace_optional_expr(equality.lexpr.as_deref(), scope, &mut operands);
+            pass.trace_optional_expr(equality.rexpr.as_deref(), scope, &mut operands);
+
+            // Match does not apply if the equality reads a second column.
+            let has_one_source = operands.sources.len() == 1;
+            add_sources_unless_exact(sum, operands, |source| {
+                has_one_source && may_match_source(pass, source)
             });
         }
         _ => pass.trace_expr(condition, scope, sum),
     }
 }
 
-/// Adds a call. Its result is computed from the masks, unless they stay visible in it.
+/// Returns true for `=`, `IN` or `= ANY` with a column reference on exactly one side.
+fn equates_column_with_value(comparison: &pb::AExpr) -> bool {
+    use pb::AExprKind as K;
+    matches!(comparison.kind(), K::AexprOp | K::AexprIn | K::AexprOpAny)
+        && comparison.name.last().and_then(parse::as_string) == Some("=")
+        && is_column(comparison.lexpr.as_deref()) != is_column(comparison.rexpr.as_deref())
+}
+
+/// Returns true if `source` is a masked column whose real values an equality may compare.
+fn may_match_source(pass: &LineagePass<'_>, source: SourceColumn) -> bool {
+    let Some((column, ..)) = find_masked_column(pass, source) else { return false };
+    pass.masks.is_some_and(|masks| masks.may_match_real_values(&column))
+}
+
+/// Adds a function call to `sum`. Its result is computed from the masks, unless they stay visible
+/// in it.
 pub(super) fn trace_call<'a>(
     pass: &mut LineagePass<'a>,
     call: &'a pb::FuncCall,
@@ -192,43 +205,54 @@ pub(super) fn trace_call<'a>(
     sum: &mut LineageAccumulator,
 ) {
     let name = call.funcname.last().and_then(parse::as_string).unwrap_or_default();
-    let listed = name.replacen("jsonb_", "json_", 1);
-    let preserves_masks = MASK_PRESERVING_FUNCTIONS.contains(&listed.as_str())
-        || (name == "to_char" && formats_year(call));
-    let computes = !preserves_masks || call.agg_distinct;
 
-    let mut part = LineageAccumulator::new();
+    let mut inputs = LineageAccumulator::new();
     match call.args.as_slice() {
-        // `count(t.*)` and `count(t)` count rows.
+        // A plain `count` only tests its argument for NULL.
         [counted] if name == "count" && !call.agg_distinct => {
-            trace_null_test(pass, Some(counted), scope, &mut part);
-            if is_column(Some(counted)) && part.sources.len() > 1 && !part.is_transformed {
-                part.sources.clear();
+            trace_null_test(pass, Some(counted), scope, &mut inputs);
+            // `count(t.*)` and `count(t)` count rows, whatever their columns hold.
+            let is_whole_row =
+                is_column(Some(counted)) && inputs.sources.len() > 1 && !inputs.is_transformed;
+            if is_whole_row {
+                inputs.sources.clear();
             }
         }
-        all => pass.trace_exprs(all, scope, &mut part),
+        arguments => pass.trace_exprs(arguments, scope, &mut inputs),
     }
+    // WITHIN GROUP (ORDER BY …) lists the values that are aggregated.
     if call.agg_within_group {
-        pass.trace_exprs(&call.agg_order, scope, &mut part);
+        pass.trace_exprs(&call.agg_order, scope, &mut inputs);
     }
-    if computes {
-        mark_computed_if_masked(pass, &mut part);
+
+    // DISTINCT compares the masks, even in a function that otherwise preserves them.
+    if !preserves_masks(name, call) || call.agg_distinct {
+        mark_computed_if_masked(pass, &mut inputs);
     }
     // A value that is partly unknown would hide that it is an aggregate.
-    if part.aggregate && part.unknown {
-        pass.lineage.uses.extend(part.sources.iter().map(|source| (IndirectUse::Group, *source)));
+    if inputs.aggregate && inputs.unknown {
+        for source in &inputs.sources {
+            pass.lineage.uses.push((IndirectUse::Group, *source));
+        }
     }
-    sum.add(&part.into_lineage(false));
+
+    let is_identity = false;
+    sum.add(&inputs.into_lineage(is_identity));
     pass.trace_indirect_use(IndirectUse::Filter, call.agg_filter.as_deref(), scope);
 
-    // Equal masks make all rows of a window peers, so its order decides nothing.
-    let keys = call
-        .over
-        .iter()
-        .flat_map(|window| window.partition_clause.iter().chain(&window.order_clause));
-    for key in keys {
-        pass.trace_indirect_use(IndirectUse::Group, Some(key), scope);
+    // Equal masks make all rows of a window peers, so its sort keys count as grouping keys.
+    if let Some(window) = &call.over {
+        for key in window.partition_clause.iter().chain(&window.order_clause) {
+            pass.trace_indirect_use(IndirectUse::Group, Some(key), scope);
+        }
     }
+}
+
+/// Returns true if masks stay visible in the result of `call`, whose function is named `name`.
+fn preserves_masks(name: &str, call: &pb::FuncCall) -> bool {
+    let listed_name = name.replacen("jsonb_", "json_", 1);
+    MASK_PRESERVING_FUNCTIONS.contains(&listed_name.as_str())
+        || (name == "to_char" && formats_year(call))
 }
 
 /// Returns true if the format of `to_char` has the whole year, by which a masked date is recognized.
@@ -250,11 +274,12 @@ pub(super) fn output_at_position<'c>(
     columns.get(usize::try_from(position.ival).ok()?.checked_sub(1)?)
 }
 
-/// Forgets the uses since number `before` of the tables whose unmasked primary key is among the grouping
-/// `items`. Their other columns split no group, as in the `SELECT DISTINCT t.*` of ORMs.
+/// Forgets the uses, from index `first_use` on, of the tables whose unmasked primary key is among
+/// the grouping `items`. Their other columns split no group, as in the `SELECT DISTINCT t.*` of
+/// ORMs.
 pub(super) fn drop_uses_if_grouped_by_key<'a>(
     pass: &mut LineagePass<'a>,
-    before: usize,
+    first_use: usize,
     items: &'a [Node],
     scope: &LineageScope<'a, '_>,
     columns: &[TracedColumn],
@@ -263,41 +288,47 @@ pub(super) fn drop_uses_if_grouped_by_key<'a>(
         return;
     }
 
-    let mut values = Vec::new();
+    // Find the values by which the rows are grouped.
+    let mut grouped_values = Vec::new();
     for item in items {
-        match (&item.node, output_at_position(item, columns)) {
-            (None, _) => values.extend(columns.iter().map(|column| column.value.clone())),
-            (_, Some(column)) => values.push(column.value.clone()),
-            (Some(NodeEnum::ColumnRef(_)), _) => {
-                let mut part = LineageAccumulator::new();
-                pass.trace_expr(item, scope, &mut part);
-                values.push(part.into_lineage(true));
-            }
-            _ => {}
+        if item.node.is_none() {
+            // An empty item is a plain DISTINCT, which groups by all output columns.
+            grouped_values.extend(columns.iter().map(|column| column.value.clone()));
+        } else if let Some(column) = output_at_position(item, columns) {
+            grouped_values.push(column.value.clone());
+        } else if is_column(Some(item)) {
+            let mut reference = LineageAccumulator::new();
+            pass.trace_expr(item, scope, &mut reference);
+            let is_identity = true;
+            grouped_values.push(reference.into_lineage(is_identity));
         }
     }
 
-    let mut unmasked_columns: BTreeSet<SourceColumn> = BTreeSet::new();
-    for value in values.iter().filter(|value| value.derivation == Derivation::Identity) {
+    // A key column keeps the rows apart only if it is neither transformed nor masked.
+    let mut grouped_columns: BTreeSet<SourceColumn> = BTreeSet::new();
+    for value in &grouped_values {
+        if value.derivation != Derivation::Identity {
+            continue;
+        }
         for &source in &value.sources {
             if find_masked_column(pass, source).is_none() {
-                unmasked_columns.insert(source);
+                grouped_columns.insert(source);
             }
         }
     }
 
     let catalog = pass.catalog;
-    let is_grouped_by_key = |relation: u32| {
-        let is_grouped =
-            |&column: &i16| unmasked_columns.contains(&SourceColumn { relation, column });
-        catalog.constraints(relation).any(|key: &RelationConstraint| {
-            key.kind == RelationConstraintKind::Primary && key.columns.iter().all(is_grouped)
-        })
-    };
-
-    let mut new_uses = pass.lineage.uses.split_off(before);
-    new_uses.retain(|(_, source)| !is_grouped_by_key(source.relation));
+    let mut new_uses = pass.lineage.uses.split_off(first_use);
+    new_uses.retain(|(_, source)| !covers_primary_key(catalog, source.relation, &grouped_columns));
     pass.lineage.uses.extend(new_uses);
+}
+
+/// Returns true if `columns` include the whole primary key of the relation with this oid.
+fn covers_primary_key(catalog: &Catalog, relation: u32, columns: &BTreeSet<SourceColumn>) -> bool {
+    let is_included = |&column: &i16| columns.contains(&SourceColumn { relation, column });
+    catalog.constraints(relation).any(|key: &RelationConstraint| {
+        key.kind == RelationConstraintKind::Primary && key.columns.iter().all(is_included)
+    })
 }
 
 /// Returns the names that the two sides of a natural join share. The right side starts at `middle`.
@@ -351,7 +382,8 @@ pub(super) fn operator_keeps_masks_visible(expression: &pb::AExpr) -> bool {
     }
 }
 
-/// Returns the columns of a view that show nothing masked. There are none if a masked column selects or orders its rows.
+/// Returns the columns of a view that show nothing masked. There are none if a masked column
+/// selects or orders its rows.
 #[must_use]
 pub fn unmasked_view_columns(
     catalog: &Catalog,
@@ -359,35 +391,40 @@ pub fn unmasked_view_columns(
     view: &Relation,
 ) -> Vec<String> {
     let names = NameContext::default();
-    let pass =
-        LineagePass { masks: Some(masks), ..LineagePass::new(catalog, &names, ViewExpansion::All) };
-    let is_unmasked = |source: &SourceColumn| {
-        catalog.relation_by_oid(source.relation).is_some_and(|relation| !relation.is_system())
-            && find_masked_column(&pass, *source).is_none()
-    };
+    let mut pass = LineagePass::new(catalog, &names, ViewExpansion::All);
+    pass.masks = Some(masks);
 
-    let trace_definition = || {
-        let definition = view.definition.as_deref()?;
-        let (columns, lineage) =
-            super::trace_view_definition(definition, catalog, ViewExpansion::All)?;
-        let uses_only_unmasked =
-            !lineage.partial && lineage.uses.iter().all(|(_, source)| is_unmasked(source));
-        uses_only_unmasked.then_some(columns)
+    let traced_columns = match parse::on_large_stack(|| trace_if_rows_unmasked(&pass, view)) {
+        Ok(Some(columns)) => columns,
+        Ok(None) | Err(_) => Vec::new(),
     };
-    let traced_columns: Vec<TracedColumn> =
-        parse::on_large_stack(trace_definition).ok().flatten().unwrap_or_default();
-    let view_masks = mask::effective_column_masks(catalog, masks, view, false);
+    let excludes_children = false;
+    let view_masks = mask::effective_column_masks(catalog, masks, view, excludes_children);
 
-    let is_shown = |column: &Column, traced: &TracedColumn| {
-        traced.value.derivation == Derivation::Identity
-            && traced.value.sources.iter().all(is_unmasked)
-            && !view_masks.contains_key(&column.name)
-    };
-    let mut shown = Vec::new();
+    // A column must be a plain copy of unmasked columns, and must have no mask of its own.
+    let mut unmasked_names = Vec::new();
     for (column, traced) in view.columns.iter().zip(&traced_columns) {
-        if is_shown(column, traced) {
-            shown.push(column.name.clone());
+        let is_unmasked_copy = traced.value.derivation == Derivation::Identity
+            && traced.value.sources.iter().all(|source| is_unmasked_source(&pass, *source));
+        if is_unmasked_copy && !view_masks.contains_key(&column.name) {
+            unmasked_names.push(column.name.clone());
         }
     }
-    shown
+    unmasked_names
+}
+
+/// Returns the lineage of a view's columns, if only unmasked columns select and order its rows.
+fn trace_if_rows_unmasked(pass: &LineagePass<'_>, view: &Relation) -> Option<Vec<TracedColumn>> {
+    let definition = view.definition.as_deref()?;
+    let (columns, lineage) =
+        super::trace_view_definition(definition, pass.catalog, ViewExpansion::All)?;
+    let uses_only_unmasked = !lineage.partial
+        && lineage.uses.iter().all(|(_, source)| is_unmasked_source(pass, *source));
+    uses_only_unmasked.then_some(columns)
+}
+
+/// Returns true if `source` belongs to a known user relation and has no mask.
+fn is_unmasked_source(pass: &LineagePass<'_>, source: SourceColumn) -> bool {
+    let Some(relation) = pass.catalog.relation_by_oid(source.relation) else { return false };
+    !relation.is_system() && find_masked_column(pass, source).is_none()
 }

@@ -148,17 +148,25 @@ impl<'a> LineagePass<'a> {
         Some((columns?, pass.finish()))
     }
 
+    /// Adds the lineage of one top-level statement to `self.lineage`.
     fn trace_statement(&mut self, node: &'a Node) {
         match &node.node {
             Some(NodeEnum::SelectStmt(select)) => {
                 let columns = self.trace_select(select, None);
                 self.lineage.partial |= columns.is_none();
-                self.lineage.outputs =
-                    columns.unwrap_or_default().into_iter().map(|c| c.value).collect();
+                let columns = columns.unwrap_or_default();
+                self.lineage.outputs = columns.into_iter().map(|column| column.value).collect();
             }
             Some(NodeEnum::InsertStmt(_) | NodeEnum::UpdateStmt(_) | NodeEnum::DeleteStmt(_)) => {
                 self.trace_write(node, None);
             }
+            Some(NodeEnum::MergeStmt(_)) => {
+                // The assignments in its WHEN clauses are not traced.
+                self.lineage.partial = true;
+                self.trace_write(node, None);
+            }
+
+            // These statements have the lineage of the query that they contain.
             Some(NodeEnum::ExplainStmt(explain)) => {
                 self.trace_nested_statement(explain.query.as_deref())
             }
@@ -172,10 +180,6 @@ impl<'a> LineagePass<'a> {
                 self.trace_nested_statement(create.query.as_deref())
             }
             Some(NodeEnum::CopyStmt(copy)) => self.trace_nested_statement(copy.query.as_deref()),
-            Some(NodeEnum::MergeStmt(_)) => {
-                self.lineage.partial = true;
-                self.trace_write(node, None);
-            }
             _ => {}
         }
     }
@@ -224,6 +228,8 @@ impl<'a> LineagePass<'a> {
         columns.filter(|c| c.len() <= COLUMNS_MAX)
     }
 
+    /// Traces every clause of a query. Returns its output columns, or `None` if an operand of a set
+    /// operation cannot be followed. `outer` is the scope of the enclosing query.
     fn trace_select_clauses(
         &mut self,
         select: &'a pb::SelectStmt,
@@ -231,6 +237,8 @@ impl<'a> LineagePass<'a> {
     ) -> Option<Vec<TracedColumn>> {
         let mut scope = LineageScope { items: Vec::new(), outer, ctes: Vec::new() };
         self.trace_ctes(select.with_clause.as_ref(), &mut scope);
+
+        // A set operation, such as UNION, takes its columns from its two operands.
         if let (Some(left), Some(right)) = (&select.larg, &select.rarg) {
             let columns = self.trace_set_operation(select, left, right, &scope)?;
             self.trace_order_by(select, &scope, &columns);
@@ -246,6 +254,7 @@ impl<'a> LineagePass<'a> {
             self.trace_values_lists(&select.values_lists, &scope)
         };
 
+        // The remaining clauses add no values. They only filter, group or order the rows.
         self.trace_indirect_use(IndirectUse::Filter, select.where_clause.as_deref(), &scope);
         self.trace_indirect_use(IndirectUse::Filter, select.having_clause.as_deref(), &scope);
         self.trace_indirect_use(IndirectUse::Filter, select.limit_count.as_deref(), &scope);
@@ -253,34 +262,46 @@ impl<'a> LineagePass<'a> {
         for window in &select.window_clause {
             self.trace_indirect_use(IndirectUse::Group, Some(window), &scope);
         }
+        self.trace_group_by(&select.group_clause, &scope, &columns);
+        self.trace_distinct(&select.distinct_clause, &scope, &columns);
+        self.trace_order_by(select, &scope, &columns);
 
-        let before = self.lineage.uses.len();
-        for item in &select.group_clause {
-            self.trace_sort_or_group_key(IndirectUse::Group, item, &scope, &columns);
+        Some(columns)
+    }
+
+    /// Records the uses of the `items` of GROUP BY. `columns` are the query's output columns.
+    fn trace_group_by(
+        &mut self,
+        items: &'a [Node],
+        scope: &LineageScope<'a, '_>,
+        columns: &[TracedColumn],
+    ) {
+        let first_use = self.lineage.uses.len();
+        for item in items {
+            self.trace_sort_or_group_key(IndirectUse::Group, item, scope, columns);
         }
-        masked::drop_uses_if_grouped_by_key(self, before, &select.group_clause, &scope, &columns);
+        masked::drop_uses_if_grouped_by_key(self, first_use, items, scope, columns);
+    }
 
-        let before = self.lineage.uses.len();
-        for item in &select.distinct_clause {
+    /// Records the uses of the `items` of DISTINCT. `columns` are the query's output columns.
+    fn trace_distinct(
+        &mut self,
+        items: &'a [Node],
+        scope: &LineageScope<'a, '_>,
+        columns: &[TracedColumn],
+    ) {
+        let first_use = self.lineage.uses.len();
+        for item in items {
             if item.node.is_some() {
-                self.trace_sort_or_group_key(IndirectUse::Group, item, &scope, &columns);
+                self.trace_sort_or_group_key(IndirectUse::Group, item, scope, columns);
             } else {
                 // Plain DISTINCT compares all output columns.
-                for column in &columns {
+                for column in columns {
                     self.record_indirect_value_uses(IndirectUse::Group, &column.value);
                 }
             }
         }
-        masked::drop_uses_if_grouped_by_key(
-            self,
-            before,
-            &select.distinct_clause,
-            &scope,
-            &columns,
-        );
-
-        self.trace_order_by(select, &scope, &columns);
-        Some(columns)
+        masked::drop_uses_if_grouped_by_key(self, first_use, items, scope, columns);
     }
 
     fn trace_order_by(
@@ -306,55 +327,60 @@ impl<'a> LineagePass<'a> {
         }
     }
 
-    /// Analyses an item of ORDER BY, GROUP BY or DISTINCT ON, which may be the name or position of
-    /// an output column. A position counts as every column, so that statements which differ only in
-    /// integers have the same facts.
+    /// Records the uses of an item of ORDER BY, GROUP BY or DISTINCT ON, which may be the name or
+    /// position of one of the query's `outputs`.
     fn trace_sort_or_group_key(
         &mut self,
-        place: IndirectUse,
+        usage: IndirectUse,
         node: &'a Node,
         scope: &LineageScope<'a, '_>,
-        columns: &[TracedColumn],
+        outputs: &[TracedColumn],
     ) {
         match &node.node {
             Some(NodeEnum::AConst(_)) => {
-                let columns = match masked::output_at_position(node, columns) {
+                // A position counts as every output, so that statements which differ only in
+                // integers have the same facts. Only the search for computations on masks is exact.
+                let used_outputs = match masked::output_at_position(node, outputs) {
                     Some(output) if self.masks.is_some() => std::slice::from_ref(output),
-                    _ => columns,
+                    _ => outputs,
                 };
-                for column in columns {
-                    self.record_indirect_value_uses(place, &column.value);
+                for output in used_outputs {
+                    self.record_indirect_value_uses(usage, &output.value);
                 }
             }
             Some(NodeEnum::ColumnRef(reference)) => {
-                let name = match reference.fields.as_slice() {
+                // An unqualified name can mean an output or an input column, so both are recorded.
+                let unqualified_name = match reference.fields.as_slice() {
                     [name] => parse::as_string(name),
                     _ => None,
                 };
                 let mut names_output = false;
-                for column in columns.iter().filter(|column| Some(column.name.as_str()) == name) {
-                    self.record_indirect_value_uses(place, &column.value);
-                    names_output = true;
+                for output in outputs {
+                    if unqualified_name == Some(output.name.as_str()) {
+                        self.record_indirect_value_uses(usage, &output.value);
+                        names_output = true;
+                    }
                 }
 
-                let mut sum = LineageAccumulator::new();
-                self.trace_expr(node, scope, &mut sum);
+                let mut input = LineageAccumulator::new();
+                self.trace_expr(node, scope, &mut input);
+                // The name of an output need not also resolve to an input column.
                 if names_output {
-                    sum.unknown = false;
+                    input.unknown = false;
                 }
-                self.record_indirect_uses(place, sum);
+                self.record_indirect_uses(usage, input);
             }
             Some(NodeEnum::GroupingSet(set)) => {
                 for key in &set.content {
-                    self.trace_sort_or_group_key(place, key, scope, columns);
+                    self.trace_sort_or_group_key(usage, key, scope, outputs);
                 }
             }
             Some(NodeEnum::RowExpr(row)) => {
                 for key in &row.args {
-                    self.trace_sort_or_group_key(place, key, scope, columns);
+                    self.trace_sort_or_group_key(usage, key, scope, outputs);
                 }
             }
-            _ => self.trace_indirect_use(place, Some(node), scope),
+            _ => self.trace_indirect_use(usage, Some(node), scope),
         }
     }
 
@@ -367,21 +393,25 @@ impl<'a> LineagePass<'a> {
         self.lineage.uses.extend(value.sources.iter().map(|s| (place, *s)));
     }
 
+    /// Returns the output columns of a UNION, INTERSECT or EXCEPT, or `None` if an operand cannot
+    /// be followed.
     fn trace_set_operation(
         &mut self,
         select: &pb::SelectStmt,
-        left: &'a pb::SelectStmt,
-        right: &'a pb::SelectStmt,
+        left_query: &'a pb::SelectStmt,
+        right_query: &'a pb::SelectStmt,
         scope: &LineageScope<'a, '_>,
     ) -> Option<Vec<TracedColumn>> {
-        let left = self.trace_select(left, Some(scope));
-        let right = self.trace_select(right, Some(scope));
-        let left = left?;
-        let right = right?;
-        self.lineage.is_positional = true;
+        // Both operands are traced even if one fails, so that the other's uses are recorded.
+        let left_columns = self.trace_select(left_query, Some(scope));
+        let right_columns = self.trace_select(right_query, Some(scope));
+        let left_columns = left_columns?;
+        let right_columns = right_columns?;
 
-        let mut columns: Vec<TracedColumn> = Vec::with_capacity(left.len());
-        for (left, right) in left.into_iter().zip(right) {
+        // The columns are paired by position, and take their names from the left operand.
+        self.lineage.is_positional = true;
+        let mut columns: Vec<TracedColumn> = Vec::with_capacity(left_columns.len());
+        for (left, right) in left_columns.into_iter().zip(right_columns) {
             let is_identity = left.value.derivation == Derivation::Identity
                 && right.value.derivation == Derivation::Identity;
             let mut sum = LineageAccumulator::new();
@@ -391,8 +421,8 @@ impl<'a> LineagePass<'a> {
         }
 
         // Every operation except UNION ALL compares whole rows.
-        let compares_rows = !select.all || select.op() != pb::SetOperation::SetopUnion;
-        if compares_rows {
+        let is_union_all = select.all && select.op() == pb::SetOperation::SetopUnion;
+        if !is_union_all {
             for column in &columns {
                 self.record_indirect_value_uses(IndirectUse::Group, &column.value);
             }
@@ -450,6 +480,7 @@ impl<'a> LineagePass<'a> {
         }
     }
 
+    /// Traces one item of a FROM clause, and adds its columns to `scope`.
     fn trace_from_item(&mut self, node: &'a Node, scope: &mut LineageScope<'a, '_>) {
         match &node.node {
             Some(NodeEnum::RangeVar(relation)) => {
@@ -458,12 +489,17 @@ impl<'a> LineagePass<'a> {
             }
             Some(NodeEnum::RangeSubselect(subselect)) => {
                 let subquery = subselect.subquery.as_deref().and_then(|query| query.node.as_ref());
-                let traced = match subquery {
+                let outputs = match subquery {
                     Some(NodeEnum::SelectStmt(query)) => self.trace_select(query, Some(scope)),
                     _ => None,
                 };
-                self.lineage.partial |= traced.is_none();
-                let columns = traced.map_or(FromItemColumns::Any, FromItemColumns::Derived);
+                let columns = match outputs {
+                    Some(outputs) => FromItemColumns::Derived(outputs),
+                    None => {
+                        self.lineage.partial = true;
+                        FromItemColumns::Any
+                    }
+                };
                 push_from_item(scope, subselect.alias.as_ref(), columns);
             }
             Some(NodeEnum::JoinExpr(join)) => self.trace_join(join, scope),
@@ -473,8 +509,9 @@ impl<'a> LineagePass<'a> {
                 }
             }
             Some(NodeEnum::RangeFunction(function)) => {
-                for part in &function.functions {
-                    self.trace_indirect_use(IndirectUse::Filter, Some(part), scope);
+                // The arguments determine the function's rows. Its columns are not known here.
+                for call in &function.functions {
+                    self.trace_indirect_use(IndirectUse::Filter, Some(call), scope);
                 }
                 push_from_item(scope, function.alias.as_ref(), FromItemColumns::Any);
             }
@@ -484,58 +521,78 @@ impl<'a> LineagePass<'a> {
             }
         }
 
-        self.lineage.is_positional |=
-            scope.items.last().is_some_and(|item| !item.renames.is_empty());
+        // An alias list, as in `t AS x (a, b)`, names the columns by position.
+        if let Some(item) = scope.items.last()
+            && !item.renames.is_empty()
+        {
+            self.lineage.is_positional = true;
+        }
     }
 
+    /// Adds both sides of a join to `scope`, and records the columns that join them.
     fn trace_join(&mut self, join: &'a pb::JoinExpr, scope: &mut LineageScope<'a, '_>) {
-        let start = scope.items.len();
+        let left_start = scope.items.len();
         if let Some(left) = &join.larg {
             self.trace_from_item(left, scope);
         }
-        let middle = scope.items.len();
+        let right_start = scope.items.len();
         if let Some(right) = &join.rarg {
             self.trace_from_item(right, scope);
         }
         self.trace_indirect_use(IndirectUse::Join, join.quals.as_deref(), scope);
 
+        // USING and NATURAL compare the columns that have the same name on both sides.
         let natural_names = if join.is_natural {
-            masked::natural_join_columns(&scope.items, start, middle)
+            masked::natural_join_columns(&scope.items, left_start, right_start)
         } else {
             Vec::new()
         };
         let using_names = join.using_clause.iter().filter_map(parse::as_string);
-        for name in using_names.chain(natural_names.iter().map(String::as_str)) {
+        let compared_names = using_names.chain(natural_names.iter().map(String::as_str));
+        for name in compared_names {
             let mut sum = LineageAccumulator::new();
-            for item in scope.items.iter().skip(start) {
+            for item in scope.items.iter().skip(left_start) {
                 self.trace_from_item_column(item, name, &mut sum);
             }
             self.record_indirect_uses(IndirectUse::Join, sum);
         }
 
-        // Aliases over a whole join and its unseen columns are not followed.
+        // The columns of a natural join, or of a join with an alias, are not followed exactly.
         let alias = join.alias.as_ref().or(join.join_using_alias.as_ref());
         if !join.is_natural && alias.is_none() {
             return;
         }
         self.lineage.partial = true;
+        let columns = self.joined_columns(scope, left_start);
 
-        let mut columns = Vec::new();
-        if self.masks.is_some() {
-            for item in scope.items.iter().skip(start) {
-                expression::push_from_item_columns(item, &mut columns);
-            }
-        }
-        let is_known = !columns.is_empty() && self.charge_budget(columns_budget_cost(&columns));
-
+        // An alias of the whole join hides the joined items. An alias of USING does not.
         if join.alias.is_some() {
-            scope.items.truncate(start);
+            scope.items.truncate(left_start);
         }
         if alias.is_some() {
-            let columns =
-                if is_known { FromItemColumns::Derived(columns) } else { FromItemColumns::Any };
             push_from_item(scope, alias, columns);
         }
+    }
+
+    /// Returns the columns of a join, whose items are those of `scope` from index `start` on. Only
+    /// the pass that looks for computations on masks follows them.
+    fn joined_columns(
+        &mut self,
+        scope: &LineageScope<'a, '_>,
+        start: usize,
+    ) -> FromItemColumns<'a> {
+        if self.masks.is_none() {
+            return FromItemColumns::Any;
+        }
+
+        let mut columns = Vec::new();
+        for item in scope.items.iter().skip(start) {
+            expression::push_from_item_columns(item, &mut columns);
+        }
+        if columns.is_empty() || !self.charge_budget(columns_budget_cost(&columns)) {
+            return FromItemColumns::Any;
+        }
+        FromItemColumns::Derived(columns)
     }
 
     fn trace_range_var(
@@ -559,34 +616,40 @@ impl<'a> LineagePass<'a> {
         LineageFromItem { alias: name, renames, columns, unqualified: true }
     }
 
-    fn relation_columns(&mut self, relation: &pb::RangeVar) -> FromItemColumns<'a> {
+    /// Returns the columns of a named relation. If this pass expands such a view, they are traced
+    /// to its base relations. Returns `Any` if they cannot be determined.
+    fn relation_columns(&mut self, name: &pb::RangeVar) -> FromItemColumns<'a> {
         let resolved =
-            self.names.resolve_relation_name(self.catalog, &relation.schemaname, &relation.relname);
-        let ResolvedRelation::Relation(found) = resolved else { return FromItemColumns::Any };
+            self.names.resolve_relation_name(self.catalog, &name.schemaname, &name.relname);
+        let ResolvedRelation::Relation(relation) = resolved else { return FromItemColumns::Any };
 
+        // A table, or a view that is not expanded, is itself the source of its columns.
         let is_expanded = match self.expansion {
             ViewExpansion::Nothing => false,
-            ViewExpansion::Views => found.kind == writ_model::RelationKind::View,
+            ViewExpansion::Views => relation.kind == writ_model::RelationKind::View,
             ViewExpansion::All => true,
         };
-        let definition = match found.definition.as_deref() {
+        let definition = match relation.definition.as_deref() {
             Some(definition) if is_expanded => definition,
-            _ => return FromItemColumns::Relation(found),
+            _ => return FromItemColumns::Relation(relation),
         };
 
+        // The view's query shares the limits of this pass, and its uses count as the statement's.
         if self.depth >= QUERY_DEPTH_MAX || !self.charge_budget(definition.len()) {
             return FromItemColumns::Any;
         }
-        let Some((traced_columns, view_lineage)) = self.trace_nested_view(definition) else {
+        let Some((outputs, view_lineage)) = self.trace_nested_view(definition) else {
             return FromItemColumns::Any;
         };
         self.lineage.uses.extend(view_lineage.uses);
         self.lineage.partial |= view_lineage.partial;
 
-        let pairs = found.columns.iter().zip(traced_columns);
-        let columns =
-            pairs.map(|(column, traced)| TracedColumn { name: column.name.clone(), ..traced });
-        FromItemColumns::Derived(columns.collect())
+        // The names come from the catalog, because they can differ from those in the query.
+        let mut columns = Vec::new();
+        for (column, output) in relation.columns.iter().zip(outputs) {
+            columns.push(TracedColumn { name: column.name.clone(), value: output.value });
+        }
+        FromItemColumns::Derived(columns)
     }
 }
 

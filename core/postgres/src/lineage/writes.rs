@@ -10,74 +10,83 @@ use super::{
 };
 
 impl<'a> LineagePass<'a> {
-    /// Analyses a write, and returns the columns of its RETURNING list.
+    /// Analyses a write, and returns the columns of its RETURNING list if it has one. `outer` is
+    /// the scope of the enclosing query, for a write inside WITH.
     pub(super) fn trace_write(
         &mut self,
         node: &'a Node,
         outer: Option<&LineageScope<'a, '_>>,
     ) -> Option<Vec<TracedColumn>> {
-        let (relation, with) = match &node.node {
-            Some(NodeEnum::InsertStmt(s)) => (s.relation.as_ref(), s.with_clause.as_ref()),
-            Some(NodeEnum::UpdateStmt(s)) => (s.relation.as_ref(), s.with_clause.as_ref()),
-            Some(NodeEnum::DeleteStmt(s)) => (s.relation.as_ref(), s.with_clause.as_ref()),
-            Some(NodeEnum::MergeStmt(s)) => (s.relation.as_ref(), s.with_clause.as_ref()),
+        let statement = node.node.as_ref()?;
+        let (target_name, with_clause) = match statement {
+            NodeEnum::InsertStmt(insert) => (&insert.relation, &insert.with_clause),
+            NodeEnum::UpdateStmt(update) => (&update.relation, &update.with_clause),
+            NodeEnum::DeleteStmt(delete) => (&delete.relation, &delete.with_clause),
+            NodeEnum::MergeStmt(merge) => (&merge.relation, &merge.with_clause),
             _ => return None,
         };
-        let target = relation?;
+        let target_name = target_name.as_ref()?;
 
+        // The other clauses can refer to the WITH queries and to the target.
         let mut scope = LineageScope { items: Vec::new(), outer, ctes: Vec::new() };
-        self.trace_ctes(with, &mut scope);
-        let item = self.trace_range_var(target, &scope);
-        let relation = match item.columns {
+        self.trace_ctes(with_clause.as_ref(), &mut scope);
+        let target_item = self.trace_range_var(target_name, &scope);
+        let target = match target_item.columns {
             FromItemColumns::Relation(relation) => Some(relation),
             _ => None,
         };
-        scope.items.push(item);
+        scope.items.push(target_item);
 
-        let returning = match &node.node {
-            Some(NodeEnum::InsertStmt(insert)) => {
-                self.trace_insert(insert, relation, &mut scope);
-                &insert.returning_clause
+        // Each arm traces the clauses of its statement, and yields the RETURNING clause.
+        let returning = match statement {
+            NodeEnum::InsertStmt(insert) => {
+                self.trace_insert(insert, target, &mut scope);
+                insert.returning_clause.as_ref()?
             }
-            Some(NodeEnum::UpdateStmt(update)) => {
-                for from in &update.from_clause {
-                    self.trace_from_item(from, &mut scope);
+            NodeEnum::UpdateStmt(update) => {
+                for item in &update.from_clause {
+                    self.trace_from_item(item, &mut scope);
                 }
-                self.trace_set_list(relation, &update.target_list, &scope);
+                self.trace_set_list(target, &update.target_list, &scope);
                 let filter = update.where_clause.as_deref();
                 self.trace_indirect_use(IndirectUse::Filter, filter, &scope);
-                &update.returning_clause
+                update.returning_clause.as_ref()?
             }
-            Some(NodeEnum::DeleteStmt(delete)) => {
-                for from in &delete.using_clause {
-                    self.trace_from_item(from, &mut scope);
+            NodeEnum::DeleteStmt(delete) => {
+                for item in &delete.using_clause {
+                    self.trace_from_item(item, &mut scope);
                 }
                 let filter = delete.where_clause.as_deref();
                 self.trace_indirect_use(IndirectUse::Filter, filter, &scope);
-                &delete.returning_clause
+                delete.returning_clause.as_ref()?
             }
-            Some(NodeEnum::MergeStmt(merge)) => {
-                if let Some(source) = &merge.source_relation {
-                    self.trace_from_item(source, &mut scope);
-                }
-                self.trace_indirect_use(IndirectUse::Join, merge.join_condition.as_deref(), &scope);
-                for clause in &merge.merge_when_clauses {
-                    if let Some(NodeEnum::MergeWhenClause(clause)) = &clause.node {
-                        let filter = clause.condition.as_deref();
-                        self.trace_indirect_use(IndirectUse::Filter, filter, &scope);
-                    }
-                }
-                &merge.returning_clause
+            NodeEnum::MergeStmt(merge) => {
+                self.trace_merge(merge, &mut scope);
+                merge.returning_clause.as_ref()?
             }
-            _ => &None,
+            _ => return None,
         };
 
-        let returning = returning.as_ref()?;
         let columns = self.trace_select_list(&returning.exprs, &scope);
         self.lineage.outputs = columns.iter().map(|column| column.value.clone()).collect();
         Some(columns)
     }
 
+    /// Adds the source of a MERGE to `scope`, and records the columns that its conditions use.
+    fn trace_merge(&mut self, merge: &'a pb::MergeStmt, scope: &mut LineageScope<'a, '_>) {
+        if let Some(source) = &merge.source_relation {
+            self.trace_from_item(source, scope);
+        }
+        self.trace_indirect_use(IndirectUse::Join, merge.join_condition.as_deref(), scope);
+
+        for clause in &merge.merge_when_clauses {
+            if let Some(NodeEnum::MergeWhenClause(when)) = &clause.node {
+                self.trace_indirect_use(IndirectUse::Filter, when.condition.as_deref(), scope);
+            }
+        }
+    }
+
+    /// Records the values that an INSERT stores in `target`, which is `None` if it is not known.
     fn trace_insert(
         &mut self,
         insert: &'a pb::InsertStmt,
@@ -85,39 +94,29 @@ impl<'a> LineagePass<'a> {
         scope: &mut LineageScope<'a, '_>,
     ) {
         let source = insert.select_stmt.as_deref().and_then(|source| source.node.as_ref());
-        let values = match source {
-            Some(NodeEnum::SelectStmt(select)) => {
-                // The source does not see the target.
-                let outer = LineageScope {
-                    items: Vec::new(),
-                    outer: scope.outer,
-                    ctes: std::mem::take(&mut scope.ctes),
-                };
-                let columns = self.trace_select(select, Some(&outer));
-                scope.ctes = outer.ctes;
-                self.lineage.partial |= columns.is_none();
-                columns.unwrap_or_default()
+        let mut source_columns = Vec::new();
+        if let Some(NodeEnum::SelectStmt(select)) = source {
+            // The source sees the WITH queries, but not the target.
+            let ctes = std::mem::take(&mut scope.ctes);
+            let source_scope = LineageScope { items: Vec::new(), outer: scope.outer, ctes };
+            match self.trace_select(select, Some(&source_scope)) {
+                Some(columns) => source_columns = columns,
+                None => self.lineage.partial = true,
             }
-            _ => Vec::new(),
-        };
+            scope.ctes = source_scope.ctes;
+        }
 
+        // The source's columns fill the target's columns by position.
         if let Some(target) = target {
-            let named_numbers = insert.cols.iter().filter_map(|column| match &column.node {
-                Some(NodeEnum::ResTarget(column)) => Some(column_number(target, &column.name)),
-                _ => None,
-            });
-            let numbers: Vec<Option<i16>> = if insert.cols.is_empty() {
-                target.columns.iter().map(|column| Some(column.number)).collect()
-            } else {
-                named_numbers.collect()
-            };
-            for (number, traced) in numbers.into_iter().zip(values) {
-                let Some(column) = number else { continue };
-                let assigned_column = SourceColumn { relation: target.oid, column };
-                self.lineage.assignments.push((assigned_column, traced.value));
+            let numbers = Self::inserted_column_numbers(insert, target);
+            for (number, source_column) in numbers.into_iter().zip(source_columns) {
+                let Some(number) = number else { continue };
+                let assigned_column = SourceColumn { relation: target.oid, column: number };
+                self.lineage.assignments.push((assigned_column, source_column.value));
             }
         }
 
+        // ON CONFLICT can refer to the proposed row as `excluded`, whose columns are not followed.
         if let Some(conflict) = &insert.on_conflict_clause {
             scope.items.push(LineageFromItem {
                 alias: "excluded",
@@ -128,6 +127,21 @@ impl<'a> LineagePass<'a> {
             self.trace_set_list(target, &conflict.target_list, scope);
             self.trace_indirect_use(IndirectUse::Filter, conflict.where_clause.as_deref(), scope);
         }
+    }
+
+    /// Returns the number of each column that `insert` fills, or `None` for an unknown name.
+    fn inserted_column_numbers(insert: &pb::InsertStmt, target: &Relation) -> Vec<Option<i16>> {
+        if insert.cols.is_empty() {
+            return target.columns.iter().map(|column| Some(column.number)).collect();
+        }
+
+        let mut numbers = Vec::new();
+        for node in &insert.cols {
+            if let Some(NodeEnum::ResTarget(column)) = &node.node {
+                numbers.push(column_number(target, &column.name));
+            }
+        }
+        numbers
     }
 
     fn trace_set_list(

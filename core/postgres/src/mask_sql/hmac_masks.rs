@@ -157,35 +157,19 @@ fn integer_token_mask_sql(column: &MaskInput<'_>, hmac: &str) -> Option<String> 
     ))
 }
 
+/// Masks text with a token in which `hmac` chooses a replacement for each digit and letter.
 fn text_token_mask_sql(column: &MaskInput<'_>, hmac: &str) -> String {
-    const BYTE: &str = "writ_chosen.byte";
-    const CODE: &str = "writ_chosen.code";
     let text = column.cast_to_text();
-
-    let letter = |first: u8, count: u8| {
-        let chosen = op(BYTE, "%", &count.to_string());
-        format!("pg_catalog.chr({})", op(&first.to_string(), "+", &chosen))
-    };
-    let between = |first: u8, last: u8| {
-        let bound = |operator, byte: u8| op(CODE, operator, &byte.to_string());
-        format!("{} AND {}", bound(">=", first), bound("<=", last))
-    };
-
-    let character = format!(
-        "CASE WHEN {} THEN {} WHEN {} THEN {} WHEN {} OR {} THEN {} ELSE writ_chosen.letter END",
-        between(b'0', b'9'),
-        letter(b'0', 10),
-        between(b'A', b'Z'),
-        letter(b'A', 26),
-        between(b'a', b'z'),
-        op(CODE, ">", "127"),
-        letter(b'a', 26),
-    );
-
+    let character = token_character_sql();
+    // The HMAC has 32 bytes, which are reused for longer text.
     let place = op("writ_letters.place", "%", "32");
-    let long = op(&format!("pg_catalog.length({text})"), ">", &TOKEN_CHARACTERS_MAX.to_string());
+    let length = format!("pg_catalog.length({text})");
+    let is_too_long = op(&length, ">", &TOKEN_CHARACTERS_MAX.to_string());
+
+    // The subquery splits the text into characters, pairs each with a byte of the HMAC, and joins
+    // their replacements. If the text is too long or the key is missing, the value is redacted.
     format!(
-        "CASE WHEN {long} THEN {constant} WHEN {text} IS NULL THEN NULL::{type_name} ELSE COALESCE((SELECT \
+        "CASE WHEN {is_too_long} THEN {constant} WHEN {text} IS NULL THEN NULL::{type_name} ELSE COALESCE((SELECT \
          (pg_catalog.string_agg({character}, '' ORDER BY writ_chosen.place))::{type_name} FROM (SELECT \
          writ_letters.letter, writ_letters.place, pg_catalog.ascii(writ_letters.letter) AS code, \
          pg_catalog.get_byte(writ_key.hmac, {place}::pg_catalog.int4) AS byte FROM (SELECT {hmac} AS hmac OFFSET 0) \
@@ -194,6 +178,36 @@ fn text_token_mask_sql(column: &MaskInput<'_>, hmac: &str) -> String {
         constant = column.redacted_sql(),
         type_name = column.type_name,
     )
+}
+
+/// Returns SQL for the replacement of the character in one row of `writ_chosen`. A digit or letter
+/// is replaced by one of the same class, and a non-ASCII character by a lower-case letter.
+fn token_character_sql() -> String {
+    let is_digit = is_code_between_sql(b'0', b'9');
+    let is_upper = is_code_between_sql(b'A', b'Z');
+    let is_lower = is_code_between_sql(b'a', b'z');
+    let is_non_ascii = op("writ_chosen.code", ">", "127");
+
+    let digit = choose_character_sql(b'0', b'9');
+    let upper = choose_character_sql(b'A', b'Z');
+    let lower = choose_character_sql(b'a', b'z');
+    format!(
+        "CASE WHEN {is_digit} THEN {digit} WHEN {is_upper} THEN {upper} \
+         WHEN {is_lower} OR {is_non_ascii} THEN {lower} ELSE writ_chosen.letter END"
+    )
+}
+
+/// Returns SQL that tests whether the original character is in the range `first..=last`.
+fn is_code_between_sql(first: u8, last: u8) -> String {
+    let bound = |operator, byte: u8| op("writ_chosen.code", operator, &byte.to_string());
+    format!("{} AND {}", bound(">=", first), bound("<=", last))
+}
+
+/// Returns SQL for the character in the range `first..=last` that the HMAC's byte chooses.
+fn choose_character_sql(first: u8, last: u8) -> String {
+    let count = last - first + 1;
+    let offset = op("writ_chosen.byte", "%", &count.to_string());
+    format!("pg_catalog.chr({})", op(&first.to_string(), "+", &offset))
 }
 
 /// The least and the largest value of an integer type.
@@ -206,61 +220,73 @@ fn integer_bounds(base: &str) -> Option<(i64, i64)> {
     }
 }
 
-/// Masks a number by changing it by at most `percent` percent.
+/// Masks a number by changing it by at most `percent` percent. Returns `None` for other types.
 pub(crate) fn noise_mask_sql(column: &MaskInput<'_>, percent: u8) -> Option<String> {
     let MaskInput { type_name, value, base, .. } = column;
     let bytes = canonical_bytes_sql(column)?;
-    let hmac = hmac_sql(HmacPurpose::Noise, &bytes);
-
-    // From 1 - percent to 1 + percent.
-    let step_count = (NOISE_STEPS * 2 + 1).to_string();
-    let step = op(&hmac_to_bigint_sql(&hmac), "%", &step_count);
-    let signed_step = op(&step, "-", &NOISE_STEPS.to_string());
-    let scaled_step = op(&format!("{signed_step}::pg_catalog.numeric"), "*", &percent.to_string());
-    let deviation = op(&scaled_step, "/", &format!("{NOISE_STEPS}00"));
-    let factor = op("1", "+", &deviation);
+    let factor = noise_factor_sql(&bytes, percent);
     let changed = op(&format!("({value})::pg_catalog.numeric"), "*", &factor);
 
-    let clamp = |changed: &str, least: &str, most: &str| {
-        format!(
-            "CASE WHEN {value} IS NULL THEN NULL::{type_name} ELSE (GREATEST(LEAST({changed}, {most}), \
-             {least}))::{type_name} END"
-        )
-    };
-    let redact_if_out_of_bounds = |input: &str, min: &str, noisy: &str| {
-        let size = format!("pg_catalog.abs({input})");
-        format!(
-            "CASE WHEN {value} IS NULL THEN NULL::{type_name} WHEN {} OR ({} AND {}) THEN {noisy} ELSE {} END",
-            op(input, "=", "0"),
-            op(&size, "<", NOISE_INPUT_MAX),
-            op(&size, ">", min),
-            column.redacted_sql()
-        )
-    };
-
+    // An integer is rounded, and kept within the range of its type.
     if let Some((least, most)) = integer_bounds(base) {
         let least = format!("'{least}'::pg_catalog.numeric");
         let most = format!("'{most}'::pg_catalog.numeric");
         let rounded = format!("pg_catalog.round({changed}, 0)");
-        return Some(clamp(&rounded, &least, &most));
+        return Some(clamp_sql(column, &rounded, &least, &most));
     }
 
     match *base {
         "numeric" => {
             if let Some((least, most)) = numeric_bounds(type_name) {
-                return Some(clamp(&changed, &least, &most));
+                return Some(clamp_sql(column, &changed, &least, &most));
             }
+            // Without a declared scale, the result keeps the scale of the value.
             let rounded = format!("pg_catalog.round({changed}, pg_catalog.scale({value}))");
-            Some(redact_if_out_of_bounds(value, "0", &rounded))
+            let magnitude_min = "0";
+            Some(redact_extreme_numbers(column, value, magnitude_min, &rounded))
         }
         "real" | "double precision" => {
             let input = format!("({value})::pg_catalog.float8");
             let product = op(&input, "*", &format!("{factor}::pg_catalog.float8"));
             let noisy = format!("{product}::{type_name}");
-            Some(redact_if_out_of_bounds(&input, NOISE_INPUT_MIN, &noisy))
+            Some(redact_extreme_numbers(column, &input, NOISE_INPUT_MIN, &noisy))
         }
         _ => None,
     }
+}
+
+/// Returns SQL for a factor within `percent` percent of 1, which the HMAC of `bytes` chooses.
+fn noise_factor_sql(bytes: &str, percent: u8) -> String {
+    let hmac = hmac_sql(HmacPurpose::Noise, bytes);
+    let step_count = (NOISE_STEPS * 2 + 1).to_string();
+    let step = op(&hmac_to_bigint_sql(&hmac), "%", &step_count);
+    let signed_step = op(&step, "-", &NOISE_STEPS.to_string());
+    let scaled_step = op(&format!("{signed_step}::pg_catalog.numeric"), "*", &percent.to_string());
+    let deviation = op(&scaled_step, "/", &format!("{NOISE_STEPS}00"));
+    op("1", "+", &deviation)
+}
+
+/// Returns SQL that limits `changed` to the range from `least` to `most`. NULL stays NULL.
+fn clamp_sql(column: &MaskInput<'_>, changed: &str, least: &str, most: &str) -> String {
+    let MaskInput { type_name, value, .. } = column;
+    format!(
+        "CASE WHEN {value} IS NULL THEN NULL::{type_name} ELSE (GREATEST(LEAST({changed}, {most}), \
+         {least}))::{type_name} END"
+    )
+}
+
+/// Returns SQL that yields `noisy` if `input` is zero, or if its magnitude is between `min` and
+/// [`NOISE_INPUT_MAX`]. Other numbers are redacted, and NULL stays NULL.
+fn redact_extreme_numbers(column: &MaskInput<'_>, input: &str, min: &str, noisy: &str) -> String {
+    let MaskInput { type_name, value, .. } = column;
+    let size = format!("pg_catalog.abs({input})");
+    format!(
+        "CASE WHEN {value} IS NULL THEN NULL::{type_name} WHEN {} OR ({} AND {}) THEN {noisy} ELSE {} END",
+        op(input, "=", "0"),
+        op(&size, "<", NOISE_INPUT_MAX),
+        op(&size, ">", min),
+        column.redacted_sql()
+    )
 }
 
 /// The least and the largest value of `numeric(p,s)`.

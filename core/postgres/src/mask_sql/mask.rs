@@ -16,6 +16,7 @@ use crate::syntax_tree::parse;
 use crate::system_catalogs;
 
 /// Returns a relation's masks by column, including those of its partitions, parents and children.
+/// With `only`, the masks of its partitions and children are left out.
 ///
 /// A mask that cannot be computed from its column has the kind `redact`.
 pub(crate) fn effective_column_masks(
@@ -24,32 +25,36 @@ pub(crate) fn effective_column_masks(
     relation: &Relation,
     only: bool,
 ) -> BTreeMap<String, ColumnMask> {
-    let mut found: BTreeMap<String, ColumnMask> = BTreeMap::new();
-    for member in relatives_sharing_rows(catalog, relation, only) {
-        let Some(member_masks) = masks.masks_of_relation(&member.schema, &member.name) else {
+    let mut column_masks: BTreeMap<String, ColumnMask> = BTreeMap::new();
+    for relative in relatives_sharing_rows(catalog, relation, only) {
+        let Some(relative_masks) = masks.masks_of_relation(&relative.schema, &relative.name) else {
             continue;
         };
-        for (column, mask) in member_masks {
-            if relation.column(column).is_none() {
+        for (name, mask) in relative_masks {
+            // A child can have columns that this relation lacks.
+            if relation.column(name).is_none() {
                 continue;
             }
-            if let Some(earlier) = found.get_mut(column) {
+            if let Some(earlier) = column_masks.get_mut(name) {
                 earlier.kind = earlier.kind.clone().combine(mask.kind.clone());
             } else {
-                found.insert(column.clone(), mask.clone());
+                column_masks.insert(name.clone(), mask.clone());
             }
         }
     }
 
+    // Computing a mask needs the real value, which a limited role cannot read from a user table.
     let is_readable = !masks.is_for_limited_role() || relation.is_system();
-    for (name, mask) in found.iter_mut().filter(|(_, mask)| !is_constant(mask)) {
-        let computed =
-            relation.column(name).and_then(|column| computed_mask_sql(column, mask, name));
-        if !is_readable || computed.is_none() {
+    for (name, mask) in &mut column_masks {
+        if is_constant(mask) {
+            continue;
+        }
+        let sql = relation.column(name).and_then(|column| computed_mask_sql(column, mask, name));
+        if !is_readable || sql.is_none() {
             mask.kind = MaskKind::Redact;
         }
     }
-    found
+    column_masks
 }
 
 /// Returns true if `facts` include a read of a masked column.
@@ -133,22 +138,27 @@ impl MaskedSource<'_> {
         Ok(subquery_node(query, alias))
     }
 
+    /// Returns a query that reads the relation, with a mask in place of each masked column.
     fn subselect_sql(&self) -> String {
         let relation = self.relation;
         let table = qualified_name(relation);
+        // Only the statistics catalogs have sort keys.
         let sort_keys = system_catalogs::order_hiding_sort_keys(&relation.schema, &relation.name);
-        let is_selected =
-            |column: &&Column| self.selected.is_none_or(|names| names.contains(&column.name));
+        let is_statistics = !sort_keys.is_empty();
 
-        let mut items: Vec<String> = Vec::new();
-        for column in relation.columns.iter().filter(is_selected) {
+        let mut select_list: Vec<String> = Vec::new();
+        for column in &relation.columns {
+            let is_selected = self.selected.is_none_or(|names| names.contains(&column.name));
+            if !is_selected {
+                continue;
+            }
             let name = quote_ident(&column.name);
             let Some(mask) = self.masked.get(&column.name) else {
-                items.push(name);
+                select_list.push(name);
                 continue;
             };
 
-            let value = if !sort_keys.is_empty() && !column.not_null {
+            let value = if is_statistics && !column.not_null {
                 // Even the presence of a statistic depends on the data, so show NULL.
                 let null_mask = ColumnMask { kind: MaskKind::Null, ..mask.clone() };
                 constant_mask_sql(column, &null_mask, &table)
@@ -157,18 +167,19 @@ impl MaskedSource<'_> {
             } else {
                 constant_mask_sql(column, mask, &table)
             };
-            items.push(format!("{value} AS {name}"));
+            select_list.push(format!("{value} AS {name}"));
         }
-        items.extend(self.system_columns.iter().map(|name| (*name).to_owned()));
+        select_list.extend(self.system_columns.iter().map(|name| (*name).to_owned()));
+
+        // A query that names no column needs a privilege that a limited role may lack.
+        let reads_no_column = relation.columns.iter().all(|column| {
+            self.masked.contains_key(&column.name) && !self.computed.contains(&column.name)
+        });
+        let condition = if reads_no_column { always_true_where(relation) } else { "" };
 
         let only = if self.only { "ONLY " } else { "" };
-        let is_unread = |column: &Column| {
-            self.masked.contains_key(&column.name) && !self.computed.contains(&column.name)
-        };
-        let condition =
-            if relation.columns.iter().all(is_unread) { always_true_where(relation) } else { "" };
         let order_by = statistics_order_by(relation, sort_keys);
-        format!("SELECT {} FROM {only}{table}{condition}{order_by}", items.join(", "))
+        format!("SELECT {} FROM {only}{table}{condition}{order_by}", select_list.join(", "))
     }
 }
 

@@ -85,7 +85,9 @@ impl Visitor for NamedColumns {
 
     fn range_var(&mut self, _: &mut pb::RangeVar) {}
 
+    /// Collects the column references in every clause of a query.
     fn select(&mut self, select: &mut pb::SelectStmt) {
+        // The pattern lists every field, so that a new clause cannot be overlooked.
         let pb::SelectStmt {
             distinct_clause,
             target_list,
@@ -112,9 +114,9 @@ impl Visitor for NamedColumns {
         // The rewrite may add dependent columns to GROUP BY.
         self.has_unnamed_use |= !group_clause.is_empty();
 
-        for list in
-            [distinct_clause, target_list, from_clause, window_clause, values_lists, sort_clause]
-        {
+        let lists =
+            [distinct_clause, target_list, from_clause, window_clause, values_lists, sort_clause];
+        for list in lists {
             list.children(self);
         }
         for expression in [where_clause, having_clause, limit_offset, limit_count] {

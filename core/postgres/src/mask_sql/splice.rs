@@ -56,24 +56,27 @@ pub(crate) fn apply(
     let tokens = pg_query::scan_tokens(text).ok()?;
     splices.sort_by_key(|splice| splice.location);
 
+    // Copy the text from left to right, with a subquery in place of each relation name.
     let mut spliced = String::new();
-    let mut copied = 0;
+    let mut copied_until = 0;
     for splice in splices {
-        let (start, end) = splice.relation_name_byte_range(&tokens)?;
-        let statement = pb::RawStmt { stmt: Some(Box::new(splice.query)), ..Default::default() };
-        let query = pb::ParseResult { version: tree.version, stmts: vec![statement] };
-        let preceding_text = text.get(copied..start)?;
-        let subquery = writ_postgres_tree::print(&query).ok()?;
+        let (name_start, name_end) = splice.relation_name_byte_range(&tokens)?;
+        spliced.push_str(text.get(copied_until..name_start)?);
 
-        spliced.push_str(preceding_text);
+        // The printer takes a whole tree, so the subquery is wrapped in one.
+        let statement = pb::RawStmt { stmt: Some(Box::new(splice.query)), ..Default::default() };
+        let subquery_tree = pb::ParseResult { version: tree.version, stmts: vec![statement] };
+        let subquery = writ_postgres_tree::print(&subquery_tree).ok()?;
+
         spliced.push_str(&format!("({subquery})"));
         if let Some(alias) = splice.alias {
             spliced.push_str(&format!(" {}", quote_ident(&alias)));
         }
-        copied = end;
+        copied_until = name_end;
     }
-    spliced.push_str(text.get(copied..)?);
+    spliced.push_str(text.get(copied_until..)?);
 
+    // The result may be used only if it parses to exactly the rewritten tree.
     let spliced_tree = parse::parse(&spliced).ok()?;
     parse::are_trees_equal(tree.clone(), spliced_tree).then_some(spliced)
 }

@@ -18,38 +18,51 @@ pub(crate) fn placeholder_number(n: usize) -> i32 {
 /// Returns true if an expression is safe to evaluate twice: it consists of constants, parameters
 /// and column references, and calls no function.
 pub(crate) fn is_safe_to_evaluate_twice(value: &Node) -> bool {
-    let are_safe = |nodes: &[Node]| nodes.iter().all(is_safe_to_evaluate_twice);
-    let is_safe = |node: &Option<Box<Node>>| node.as_deref().is_some_and(is_safe_to_evaluate_twice);
-    let is_safe_or_absent =
-        |node: &Option<Box<Node>>| node.as_deref().is_none_or(is_safe_to_evaluate_twice);
-
     match &value.node {
         Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_) | NodeEnum::ColumnRef(_)) => true,
-        Some(NodeEnum::TypeCast(cast)) => is_safe(&cast.arg),
-        Some(NodeEnum::CollateClause(collated)) => is_safe(&collated.arg),
-        Some(NodeEnum::CoalesceExpr(coalesce)) => are_safe(&coalesce.args),
+
+        // These are safe if all their operands are.
+        Some(NodeEnum::TypeCast(cast)) => is_present_and_safe(cast.arg.as_deref()),
+        Some(NodeEnum::CollateClause(collate)) => is_present_and_safe(collate.arg.as_deref()),
+        Some(NodeEnum::NullTest(test)) => is_present_and_safe(test.arg.as_deref()),
+        Some(NodeEnum::CoalesceExpr(coalesce)) => are_all_safe(&coalesce.args),
+        Some(NodeEnum::BoolExpr(logic)) => are_all_safe(&logic.args),
+        Some(NodeEnum::List(list)) => are_all_safe(&list.items),
+        Some(NodeEnum::AArrayExpr(array)) => are_all_safe(&array.elements),
+        Some(NodeEnum::AExpr(operator)) => {
+            is_absent_or_safe(operator.lexpr.as_deref())
+                && is_absent_or_safe(operator.rexpr.as_deref())
+        }
+
         // The bulk update of ORMs: CASE WHEN id = 1 THEN … WHEN id = 2 THEN … END.
         Some(NodeEnum::CaseExpr(case)) => {
-            is_safe_or_absent(&case.arg)
-                && is_safe_or_absent(&case.defresult)
-                && are_safe(&case.args)
+            is_absent_or_safe(case.arg.as_deref())
+                && is_absent_or_safe(case.defresult.as_deref())
+                && are_all_safe(&case.args)
         }
         Some(NodeEnum::CaseWhen(when)) => {
-            is_safe_or_absent(&when.expr) && is_safe_or_absent(&when.result)
+            is_absent_or_safe(when.expr.as_deref()) && is_absent_or_safe(when.result.as_deref())
         }
-        Some(NodeEnum::AExpr(compared)) => {
-            is_safe_or_absent(&compared.lexpr) && is_safe_or_absent(&compared.rexpr)
-        }
-        Some(NodeEnum::BoolExpr(parts)) => are_safe(&parts.args),
-        Some(NodeEnum::NullTest(test)) => is_safe(&test.arg),
-        Some(NodeEnum::List(list)) => are_safe(&list.items),
-        Some(NodeEnum::AArrayExpr(array)) => are_safe(&array.elements),
+
+        // The only safe subquery is `(SELECT x)`, with one safe value and no other clause.
         Some(NodeEnum::SubLink(_)) => {
             let Some(row) = row_constructor_values(value) else { return false };
-            matches!(row.as_slice(), [value] if is_safe_to_evaluate_twice(value))
+            row.len() == 1 && are_all_safe(&row)
         }
         _ => false,
     }
+}
+
+fn are_all_safe(operands: &[Node]) -> bool {
+    operands.iter().all(is_safe_to_evaluate_twice)
+}
+
+fn is_present_and_safe(operand: Option<&Node>) -> bool {
+    operand.is_some_and(is_safe_to_evaluate_twice)
+}
+
+fn is_absent_or_safe(operand: Option<&Node>) -> bool {
+    operand.is_none_or(is_safe_to_evaluate_twice)
 }
 
 /// A visitor that searches an expression for constants, parameters, columns and subqueries.
@@ -233,31 +246,26 @@ pub(crate) fn as_select_from_values(
     };
     let Some(NodeEnum::SelectStmt(list)) = &from.subquery.as_deref()?.node else { return None };
 
-    let is_plain = |select: &pb::SelectStmt| {
-        let lists = [
-            &select.distinct_clause,
-            &select.group_clause,
-            &select.window_clause,
-            &select.locking_clause,
-        ];
-        let nodes = [
-            &select.where_clause,
-            &select.having_clause,
-            &select.limit_offset,
-            &select.limit_count,
-        ];
-        lists.into_iter().all(Vec::is_empty)
-            && nodes.into_iter().all(Option::is_none)
-            && select.into_clause.is_none()
-            && select.with_clause.is_none()
-            && select.larg.is_none()
-    };
-
-    let is_list = !list.values_lists.is_empty() && is_plain(list) && is_plain(select);
-    if !is_list {
+    let is_values_list = !list.values_lists.is_empty();
+    if !is_values_list || !is_plain_query(list) || !is_plain_query(select) {
         return None;
     }
     from.alias.as_ref().map(|alias| (alias, &**list))
+}
+
+/// Returns true if a query has no clause other than a select list, FROM, VALUES and ORDER BY.
+fn is_plain_query(select: &pb::SelectStmt) -> bool {
+    select.distinct_clause.is_empty()
+        && select.group_clause.is_empty()
+        && select.window_clause.is_empty()
+        && select.locking_clause.is_empty()
+        && select.where_clause.is_none()
+        && select.having_clause.is_none()
+        && select.limit_offset.is_none()
+        && select.limit_count.is_none()
+        && select.into_clause.is_none()
+        && select.with_clause.is_none()
+        && select.larg.is_none()
 }
 
 /// Returns the expressions of a query's select list and ORDER BY clause.

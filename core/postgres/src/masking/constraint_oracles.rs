@@ -64,9 +64,10 @@ pub(crate) fn removes_masked_unique_values(
                 continue;
             }
 
+            // A DELETE always removes a value. An update does so only if it assigns a key column.
             let key_columns = column_names(catalog, key.relation, &key.columns);
-            let removes_value =
-                deletes || key_columns.iter().any(|column| write.columns.contains(*column));
+            let writes_key = key_columns.iter().any(|column| write.columns.contains(*column));
+            let removes_value = deletes || writes_key;
             if removes_value && is_any_column_masked(catalog, masks, key.relation, &key_columns) {
                 return true;
             }
@@ -75,6 +76,8 @@ pub(crate) fn removes_masked_unique_values(
     false
 }
 
+/// Returns true if the success or failure of `write` under the constraint `key` can reveal a masked
+/// value.
 fn write_probes_constraint(
     catalog: &Catalog,
     masks: &ColumnMasks,
@@ -82,20 +85,23 @@ fn write_probes_constraint(
     write: &RelationUse,
     key: &RelationConstraint,
 ) -> bool {
-    let has_kind = |kinds: &[Kind]| kinds.iter().any(|kind| facts.kinds.contains(kind));
-    let updates = has_kind(&[Kind::Update, Kind::Merge]);
-    let stores = updates || has_kind(&[Kind::Insert, Kind::CopyIn]);
+    let kinds = &facts.kinds;
+    let deletes = kinds.contains(&Kind::Delete);
+    let updates = kinds.contains(&Kind::Update) || kinds.contains(&Kind::Merge);
+    let stores = updates || kinds.contains(&Kind::Insert) || kinds.contains(&Kind::CopyIn);
 
     let is_written = |column: &&str| write.columns.contains(*column);
     let key_columns = column_names(catalog, key.relation, &key.columns);
     let writes_key = key_columns.iter().any(is_written);
 
     match key.kind {
+        // A conflict reveals that another row has the stored value.
         RelationConstraintKind::Primary
         | RelationConstraintKind::Unique
         | RelationConstraintKind::Exclusion => {
             stores && writes_key && is_any_column_masked(catalog, masks, key.relation, &key_columns)
         }
+        // A check tests the new values together with the columns that the update leaves unchanged.
         RelationConstraintKind::Check => {
             let unwritten: Vec<&str> =
                 key_columns.iter().copied().filter(|column| !is_written(column)).collect();
@@ -104,6 +110,7 @@ fn write_probes_constraint(
         // Only DDL can probe through this, not writes.
         RelationConstraintKind::DefaultPartition => false,
         RelationConstraintKind::Foreign => {
+            // Storing a reference reveals whether the parent has that value.
             let parent_columns = column_names(catalog, key.referenced, &key.referenced_columns);
             let adds_reference = key.relation == write.oid && stores && writes_key;
             if adds_reference
@@ -112,9 +119,9 @@ fn write_probes_constraint(
                 return true;
             }
 
+            // Removing a parent's key reveals whether a child refers to it.
             let changes_parent_key = updates && parent_columns.iter().any(is_written);
-            let removes_parent =
-                key.referenced == write.oid && (has_kind(&[Kind::Delete]) || changes_parent_key);
+            let removes_parent = key.referenced == write.oid && (deletes || changes_parent_key);
             removes_parent && is_any_column_masked(catalog, masks, key.relation, &key_columns)
         }
     }

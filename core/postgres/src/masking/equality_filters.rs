@@ -142,40 +142,37 @@ impl MaskRewriter<'_> {
         *condition = join_with_and(parts);
     }
 
+    /// If `conjunct` compares a matchable masked column with constants or parameters, returns the
+    /// same comparison on the real column.
     fn as_equality_filter(
         &self,
-        part: &Node,
+        conjunct: &Node,
         resolver: &NameResolver<'_>,
     ) -> Option<EqualityFilter> {
         use pb::AExprKind as K;
-        let Some(NodeEnum::AExpr(compared)) = &part.node else { return None };
-        let operator = parse::strings(&compared.name);
+        let Some(NodeEnum::AExpr(comparison)) = &conjunct.node else { return None };
+        let operator = parse::strings(&comparison.name);
         if operator != ["="] && operator != ["pg_catalog", "="] {
             return None;
         }
 
-        let left = compared.lexpr.as_deref()?;
-        let right = compared.rexpr.as_deref()?;
-        let is_value_first = compared.kind() == K::AexprOp && is_const_or_param(left);
+        // Only a plain `=` can have the column on its right side.
+        let left = comparison.lexpr.as_deref()?;
+        let right = comparison.rexpr.as_deref()?;
+        let is_value_first = comparison.kind() == K::AexprOp && is_const_or_param(left);
         let (column, value) = if is_value_first { (right, left) } else { (left, right) };
         let (entry, name, comparable) = self.resolve_matchable_masked_column(column, resolver)?;
         let alias = entry.alias.clone();
 
         // A subselect has only one relation, but a write's condition can see others too.
-        let qualifier = entry.target.then_some(alias.as_str());
-        let equality_with = |value: &Node| {
-            if !comparable.can_hold_value(value) {
-                return None;
-            }
-            let cast_value = cast_to_builtin(value, comparable.as_type);
-            Some(build_equality(K::AexprOp, qualifier, &name, cast_value))
-        };
+        let qualifier = if entry.target { Some(alias.as_str()) } else { None };
 
-        let condition = match (compared.kind(), &value.node) {
-            (K::AexprOp, _) => equality_with(value)?,
+        let condition = match (comparison.kind(), &value.node) {
+            // `column = value`
+            (K::AexprOp, _) => comparable.equality_with(qualifier, &name, value)?,
+            // `column = ANY(array)`. The array must be a literal. A parameter could hold every
+            // possible value, which would amount to a range query.
             (K::AexprOpAny, _) => {
-                // An array parameter could hold every possible value, which would amount to a range
-                // query.
                 let element_count = max_array_elements(value)?;
                 if element_count > IN_LIST_VALUES_MAX {
                     return None;
@@ -183,9 +180,12 @@ impl MaskRewriter<'_> {
                 let array = cast_to_builtin(value, &format!("{}[]", comparable.as_type));
                 build_equality(K::AexprOpAny, qualifier, &name, array)
             }
+            // `column IN (a, b)` becomes `column = a OR column = b`.
             (K::AexprIn, Some(NodeEnum::List(list))) if list.items.len() <= IN_LIST_VALUES_MAX => {
-                let equalities =
-                    list.items.iter().map(equality_with).collect::<Option<Vec<Node>>>()?;
+                let mut equalities = Vec::new();
+                for item in &list.items {
+                    equalities.push(comparable.equality_with(qualifier, &name, item)?);
+                }
                 join_conditions(pb::BoolExprType::OrExpr, equalities)?
             }
             _ => return None,
@@ -194,8 +194,8 @@ impl MaskRewriter<'_> {
         Some(EqualityFilter { alias, condition })
     }
 
-    /// Returns the entry of this level and the real column that `node` refers to, if that column is
-    /// masked and may be matched.
+    /// Resolves `node` in the current query level. If it is a masked column that may be matched,
+    /// returns its entry, its real name and the type as which it is compared.
     fn resolve_matchable_masked_column<'r>(
         &self,
         node: &Node,
@@ -203,28 +203,33 @@ impl MaskRewriter<'_> {
     ) -> Option<(&'r RangeEntry, String, &'static ComparableType)> {
         let Some(NodeEnum::ColumnRef(column)) = &node.node else { return None };
         let fields = column.fields.iter().map(parse::as_string).collect::<Option<Vec<&str>>>()?;
-        let (qualifier, name) = match fields[..] {
+        let (qualifier, written_name) = match fields[..] {
             [name] => (None, name),
             [table, name] => (Some(table), name),
             _ => return None,
         };
 
+        // Exactly one entry of this level must be able to supply the column.
         let level = resolver.levels.last()?;
         let mut candidates = level.entries.iter().filter(|entry| match qualifier {
             Some(table) => entry.alias == table,
-            None => entry.unqualified && entry.look_up_column(name) != ColumnLookup::None,
+            None => entry.unqualified && entry.look_up_column(written_name) != ColumnLookup::None,
         });
         let entry = candidates.next()?;
         let is_ambiguous = candidates.next().is_some();
         if is_ambiguous {
             return None;
         }
+        let ColumnLookup::Column(real_name) = entry.look_up_column(written_name) else {
+            return None;
+        };
 
-        let ColumnLookup::Column(real_name) = entry.look_up_column(name) else { return None };
+        // A filter can reach the real column only in a masking subselect or in a write's target.
         if !entry.replaced && !entry.target {
             return None;
         }
 
+        // The column's type must have a safe equality, and policy must permit the match.
         let RangeSource::Relation { schema, name, only, .. } = &entry.source else { return None };
         let relation = resolver.catalog.relation(schema, name)?;
         let real_column = relation.column(&real_name)?;
@@ -235,6 +240,8 @@ impl MaskRewriter<'_> {
         Some((entry, real_name, comparable))
     }
 
+    /// Returns true if `column` of a table is masked, and policy lets filters compare its real
+    /// values. With `only`, the query leaves out the table's inheritance children.
     fn may_match_masked_column(
         &self,
         relation: &Relation,
@@ -243,21 +250,23 @@ impl MaskRewriter<'_> {
         resolver: &NameResolver<'_>,
     ) -> bool {
         let Some(masks) = self.masks else { return false };
-        if relation.definition.is_some() {
+        let is_view = relation.definition.is_some();
+        if is_view {
             return false;
         }
+
         let effective_masks = mask::effective_column_masks(resolver.catalog, masks, relation, only);
         if !effective_masks.contains_key(column) {
             return false;
         }
 
-        // Every relative that masks the column must allow the match.
-        for member in relatives_sharing_rows(resolver.catalog, relation, only) {
-            let member_masks = masks.masks_of_relation(&member.schema, &member.name);
-            let is_masked = member_masks.is_some_and(|columns| columns.contains_key(column));
+        // Every parent or child that masks the column must allow the match too.
+        for relative in relatives_sharing_rows(resolver.catalog, relation, only) {
+            let relative_masks = masks.masks_of_relation(&relative.schema, &relative.name);
+            let is_masked = relative_masks.is_some_and(|columns| columns.contains_key(column));
             let reference = ColumnRef {
-                schema: member.schema.clone(),
-                relation: member.name.clone(),
+                schema: relative.schema.clone(),
+                relation: relative.name.clone(),
                 column: column.to_owned(),
             };
             if is_masked && !masks.may_match_real_values(&reference) {
@@ -323,6 +332,16 @@ impl ComparableType {
             }
             _ => false,
         }
+    }
+
+    /// Returns `column = value` with the value cast to this type, or `None` if the cast could
+    /// change the value.
+    fn equality_with(&self, qualifier: Option<&str>, column: &str, value: &Node) -> Option<Node> {
+        if !self.can_hold_value(value) {
+            return None;
+        }
+        let cast_value = cast_to_builtin(value, self.as_type);
+        Some(build_equality(pb::AExprKind::AexprOp, qualifier, column, cast_value))
     }
 }
 
@@ -394,33 +413,38 @@ fn add_where_condition(query: &mut pb::SelectStmt, condition: Node) {
     query.where_clause = join_with_and(before.into_iter().chain([condition]).collect());
 }
 
-/// Returns the query of the subselect called `alias`, unless it is on the nullable side of an outer
-/// join.
+/// Returns the query of the subselect called `alias` in a FROM item, unless it is on the nullable
+/// side of an outer join.
 fn find_non_nullable_subselect<'n>(
     item: &'n mut Node,
     alias: &str,
 ) -> Option<&'n mut pb::SelectStmt> {
     match item.node.as_mut()? {
-        NodeEnum::RangeSubselect(found) => {
-            if found.alias.as_ref().is_none_or(|a| a.aliasname != alias) {
+        NodeEnum::RangeSubselect(subselect) => {
+            if subselect.alias.as_ref()?.aliasname != alias {
                 return None;
             }
-            match found.subquery.as_deref_mut()?.node.as_mut()? {
+            match subselect.subquery.as_deref_mut()?.node.as_mut()? {
                 NodeEnum::SelectStmt(query) => Some(query),
                 _ => None,
             }
         }
+        // A join with an alias hides the names of its sides.
         NodeEnum::JoinExpr(join) if join.alias.is_none() => {
-            let (keeps_left, keeps_right) = match join.jointype() {
-                pb::JoinType::JoinInner => (true, true),
-                pb::JoinType::JoinLeft => (true, false),
-                pb::JoinType::JoinRight => (false, true),
-                _ => (false, false),
-            };
-            let left = if keeps_left { join.larg.as_deref_mut() } else { None };
-            let right = if keeps_right { join.rarg.as_deref_mut() } else { None };
-            left.and_then(|side| find_non_nullable_subselect(side, alias))
-                .or_else(|| right.and_then(|side| find_non_nullable_subselect(side, alias)))
+            let join_type = join.jointype();
+            let is_inner = join_type == pb::JoinType::JoinInner;
+            let is_left_non_nullable = is_inner || join_type == pb::JoinType::JoinLeft;
+            let is_right_non_nullable = is_inner || join_type == pb::JoinType::JoinRight;
+
+            let left = join.larg.as_deref_mut();
+            let right = join.rarg.as_deref_mut();
+            if is_left_non_nullable
+                && let Some(left) = left
+                && let Some(query) = find_non_nullable_subselect(left, alias)
+            {
+                return Some(query);
+            }
+            if is_right_non_nullable { find_non_nullable_subselect(right?, alias) } else { None }
         }
         _ => None,
     }

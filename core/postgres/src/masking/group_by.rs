@@ -24,67 +24,42 @@ const UNGROUPABLE_TYPES: [&str; 10] =
 
 impl MaskRewriter<'_> {
     /// Adds to GROUP BY the columns that are functionally dependent on a grouped primary key.
+    /// PostgreSQL does not see that dependency once a subselect has replaced the table.
     pub(crate) fn add_key_dependent_group_columns(
         &mut self,
         select: &mut pb::SelectStmt,
         resolver: &mut NameResolver<'_>,
         collector: &mut FactCollector,
     ) {
+        const OUTPUTS_PER_BUDGET_UNIT: usize = 8;
         if self.masks.is_none() || select.group_clause.is_empty() {
             return;
         }
 
         let Some(level) = resolver.levels.last().cloned() else { return };
-        let mut previous_search_cost = 0;
+        let mut unpaid_cost = 0;
         for entry in level.entries.iter().filter(|entry| entry.replaced) {
-            let cost_per_item = entry.lookup_cost() + select.target_list.len() / 8;
-            let cost = select.group_clause.len() * cost_per_item + previous_search_cost;
-            previous_search_cost = 0;
+            // Charge for resolving the GROUP BY items, and for the previous entry's search.
+            let output_cost = select.target_list.len() / OUTPUTS_PER_BUDGET_UNIT;
+            let cost_per_item = entry.lookup_cost() + output_cost;
+            let cost = select.group_clause.len() * cost_per_item + unpaid_cost;
+            unpaid_cost = 0;
             if !resolver.charge_budget(cost, collector, self) {
                 return;
             }
 
             let Some(relation) = resolver.entry_table(entry) else { continue };
-            let column_of_item = |item: &Node| {
-                let expression = resolve_group_by_item(item, select, &level.entries)?;
-                referenced_column(entry, expression)
-            };
-            let items = select.group_clause.iter().flat_map(flatten_group_by_item);
-            let grouped: BTreeSet<String> = items.filter_map(column_of_item).collect();
-
-            // A column inside a grouping set has to stay NULL in the rows of the other sets.
-            let is_entry_column = |item: &Node| column_of_item(item).is_some();
-            let is_in_set =
-                select.group_clause.iter().any(|item| is_in_grouping_set(item, &is_entry_column));
-            if is_in_set || !self.groups_by_primary_key(entry, relation, &grouped, resolver) {
+            let Some(grouped) = grouped_columns(select, entry, &level.entries) else { continue };
+            if !self.groups_by_primary_key(entry, relation, &grouped, resolver) {
                 continue;
             }
 
+            // Search the query for the entry's columns, and add those that are not yet grouped.
             let mut used =
                 UsedColumnFinder { entry, columns: BTreeSet::new(), whole_row: false, nodes: 0 };
             used.visit_output_clauses(select);
-            previous_search_cost = used.nodes * entry.lookup_cost();
-            if used.whole_row && relation.columns.iter().all(is_groupable) {
-                used.columns.extend(relation.columns.iter().map(|column| column.name.clone()));
-                let node = mask::parse_expression(&format!("{}.*", quote_ident(&entry.alias)));
-                select.group_clause.push(Node { node });
-            }
-
-            for (at, column) in relation.columns.iter().enumerate() {
-                if !used.columns.contains(&column.name) || grouped.contains(&column.name) {
-                    continue;
-                }
-                let shown = entry.renames.get(at).unwrap_or(&column.name);
-                if is_groupable(column) {
-                    select.group_clause.push(column_ref_node(&entry.alias, shown));
-                } else {
-                    aggregate_ungroupable_column(&mut select.target_list, entry, column, shown);
-                }
-            }
-
-            for name in entry.system_columns.iter().filter(|name| used.columns.contains(**name)) {
-                select.group_clause.push(column_ref_node(&entry.alias, name));
-            }
+            unpaid_cost = used.nodes * entry.lookup_cost();
+            group_by_used_columns(select, relation, used, &grouped);
         }
     }
 
@@ -98,23 +73,29 @@ impl MaskRewriter<'_> {
         resolver: &NameResolver<'_>,
     ) -> bool {
         let Some(masks) = self.masks else { return false };
+        let catalog = resolver.catalog;
+
+        // A primary key is unique across partitions, but not across inheritance children.
         let only = matches!(entry.source, RangeSource::Relation { only: true, .. });
-        let partitioned = relation.kind == RelationKind::PartitionedTable;
-        if !only && !partitioned && !resolver.catalog.child_relation_oids(relation.oid).is_empty() {
+        let is_partitioned = relation.kind == RelationKind::PartitionedTable;
+        let has_children = !catalog.child_relation_oids(relation.oid).is_empty();
+        if has_children && !only && !is_partitioned {
             return false;
         }
 
-        let masked = mask::effective_column_masks(resolver.catalog, masks, relation, only);
-        let holds = |number: &i16| {
-            let column = relation.columns.iter().find(|c| c.number == *number);
-            column.is_some_and(|c| grouped.contains(&c.name) && !masked.contains_key(&c.name))
+        // The masks of a key column need not be unique.
+        let masked = mask::effective_column_masks(catalog, masks, relation, only);
+        let is_grouped_and_unmasked = |number: &i16| {
+            let column = relation.columns.iter().find(|column| column.number == *number);
+            let Some(column) = column else { return false };
+            grouped.contains(&column.name) && !masked.contains_key(&column.name)
         };
 
-        resolver.catalog.constraints(relation.oid).any(|key| {
+        catalog.constraints(relation.oid).any(|key| {
             key.kind == RelationConstraintKind::Primary
                 && key.relation == relation.oid
                 && !key.columns.is_empty()
-                && key.columns.iter().all(holds)
+                && key.columns.iter().all(is_grouped_and_unmasked)
         })
     }
 }
@@ -148,7 +129,8 @@ fn is_in_grouping_set(item: &Node, wanted: &dyn Fn(&Node) -> bool) -> bool {
         .any(|inner| wanted(inner) || is_in_grouping_set(inner, wanted))
 }
 
-/// Returns the expression that a GROUP BY item stands for: the item itself, or the output column that it names or numbers.
+/// Returns the expression that a GROUP BY item stands for: the item itself, or the output column
+/// that it names or numbers. Returns `None` if the item is neither a name nor a position.
 fn resolve_group_by_item<'n>(
     item: &'n Node,
     select: &'n pb::SelectStmt,
@@ -160,18 +142,21 @@ fn resolve_group_by_item<'n>(
     });
 
     match &item.node {
-        Some(NodeEnum::AConst(pb::AConst {
-            val: Some(pb::a_const::Val::Ival(number)), ..
-        })) => {
+        // `GROUP BY 2` refers to an output column by its position, which starts at 1.
+        Some(NodeEnum::AConst(constant)) => {
+            let Some(pb::a_const::Val::Ival(number)) = &constant.val else { return None };
             let position = usize::try_from(number.ival).ok()?;
             let index = position.checked_sub(1)?;
-            // A star has an unknown number of columns.
+
+            // A star has an unknown number of columns, so the positions after it are unknown.
             let values = outputs.map(|(_, value)| value);
             values.take_while(|value| is_non_star_item(value)).nth(index)
         }
         Some(NodeEnum::ColumnRef(column)) => {
+            // A qualified name always refers to an input column.
             let fields = parse::strings(&column.fields);
             let [name] = fields.as_slice() else { return Some(item) };
+
             // An input column takes precedence over an output column of the same name.
             if entries.iter().any(|entry| entry.look_up_column(name) != ColumnLookup::None) {
                 return Some(item);
@@ -180,6 +165,64 @@ fn resolve_group_by_item<'n>(
             Some(value)
         }
         _ => None,
+    }
+}
+
+/// Returns the columns of `entry` that the query groups by, or `None` if one of them is inside a
+/// grouping set. Such a column has to stay NULL in the rows of the other sets.
+fn grouped_columns(
+    select: &pb::SelectStmt,
+    entry: &RangeEntry,
+    entries: &[Rc<RangeEntry>],
+) -> Option<BTreeSet<String>> {
+    let column_of_item = |item: &Node| {
+        let expression = resolve_group_by_item(item, select, entries)?;
+        referenced_column(entry, expression)
+    };
+
+    let is_entry_column = |item: &Node| column_of_item(item).is_some();
+    if select.group_clause.iter().any(|item| is_in_grouping_set(item, &is_entry_column)) {
+        return None;
+    }
+
+    let items = select.group_clause.iter().flat_map(flatten_group_by_item);
+    Some(items.filter_map(column_of_item).collect())
+}
+
+/// Adds the `used` columns of `relation` to GROUP BY, except those that are already `grouped`.
+fn group_by_used_columns(
+    select: &mut pb::SelectStmt,
+    relation: &Relation,
+    used: UsedColumnFinder<'_>,
+    grouped: &BTreeSet<String>,
+) {
+    let entry = used.entry;
+    let mut used_columns = used.columns;
+
+    // A whole row is grouped as one value, which needs an equality operator for every column.
+    if used.whole_row && relation.columns.iter().all(is_groupable) {
+        used_columns.extend(relation.columns.iter().map(|column| column.name.clone()));
+        let node = mask::parse_expression(&format!("{}.*", quote_ident(&entry.alias)));
+        select.group_clause.push(Node { node });
+    }
+
+    for (index, column) in relation.columns.iter().enumerate() {
+        if !used_columns.contains(&column.name) || grouped.contains(&column.name) {
+            continue;
+        }
+        // An alias list renames the first columns.
+        let visible_name = entry.renames.get(index).unwrap_or(&column.name);
+        if is_groupable(column) {
+            select.group_clause.push(column_ref_node(&entry.alias, visible_name));
+        } else {
+            aggregate_ungroupable_column(&mut select.target_list, entry, column, visible_name);
+        }
+    }
+
+    for name in &entry.system_columns {
+        if used_columns.contains(*name) {
+            select.group_clause.push(column_ref_node(&entry.alias, name));
+        }
     }
 }
 
@@ -199,39 +242,45 @@ fn referenced_column(entry: &RangeEntry, node: &Node) -> Option<String> {
     }
 }
 
-/// Takes a column that cannot be grouped from any row of its group, where the select list shows it or applies operators to it.
+/// Takes a column that cannot be grouped from any row of its group, where the select list shows it
+/// or applies casts and operators to it. `visible_name` is the column's name in the query.
 fn aggregate_ungroupable_column(
     targets: &mut [Node],
     entry: &RangeEntry,
     column: &Column,
-    shown: &str,
+    visible_name: &str,
 ) {
-    let source = format!("{}.{}", quote_ident(&entry.alias), quote_ident(shown));
-    let first = mask::parse_expression(&format!("(pg_catalog.array_agg({source}))[1]"));
-    let Some(first) = first else { return };
-    if column.type_name.ends_with(']') {
+    // `array_agg` of arrays adds a dimension, so its first element would not be the array.
+    let is_array = column.type_name.ends_with(']');
+    if is_array {
         return;
     }
 
+    let reference = format!("{}.{}", quote_ident(&entry.alias), quote_ident(visible_name));
+    let first_value_sql = format!("(pg_catalog.array_agg({reference}))[1]");
+    let Some(first_value) = mask::parse_expression(&first_value_sql) else { return };
+
     for target in targets {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
-        let mut operands: Vec<&mut Node> = target.val.as_deref_mut().into_iter().collect();
-        let mut keeps_name = true;
-        while let Some(operand) = operands.pop() {
+
+        // An output without an alias is named after its column, unless an operator is applied.
+        let mut is_named_after_column = true;
+        let mut pending: Vec<&mut Node> = target.val.as_deref_mut().into_iter().collect();
+        while let Some(operand) = pending.pop() {
             if referenced_column(entry, operand).as_ref() == Some(&column.name) {
-                operand.node = Some(first.clone());
-                if keeps_name && target.name.is_empty() {
-                    shown.clone_into(&mut target.name);
+                operand.node = Some(first_value.clone());
+                if is_named_after_column && target.name.is_empty() {
+                    visible_name.clone_into(&mut target.name);
                 }
                 continue;
             }
 
             match operand.node.as_mut() {
-                Some(NodeEnum::TypeCast(cast)) => operands.extend(cast.arg.as_deref_mut()),
+                Some(NodeEnum::TypeCast(cast)) => pending.extend(cast.arg.as_deref_mut()),
                 Some(NodeEnum::AExpr(operation)) => {
-                    keeps_name = false;
-                    operands.extend(operation.lexpr.as_deref_mut());
-                    operands.extend(operation.rexpr.as_deref_mut());
+                    is_named_after_column = false;
+                    pending.extend(operation.lexpr.as_deref_mut());
+                    pending.extend(operation.rexpr.as_deref_mut());
                 }
                 _ => {}
             }

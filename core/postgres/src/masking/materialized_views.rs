@@ -23,6 +23,7 @@ impl NameResolver<'_> {
         masks: &ColumnMasks,
         code: &CodeTracker,
     ) -> bool {
+        // The definition must be fully understood.
         let facts = self.view_definition_facts(view, code);
         let Some(definition) = view.definition.as_deref() else { return true };
         let traced = lineage::trace_view_definition(definition, self.catalog, ViewExpansion::All);
@@ -31,41 +32,37 @@ impl NameResolver<'_> {
             return true;
         }
 
-        let is_masked = |source: &SourceColumn| {
-            let Some(relation) = self.catalog.relation_by_oid(source.relation) else {
-                return true;
-            };
-            let masked = mask::effective_column_masks(self.catalog, masks, relation, false);
-            relation
-                .columns
-                .iter()
-                .any(|c| c.number == source.column && masked.contains_key(&c.name))
-        };
+        // No masked column may filter, join, group or order the rows.
+        let is_masked = |source: &SourceColumn| is_masked_or_unknown(self.catalog, masks, *source);
         if trace.uses.iter().any(|(_, source)| is_masked(source)) {
             return true;
         }
 
-        let view_masks = mask::effective_column_masks(self.catalog, masks, view, false);
-        let mut followed = BTreeSet::new();
+        // A column without a mask of its own must derive only from unmasked columns.
+        let excludes_children = false;
+        let view_masks = mask::effective_column_masks(self.catalog, masks, view, excludes_children);
+        let mut traced_sources = BTreeSet::new();
         for (column, output) in view.columns.iter().zip(&outputs) {
             let is_unknown = output.value.derivation == writ_model::lineage::Derivation::Unknown;
-            let is_shown = !view_masks.contains_key(&column.name);
-            if is_shown && (is_unknown || output.value.sources.iter().any(is_masked)) {
+            let may_be_secret = is_unknown || output.value.sources.iter().any(is_masked);
+            if may_be_secret && !view_masks.contains_key(&column.name) {
                 return true;
             }
-            followed.extend(output.value.sources.iter().copied());
+            traced_sources.extend(output.value.sources.iter().copied());
         }
 
-        // Reads that the lineage does not show, such as those in a function body.
+        // No masked column may be read where the lineage does not show it, as in a function body.
         for read in &facts.reads {
             let Some(relation) = self.catalog.relation_by_oid(read.oid) else { continue };
-            if relation.kind == RelationKind::MaterializedView {
-                // Its base relations are followed.
+            // The base relations of a materialized view are followed instead of the view.
+            if relation.kind == RelationKind::MaterializedView || relation.oid == view.oid {
                 continue;
             }
-            for column in relation.columns.iter().filter(|c| read.columns.contains(&c.name)) {
+            for column in &relation.columns {
                 let source = SourceColumn { relation: relation.oid, column: column.number };
-                if is_masked(&source) && !followed.contains(&source) && relation.oid != view.oid {
+                let is_untraced_read =
+                    read.columns.contains(&column.name) && !traced_sources.contains(&source);
+                if is_untraced_read && is_masked(&source) {
                     return true;
                 }
             }
@@ -107,4 +104,12 @@ fn same_name_reads_in_other_schemas(catalog: &Catalog, read: &RelationUse) -> Ve
         }
     };
     catalog.relations_named(&read.name).filter(|other| other.oid != read.oid).map(used).collect()
+}
+
+/// Returns true if `source` is masked, or if its relation is not in the snapshot.
+fn is_masked_or_unknown(catalog: &Catalog, masks: &ColumnMasks, source: SourceColumn) -> bool {
+    let Some(relation) = catalog.relation_by_oid(source.relation) else { return true };
+    let masked = mask::effective_column_masks(catalog, masks, relation, false);
+    let mut columns = relation.columns.iter();
+    columns.any(|column| column.number == source.column && masked.contains_key(&column.name))
 }

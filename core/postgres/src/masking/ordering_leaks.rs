@@ -115,7 +115,8 @@ impl FactCollector {
     }
 }
 
-/// Records the columns that select the rows of a materialized view. Its size after a REFRESH shows whether they matched.
+/// Records the columns that select the rows of a materialized view. Its size after a REFRESH shows
+/// whether they matched.
 pub(crate) fn record_matview_filter_columns(
     collector: &mut FactCollector,
     view: &Relation,
@@ -127,15 +128,19 @@ pub(crate) fn record_matview_filter_columns(
         let definition = view.definition.as_deref()?;
         lineage::trace_view_definition(definition, catalog, lineage::ViewExpansion::All)
     });
-    let Ok(Some((_, trace))) = traced else {
+    let Ok(Some((_, view_lineage))) = traced else {
+        // A definition that cannot be traced may compare the columns of any table.
         collector.record_reorder_of_any_table();
         return;
     };
 
-    for (usage, source) in &trace.uses {
-        if !matches!(usage, IndirectUse::Filter | IndirectUse::Join) {
+    for (usage, source) in &view_lineage.uses {
+        let selects_rows = matches!(usage, IndirectUse::Filter | IndirectUse::Join);
+        if !selects_rows {
             continue;
         }
+
+        // Lineage identifies a column by its number, but the facts use its name.
         let Some(relation) = catalog.relation_by_oid(source.relation) else { continue };
         let columns = relation.columns.iter().filter(|column| column.number == source.column);
         let names = columns.map(|column| column.name.clone());
@@ -172,23 +177,32 @@ pub(crate) fn find_noop_update_trigger_leaks(
     masks: &ColumnMasks,
     facts: &StatementFacts,
 ) -> Vec<String> {
-    let changes = [StatementKind::Update, StatementKind::Merge, StatementKind::Insert];
-    if !changes.iter().any(|kind| facts.kinds.contains(kind)) {
+    // An INSERT can update rows through ON CONFLICT.
+    let updating_kinds = [StatementKind::Update, StatementKind::Merge, StatementKind::Insert];
+    if !updating_kinds.iter().any(|kind| facts.kinds.contains(kind)) {
         return Vec::new();
     }
 
-    let answers = |write: &&RelationUse| {
-        let Some(relation) = catalog.relation_by_oid(write.oid) else { return false };
-        let suppresses = catalog.relation_hooks(write.oid).any(|hook| {
-            let function = catalog.function_by_oid(hook.function);
-            hook.event == HookEvent::Trigger
-                && function.is_some_and(|f| f.name == SUPPRESS_UPDATES_TRIGGER)
-        });
-        let masked = mask::effective_column_masks(catalog, masks, relation, false);
-        suppresses && write.columns.iter().any(|column| masked.contains_key(column))
-    };
+    let mut triggers = Vec::new();
+    for write in &facts.writes {
+        let Some(relation) = catalog.relation_by_oid(write.oid) else { continue };
+        if !suppresses_noop_updates(catalog, write.oid) {
+            continue;
+        }
 
-    let named =
-        |write: &RelationUse| format!("{}.{}.{SUPPRESS_UPDATES_TRIGGER}", write.schema, write.name);
-    facts.writes.iter().filter(answers).map(named).collect()
+        let excludes_children = false;
+        let masked = mask::effective_column_masks(catalog, masks, relation, excludes_children);
+        if write.columns.iter().any(|column| masked.contains_key(column)) {
+            triggers.push(format!("{}.{}.{SUPPRESS_UPDATES_TRIGGER}", write.schema, write.name));
+        }
+    }
+    triggers
+}
+
+/// Returns true if the relation with this oid has a trigger that skips updates of unchanged rows.
+fn suppresses_noop_updates(catalog: &Catalog, oid: u32) -> bool {
+    catalog.relation_hooks(oid).any(|hook| {
+        let Some(function) = catalog.function_by_oid(hook.function) else { return false };
+        hook.event == HookEvent::Trigger && function.name == SUPPRESS_UPDATES_TRIGGER
+    })
 }

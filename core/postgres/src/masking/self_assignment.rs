@@ -15,8 +15,8 @@ use crate::syntax_tree::parse;
 use crate::syntax_tree::visitor::{Children, Visitor};
 
 impl Analyzer<'_> {
-    /// Analyses the SET list of a write, and protects its masked columns from write-back. `with` is the
-    /// write's WITH clause.
+    /// Analyses the SET list of a write, and protects its masked columns from write-back.
+    /// `relation` is the write's target if that is known, and `with` is the write's WITH clause.
     pub(crate) fn analyze_set_list(
         &mut self,
         targets: &mut Vec<Node>,
@@ -25,11 +25,17 @@ impl Analyzer<'_> {
         with: &mut Option<pb::WithClause>,
     ) {
         client_values::split_row_assignments(targets);
+
+        // When rewritten SQL is checked, every reference is recorded and nothing is rewritten.
         if let Some(references) = &mut self.collector.references {
             references.note_write_back_guards(targets);
-            return targets.iter_mut().for_each(|target| target.children(self));
+            for target in targets.iter_mut() {
+                target.children(self);
+            }
+            return;
         }
 
+        // Record the reads. An assignment that only keeps a column's value does not read it.
         for target in targets.iter_mut() {
             match target.node.as_mut() {
                 Some(NodeEnum::ResTarget(assignment)) if relation.is_some() => {
@@ -39,18 +45,17 @@ impl Analyzer<'_> {
             }
         }
 
-        if let Some(relation) = relation {
-            let masked = self.write_target_masks(relation);
-            omission::omit_mask_assignments(
-                &mut self.rewriter,
-                targets,
-                relation,
-                entry,
-                &masked,
-                with,
-                &self.resolver,
-            );
-        }
+        let Some(relation) = relation else { return };
+        let masked = self.write_target_masks(relation);
+        omission::omit_mask_assignments(
+            &mut self.rewriter,
+            targets,
+            relation,
+            entry,
+            &masked,
+            with,
+            &self.resolver,
+        );
     }
 
     fn analyze_assignment(&mut self, assignment: &mut pb::ResTarget, entry: &RangeEntry) {

@@ -111,46 +111,55 @@ impl MaskRewriter<'_> {
         }
 
         let has_merged_columns = select.from_clause.iter().any(has_merged_join_columns);
-        let mut expanded = Vec::new();
+        let mut outputs = Vec::new();
         for target in std::mem::take(&mut select.target_list) {
-            let Some(qualifier) = star_qualifier(&target) else {
-                expanded.push(target);
-                continue;
-            };
-            if !resolver.charge_budget_for_lookup(collector, self) {
-                expanded.push(target);
-                continue;
-            }
-
-            let covered: Vec<&Rc<RangeEntry>> = match qualifier {
-                Some(alias) => entries.iter().filter(|entry| entry.alias == alias).collect(),
-                None => entries.iter().filter(|entry| entry.unqualified).collect(),
-            };
-            if covered.iter().all(|entry| entry.system_columns.is_empty()) {
-                expanded.push(target);
-                continue;
-            }
-
-            let cost = covered.iter().map(|entry| entry.column_count() * EMITTED_COLUMN_COST).sum();
-            if !resolver.charge_budget(cost, collector, self) {
-                expanded.push(target);
-                continue;
-            }
-
-            let columns: Option<Vec<Vec<Node>>> =
-                covered.iter().map(|entry| entry_output_columns(entry)).collect();
-            match columns {
-                Some(columns) if !has_merged_columns => {
-                    expanded.extend(columns.into_iter().flatten())
-                }
-                _ => {
-                    self.refuse_rewrite("system columns cannot be combined with `*` over this join; list the columns instead");
-                    expanded.push(target);
-                }
+            match self.star_columns(&target, &entries, has_merged_columns, resolver, collector) {
+                Some(columns) => outputs.extend(columns),
+                None => outputs.push(target),
             }
         }
+        select.target_list = outputs;
+    }
 
-        select.target_list = expanded;
+    /// Returns the columns that replace `target` if it is a `*` over added system columns. Returns
+    /// `None` if it stays as it is. `entries` are the FROM items of the query.
+    fn star_columns(
+        &mut self,
+        target: &Node,
+        entries: &[Rc<RangeEntry>],
+        has_merged_columns: bool,
+        resolver: &mut NameResolver<'_>,
+        collector: &mut FactCollector,
+    ) -> Option<Vec<Node>> {
+        let qualifier = star_qualifier(target)?;
+        if !resolver.charge_budget_for_lookup(collector, self) {
+            return None;
+        }
+
+        // `alias.*` covers one FROM item, and a bare `*` covers all that are visible.
+        let covered: Vec<&Rc<RangeEntry>> = match qualifier {
+            Some(alias) => entries.iter().filter(|entry| entry.alias == alias).collect(),
+            None => entries.iter().filter(|entry| entry.unqualified).collect(),
+        };
+        if covered.iter().all(|entry| entry.system_columns.is_empty()) {
+            return None;
+        }
+
+        let cost = covered.iter().map(|entry| entry.column_count() * EMITTED_COLUMN_COST).sum();
+        if !resolver.charge_budget(cost, collector, self) {
+            return None;
+        }
+
+        // All columns must be known. No join may merge columns, because `*` shows those only once.
+        let columns_by_entry: Option<Vec<Vec<Node>>> =
+            covered.iter().map(|entry| entry_output_columns(entry)).collect();
+        match columns_by_entry {
+            Some(columns) if !has_merged_columns => Some(columns.into_iter().flatten().collect()),
+            _ => {
+                self.refuse_rewrite("system columns cannot be combined with `*` over this join; list the columns instead");
+                None
+            }
+        }
     }
 }
 

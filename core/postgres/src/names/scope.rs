@@ -142,27 +142,30 @@ impl RangeEntry {
 
     /// Looks up the column `name` in the entry.
     pub(crate) fn look_up_column(&self, name: &str) -> ColumnLookup {
+        let is_listed = |columns: &[String]| columns.iter().any(|column| column == name);
         match &self.source {
-            RangeSource::Derived(sure) if sure.iter().any(|c| c == name) => ColumnLookup::Derived,
+            // A derived entry may have more columns than those that are listed.
+            RangeSource::Derived(columns) if is_listed(columns) => ColumnLookup::Derived,
             RangeSource::Derived(_) => ColumnLookup::Maybe,
-            RangeSource::Known(columns) => {
-                if columns.iter().any(|c| c == name) {
-                    ColumnLookup::Derived
-                } else {
-                    ColumnLookup::None
-                }
-            }
+
+            RangeSource::Known(columns) if is_listed(columns) => ColumnLookup::Derived,
+            RangeSource::Known(_) => ColumnLookup::None,
+
+            // A system relation outside the snapshot is assumed to have any column. The real name
+            // of a renamed column is unknown.
             RangeSource::Relation { columns: None, .. } => match self.column_alias_index(name) {
                 Some(_) => ColumnLookup::Maybe,
                 None => ColumnLookup::Column(name.to_owned()),
             },
+
             RangeSource::Relation { columns: Some(columns), .. } => {
-                let real = match self.column_alias_index(name) {
-                    Some(at) => columns.get(at),
-                    None => columns.iter().skip(self.renames.len()).find(|c| *c == name),
+                // An alias list renames the first columns. Only the others keep their names.
+                let real_name = match self.column_alias_index(name) {
+                    Some(index) => columns.get(index),
+                    None => columns.iter().skip(self.renames.len()).find(|column| *column == name),
                 };
-                match real {
-                    Some(real) => ColumnLookup::Column(real.clone()),
+                match real_name {
+                    Some(real_name) => ColumnLookup::Column(real_name.clone()),
                     None if SYSTEM_COLUMNS.contains(&name) => ColumnLookup::System(name.to_owned()),
                     None => ColumnLookup::None,
                 }
@@ -195,36 +198,39 @@ pub(crate) struct QueryLevel {
     pub(crate) locks: bool,
 }
 
-/// All relations that share rows with `relation`: itself, its ancestors and, unless `only`, its
-/// descendants. Partitions and inheritance children count with their parents.
+/// Returns all relations that share rows with `relation`: itself, its ancestors and, unless `only`,
+/// its descendants. Partitions and inheritance children count with their parents.
 pub(crate) fn relatives_sharing_rows<'a>(
     catalog: &'a Catalog,
     relation: &'a Relation,
     only: bool,
 ) -> Vec<&'a Relation> {
-    let mut found = vec![relation];
-    let mut up: Vec<u32> = relation.parents.clone();
-    while let Some(oid) = up.pop() {
+    let mut relatives = vec![relation];
+
+    // With multiple inheritance, a relative can be reached twice. It is listed only once.
+    let mut pending_ancestors: Vec<u32> = relation.parents.clone();
+    while let Some(oid) = pending_ancestors.pop() {
         if let Some(parent) = catalog.relation_by_oid(oid)
-            && !found.iter().any(|f| f.oid == oid)
+            && !relatives.iter().any(|relative| relative.oid == oid)
         {
-            found.push(parent);
-            up.extend(&parent.parents);
+            relatives.push(parent);
+            pending_ancestors.extend(&parent.parents);
         }
     }
+    if only {
+        return relatives;
+    }
 
-    let mut down: Vec<u32> =
-        if only { Vec::new() } else { catalog.child_relation_oids(relation.oid).to_vec() };
-    while let Some(oid) = down.pop() {
+    let mut pending_descendants: Vec<u32> = catalog.child_relation_oids(relation.oid).to_vec();
+    while let Some(oid) = pending_descendants.pop() {
         if let Some(child) = catalog.relation_by_oid(oid)
-            && !found.iter().any(|f| f.oid == oid)
+            && !relatives.iter().any(|relative| relative.oid == oid)
         {
-            found.push(child);
-            down.extend(catalog.child_relation_oids(oid));
+            relatives.push(child);
+            pending_descendants.extend(catalog.child_relation_oids(oid));
         }
     }
-
-    found
+    relatives
 }
 
 pub(crate) fn all_columns(relation: Option<&Relation>) -> Vec<String> {

@@ -63,20 +63,21 @@ fn all_entries_have_column(entries: &EntryMatches, name: &str) -> bool {
 }
 
 impl Analyzer<'_> {
-    /// Resolves a column reference in an expression.
+    /// Resolves a column reference in an expression, and records what it reads.
     pub(crate) fn resolve_column(&mut self, column: &mut pb::ColumnRef) {
         if !self.resolver.charge_budget_for_lookup(&mut self.collector, &mut self.rewriter) {
             return;
         }
 
+        // A reference has the form `[[schema.]table.]name`, where the name may be `*`.
         let fields = parse::strings(&column.fields);
-        let Some((last, qualifier)) = fields.split_last() else { return };
+        let Some((last_field, qualifier)) = fields.split_last() else { return };
         let is_star = column.fields.last().is_some_and(|field| parse::as_string(field).is_none());
         let Some((table, before_table)) = qualifier.split_last() else {
             if is_star {
                 self.record_star_reads();
             } else {
-                self.resolve_unqualified_column(column, last);
+                self.resolve_unqualified_column(column, last_field);
             }
             return;
         };
@@ -87,13 +88,14 @@ impl Analyzer<'_> {
             self.collector.mark_opaque(OpaqueReason::UnknownColumn(fields.join(".")));
             return;
         };
-        let name = if is_star { None } else { Some(last.as_str()) };
+        let name = if is_star { None } else { Some(last_field.as_str()) };
         self.resolve_qualified_column(&entries, name, &fields);
 
-        // A subselect has no schema: the qualifier that named one must go.
+        // The subselect that replaces a table has no schema, so the reference must lose it too. The
+        // shorter reference must still match exactly the same entries.
         if nearest.replaced && schema.is_some() {
-            let namesakes = self.resolver.find_entries(None, table).0;
-            if namesakes.all().count() != entries.all().count() {
+            let (entries_of_any_schema, _) = self.resolver.find_entries(None, table);
+            if entries_of_any_schema.all().count() != entries.all().count() {
                 self.rewriter.refuse_rewrite(format!(
                     "table name {table} is ambiguous; give one of the tables an alias"
                 ));
@@ -109,7 +111,8 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Resolves `alias.name`, or `alias.*` if `name` is `None`.
+    /// Resolves `alias.name`, or `alias.*` if `name` is `None`. `entries` are those that match the
+    /// alias, and `written` holds the parts of the reference as the client wrote it.
     fn resolve_qualified_column(
         &mut self,
         entries: &EntryMatches,
@@ -120,17 +123,17 @@ impl Analyzer<'_> {
 
         // PostgreSQL reads `x.f` as the call `f(x)` if x has no column f.
         // PL/pgSQL does not: a variable has the field, or the function fails.
-        let variables =
-            self.resolver.levels.iter().filter(|l| l.has_variables).flat_map(|l| &l.entries);
-        let is_variable = |entry| variables.clone().any(|variable| Rc::ptr_eq(variable, entry));
-        let may_call = !entries.all().all(is_variable);
-        let is_function = match name {
-            Some(name) if may_call && !all_entries_have_column(entries, name) => {
-                self.record_dot_notation_call(name)
-            }
-            _ => false,
-        };
+        let is_variable = entries.all().all(|entry| self.resolver.is_plpgsql_variable(entry));
+        let mut is_function = false;
+        if let Some(name) = name
+            && !is_variable
+            && !all_entries_have_column(entries, name)
+        {
+            is_function = self.record_dot_notation_call(name);
+        }
 
+        // A mistake about scopes must not expose data (E7). A shadowed entry therefore counts as
+        // read if the SQL cannot be rewritten, or if it is a write's target that could be reached.
         let mut read_entries: Vec<&Rc<RangeEntry>> = entries.candidates.iter().collect();
         for entry in &entries.shadowed {
             let exposes_target = self.rewriter.masks.is_some() && entry.target && !nearest.replaced;
@@ -152,6 +155,7 @@ impl Analyzer<'_> {
                 ColumnLookup::Column(column) => {
                     self.record_column_read(entry, &column, is_nearest.then_some(written));
                 }
+                // The reads of a derived entry were recorded where it was defined.
                 ColumnLookup::Maybe | ColumnLookup::Derived => {}
                 ColumnLookup::System(column)
                     if !is_function && !self.resolver.is_type_name(&column) =>
@@ -161,11 +165,12 @@ impl Analyzer<'_> {
                         entry, &column, is_nearest, collector, rewriter, clause,
                     );
                 }
-                // A function of the whole row, or a cast of it.
+                // The name may be a function of the whole row, or a cast of it.
                 ColumnLookup::System(_) | ColumnLookup::None => self.record_entry_read(entry, None),
             }
         }
 
+        // A name that is neither a function nor a column of any candidate is unknown.
         let lacks_column =
             |entry: &Rc<RangeEntry>| entry.look_up_column(name) == ColumnLookup::None;
         if !is_function && entries.candidates.iter().all(lacks_column) {
@@ -199,35 +204,27 @@ impl Analyzer<'_> {
         self.record_entry_read(entry, Some(column));
     }
 
-    /// Resolves a name without a qualifier. PostgreSQL looks for a column in all scopes first, and then for a whole row.
+    /// Resolves a name without a qualifier, which can mean a column or a whole row.
     fn resolve_unqualified_column(&mut self, reference: &mut pb::ColumnRef, name: &str) {
         let Self { resolver, collector, rewriter, .. } = self;
         let columns = resolver.columns_named(name);
-        let mut rows = resolver.find_entries(None, name).0;
-        // An entry's own column of that name always takes precedence over its whole row.
-        let has_column = |e: &Rc<RangeEntry>| {
-            let is_listed = matches!(e.source, RangeSource::Relation { columns: Some(_), .. });
-            e.unqualified && is_listed && matches!(e.look_up_column(name), ColumnLookup::Column(_))
-        };
-        rows.candidates.retain(|entry| !has_column(entry));
-        rows.shadowed.retain(|entry| !has_column(entry));
+        let mut rows = resolver.whole_rows_named(name);
 
+        // PostgreSQL looks for a column in all scopes first, and then for a whole row.
         if columns.is_column {
             rows.shadowed.append(&mut rows.candidates);
         } else if !rows.candidates.is_empty() {
+            // This lookup marks the query as correlated if the row is from an enclosing query.
             resolver.nearest_entry(None, name);
         } else if columns.entries.candidates.is_empty() && !columns.has_other_source {
             collector.mark_opaque(OpaqueReason::UnknownColumn(name.to_owned()));
         }
 
-        let exposes_row =
-            |entry: &Rc<RangeEntry>| resolver.is_masked_write_target(entry, None, rewriter);
-        let exposes_column =
-            |entry: &Rc<RangeEntry>| resolver.is_masked_write_target(entry, Some(name), rewriter);
-        let exposes_target = rewriter.masks.is_some()
-            && (rows.shadowed.iter().any(exposes_row)
-                || columns.entries.shadowed.iter().any(exposes_column));
-        let mut reads_shadowed = self.resolver.reads_all_scopes;
+        // A mistake about scopes must not expose a masked write target (E7). Either the name is
+        // bound to its inner entry, or the shadowed entries count as read too.
+        let exposes_target =
+            resolver.shadows_masked_target(name, &columns.entries, &rows, rewriter);
+        let mut reads_shadowed = resolver.reads_all_scopes;
         if !reads_shadowed && exposes_target {
             let is_bound = self.bind_to_inner_entry(reference, &columns, name);
             reads_shadowed = !is_bound;
@@ -240,15 +237,14 @@ impl Analyzer<'_> {
             row_entries.extend(rows.shadowed);
         }
 
+        // Record a read for every meaning that remains.
         for (index, entry) in column_entries.iter().enumerate() {
             let is_nearest = index == 0;
             match entry.look_up_column(name) {
                 ColumnLookup::Column(column) => {
-                    self.record_column_read(
-                        entry,
-                        &column,
-                        is_nearest.then_some(&[name.to_owned()]),
-                    );
+                    let written = [name.to_owned()];
+                    let nearest_reference = is_nearest.then_some(written.as_slice());
+                    self.record_column_read(entry, &column, nearest_reference);
                 }
                 ColumnLookup::System(column) => self.resolver.resolve_system_column(
                     entry,
@@ -261,37 +257,42 @@ impl Analyzer<'_> {
                 ColumnLookup::Derived | ColumnLookup::Maybe | ColumnLookup::None => {}
             }
         }
-
         for entry in &row_entries {
             self.record_whole_row_read(entry);
         }
     }
 
-    /// Binds a name to the inner entry that was chosen for it, so that it cannot mean the target. Returns whether it could.
+    /// Qualifies `reference` with the inner entry that was chosen for it, so that it cannot mean a
+    /// write's target. Returns false if it cannot be bound to that entry with certainty.
     fn bind_to_inner_entry(
         &mut self,
         reference: &mut pb::ColumnRef,
         columns: &ColumnMatches,
         name: &str,
     ) -> bool {
-        let ([entry], true) = (columns.entries.candidates.as_slice(), columns.is_column) else {
+        // The name must certainly be a column of exactly one entry.
+        let [entry] = columns.entries.candidates.as_slice() else { return false };
+        if !columns.is_column {
             return false;
-        };
+        }
+
         // The rewrite wrote this entry's select list, so the column is there.
         if entry.replaced {
             return true;
         }
 
-        let namesakes = self.resolver.find_entries(None, &entry.alias).0;
+        // The alias must lead to this entry, and no other write target may have it too.
+        let has_alias = !entry.alias.is_empty() && entry.alias != UNKNOWN_ALIAS;
+        let (namesakes, _) = self.resolver.find_entries(None, &entry.alias);
         let is_nearest = namesakes.candidates.first().is_some_and(|first| Rc::ptr_eq(first, entry));
-        let is_other_target = |other: &Rc<RangeEntry>| other.target && !Rc::ptr_eq(other, entry);
-        let has_name = !entry.alias.is_empty() && entry.alias != UNKNOWN_ALIAS;
-        if !has_name || !is_nearest || namesakes.all().any(is_other_target) {
+        let names_target = namesakes.all().any(|other| other.target && !Rc::ptr_eq(other, entry));
+        if !has_alias || !is_nearest || names_target {
             return false;
         }
 
         // If the column is missing after all, PostgreSQL reads the qualified name as a call.
         self.record_dot_notation_call(name);
+
         let alias = pb::String { sval: entry.alias.clone() };
         reference.fields.insert(0, Node { node: Some(NodeEnum::String(alias)) });
         self.rewriter.is_changed = true;
@@ -362,6 +363,8 @@ impl NameResolver<'_> {
         ))
     }
 
+    /// Records a reference to the system column `column` of `entry`. `is_nearest` is true if that
+    /// entry is the innermost match for the reference.
     fn resolve_system_column(
         &self,
         entry: &RangeEntry,
@@ -377,10 +380,14 @@ impl NameResolver<'_> {
         {
             collector.record_read(relation, &[], *only, self, clause);
         }
+
+        // Only the innermost match decides how the reference is rewritten.
         if !is_nearest {
             return;
         }
 
+        // A subselect has only the system columns that it passes through. If it replaces a single
+        // table, `tableoid` becomes a constant.
         if let Some(oid) = entry.oid
             && column == "tableoid"
         {
@@ -390,37 +397,89 @@ impl NameResolver<'_> {
         }
     }
 
+    /// Returns true if `entry` is a variable of a PL/pgSQL function.
+    fn is_plpgsql_variable(&self, entry: &Rc<RangeEntry>) -> bool {
+        let variable_levels = self.levels.iter().filter(|level| level.has_variables);
+        variable_levels.flat_map(|level| &level.entries).any(|variable| Rc::ptr_eq(variable, entry))
+    }
+
+    /// Returns the entries whose whole row an unqualified name can mean.
+    fn whole_rows_named(&self, name: &str) -> EntryMatches {
+        // An entry's own column of that name always takes precedence over its whole row.
+        let has_column = |entry: &Rc<RangeEntry>| {
+            entry.unqualified
+                && matches!(entry.source, RangeSource::Relation { columns: Some(_), .. })
+                && matches!(entry.look_up_column(name), ColumnLookup::Column(_))
+        };
+
+        let (mut rows, _) = self.find_entries(None, name);
+        rows.candidates.retain(|entry| !has_column(entry));
+        rows.shadowed.retain(|entry| !has_column(entry));
+        rows
+    }
+
+    /// Returns true if a shadowed meaning of `name`, among `columns` or `rows`, is masked data of a
+    /// write's target.
+    fn shadows_masked_target(
+        &self,
+        name: &str,
+        columns: &EntryMatches,
+        rows: &EntryMatches,
+        rewriter: &MaskRewriter<'_>,
+    ) -> bool {
+        let exposes_row =
+            |entry: &Rc<RangeEntry>| self.is_masked_write_target(entry, None, rewriter);
+        let exposes_column =
+            |entry: &Rc<RangeEntry>| self.is_masked_write_target(entry, Some(name), rewriter);
+        rewriter.masks.is_some()
+            && (rows.shadowed.iter().any(exposes_row)
+                || columns.shadowed.iter().any(exposes_column))
+    }
+
+    /// Searches the scopes for columns called `name`, from the innermost outwards. Marks the
+    /// queries inside the outermost possible source as correlated.
     fn columns_named(&mut self, name: &str) -> ColumnMatches {
-        let mut found = ColumnMatches::default();
-        let mut outermost = self.levels.len();
-        for (depth, level) in self.levels.iter().enumerate().rev().filter(|(_, l)| !l.is_hidden) {
-            let mut is_here = false;
-            found.has_other_source |= level.outputs_visible && !found.is_column;
-            for entry in level.entries.iter().filter(|e| e.unqualified) {
-                match entry.look_up_column(name) {
-                    ColumnLookup::None => continue,
-                    ColumnLookup::Maybe if found.is_column => continue,
-                    _ if found.is_column => {
-                        found.entries.shadowed.push(Rc::clone(entry));
-                        continue;
-                    }
-                    ColumnLookup::Maybe => found.has_other_source = true,
-                    hit => {
-                        // Joins hide system columns, and views have none.
-                        is_here |= !matches!(hit, ColumnLookup::System(_));
-                        found.entries.candidates.push(Rc::clone(entry));
-                    }
-                }
-                outermost = depth;
+        let mut matches = ColumnMatches::default();
+        let mut outermost_depth = self.levels.len();
+        for (depth, level) in self.levels.iter().enumerate().rev() {
+            if level.is_hidden {
+                continue;
+            }
+            // Once an inner level certainly has the column, it shadows the outer levels.
+            let is_shadowed = matches.is_column;
+            if level.outputs_visible && !is_shadowed {
+                matches.has_other_source = true;
             }
 
-            // Every masking subselect counts as another source, but it cannot make a name skip this level.
-            let is_certain = !found.has_other_source || self.checks_rewrite;
-            found.is_column |= is_here && is_certain && !level.partly_visible;
+            let mut level_has_column = false;
+            for entry in level.entries.iter().filter(|entry| entry.unqualified) {
+                match entry.look_up_column(name) {
+                    ColumnLookup::None => {}
+                    ColumnLookup::Maybe if is_shadowed => {}
+                    _ if is_shadowed => matches.entries.shadowed.push(Rc::clone(entry)),
+                    ColumnLookup::Maybe => {
+                        matches.has_other_source = true;
+                        outermost_depth = depth;
+                    }
+                    lookup => {
+                        // A system column is not certain: joins hide them, and views have none.
+                        level_has_column |= !matches!(lookup, ColumnLookup::System(_));
+                        matches.entries.candidates.push(Rc::clone(entry));
+                        outermost_depth = depth;
+                    }
+                }
+            }
+
+            // In rewritten SQL, every masking subselect counts as another source, but it cannot
+            // make a name skip this level.
+            let is_certain = !matches.has_other_source || self.checks_rewrite;
+            if level_has_column && is_certain && !level.partly_visible {
+                matches.is_column = true;
+            }
         }
 
-        self.mark_correlated(outermost);
-        found
+        self.mark_correlated(outermost_depth);
+        matches
     }
 
     /// Returns whether `entry` cannot be replaced and has the masked column `column`. `None` stands for any column.

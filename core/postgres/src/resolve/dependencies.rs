@@ -54,18 +54,25 @@ pub fn find_dependencies<'c>(
         dependencies: CatalogDependencies::default(),
     };
 
-    texts.iter().for_each(|text| search.collect_words(text));
+    // The search starts from the words of the SQL, and from the relations in its facts.
+    for text in texts {
+        search.collect_words(text);
+    }
     // The dependencies of temporary views and triggers are not in the catalog.
-    search.has_unknown_code |= names.temp_with_code.iter().any(|name| search.words.contains(name));
+    let uses_temporary_code = names.temp_with_code.iter().any(|name| search.words.contains(name));
+    search.has_unknown_code |= uses_temporary_code;
     for used in facts.reads.iter().chain(&facts.writes) {
         search.add_relation(used.oid);
     }
 
+    // DDL fires event triggers. Only a superuser makes them, so what they call is not followed.
     if !facts.defines.is_empty() {
-        // Event triggers: only a superuser makes them, and what they call is not followed.
-        let fired =
-            catalog.relation_hooks(0).filter_map(|hook| catalog.function_by_oid(hook.function));
-        search.dependencies.functions.extend(fired.map(|function| (function.oid, function)));
+        const NO_RELATION: u32 = 0;
+        for hook in catalog.relation_hooks(NO_RELATION) {
+            if let Some(function) = catalog.function_by_oid(hook.function) {
+                search.dependencies.functions.insert(function.oid, function);
+            }
+        }
     }
 
     search.run_to_fixpoint();
@@ -185,45 +192,60 @@ impl<'c> DependencySearch<'c> {
         )
     }
 
+    /// Adds every object that one of the words or operators collected so far may name.
     fn add_objects_named_by_words(&mut self) {
         let catalog = self.catalog;
-        let mut relations = Vec::new();
-        let mut functions = Vec::new();
+
+        // The oids are listed first, because adding an object also adds words.
+        let mut relation_oids = Vec::new();
+        let mut function_oids = Vec::new();
         for word in &self.words {
-            let named =
-                catalog.relations_named(word).filter(|r| self.is_schema_searched(&r.schema));
-            relations.extend(named.map(|relation| relation.oid));
-            let named =
-                catalog.functions_named(word).filter(|f| self.is_schema_searched(&f.schema));
-            functions.extend(named.map(|function| function.oid));
+            for relation in catalog.relations_named(word) {
+                if self.is_schema_searched(&relation.schema) {
+                    relation_oids.push(relation.oid);
+                }
+            }
+            for function in catalog.functions_named(word) {
+                if self.is_schema_searched(&function.schema) {
+                    function_oids.push(function.oid);
+                }
+            }
         }
 
+        // Unknown code may use any view and any function. Tables are omitted: where they are
+        // created often, every approval would be invalidated.
         if self.has_unknown_code {
-            // Omit tables: where they are created often, every approval would be invalidated.
-            let views = catalog.relations().iter().filter(|r| r.definition.is_some());
-            relations.extend(views.map(|view| view.oid));
-            functions.extend(catalog.functions().iter().map(|function| function.oid));
+            let views = catalog.relations().iter().filter(|relation| relation.definition.is_some());
+            relation_oids.extend(views.map(|view| view.oid));
+            function_oids.extend(catalog.functions().iter().map(|function| function.oid));
         }
 
-        relations.into_iter().for_each(|oid| self.add_relation(oid));
-        functions.into_iter().for_each(|oid| self.add_function(oid));
+        for oid in relation_oids {
+            self.add_relation(oid);
+        }
+        for oid in function_oids {
+            self.add_function(oid);
+        }
         self.add_operators();
         self.add_casts_and_domains();
     }
 
     /// Adds a relation, its implicit code, and the relations that change with it.
-    fn add_relation(&mut self, oid: u32) {
+    fn add_relation(&mut self, first_oid: u32) {
         let catalog = self.catalog;
-        let mut pending = vec![oid];
+        let mut pending = vec![first_oid];
         while let Some(oid) = pending.pop() {
+            // Built-in objects never change.
             if oid < FIRST_USER_OID {
                 continue;
             }
             let Some(relation) = catalog.relation_by_oid(oid) else { continue };
-            if self.dependencies.relations.insert(oid, relation).is_some() {
+            let was_visited = self.dependencies.relations.insert(oid, relation).is_some();
+            if was_visited {
                 continue;
             }
 
+            // A view's query and the column types can name further objects.
             self.collect_words(relation.definition.as_deref().unwrap_or_default());
             for column in &relation.columns {
                 // The server's own types are printed without a schema.
@@ -235,14 +257,19 @@ impl<'c> DependencySearch<'c> {
                 self.add_function(hook.function);
             }
 
+            // Follow its children, the relations that its generated columns and policies read, and
+            // those that foreign key actions change with it.
             pending.extend(catalog.child_relation_oids(oid));
-            pending.extend(catalog.column_dependencies(oid).map(|dependence| dependence.source));
-            let keys_with_actions =
-                catalog.constraints(oid).filter(|key| key.has_action && key.referenced == oid);
-            pending.extend(keys_with_actions.map(|key| key.relation));
+            pending.extend(catalog.column_dependencies(oid).map(|dependency| dependency.source));
+            for key in catalog.constraints(oid) {
+                if key.has_action && key.referenced == oid {
+                    pending.push(key.relation);
+                }
+            }
         }
     }
 
+    /// Adds a user-defined function, and collects the words of its definition.
     fn add_function(&mut self, oid: u32) {
         if oid < FIRST_USER_OID {
             return;
@@ -250,24 +277,33 @@ impl<'c> DependencySearch<'c> {
 
         let catalog = self.catalog;
         let Some(function) = catalog.function_by_oid(oid) else { return };
-        if self.dependencies.functions.insert(oid, function).is_some() {
+        let was_visited = self.dependencies.functions.insert(oid, function).is_some();
+        if was_visited {
             return;
         }
-        let Some(known) = catalog.function_body(oid) else {
+        let Some(definition) = catalog.function_body(oid) else {
             self.has_unknown_code = true;
             return;
         };
-        match &known.body {
-            Some(body) => self.collect_words(body),
-            // C code looks nothing up by name, and an aggregate's support functions are added
-            // below.
-            None => {
-                self.has_unknown_code |= !matches!(function.language.as_str(), "c" | "internal")
-            }
+
+        // Compiled code looks nothing up by name. Any other function without source is unknown.
+        let is_compiled = matches!(function.language.as_str(), "c" | "internal");
+        if let Some(source) = &definition.body {
+            self.collect_words(source);
+        } else if !is_compiled {
+            self.has_unknown_code = true;
         }
-        self.collect_words(known.defaults.as_deref().unwrap_or_default());
-        known.settings.iter().for_each(|setting| self.collect_words(setting));
-        known.support.iter().for_each(|below| self.add_function(*below));
+
+        // Argument defaults and settings, such as a search path, can name objects too.
+        self.collect_words(definition.defaults.as_deref().unwrap_or_default());
+        for setting in &definition.settings {
+            self.collect_words(setting);
+        }
+
+        // An aggregate runs its support functions.
+        for support_oid in &definition.support {
+            self.add_function(*support_oid);
+        }
     }
 
     fn add_operators(&mut self) {

@@ -83,7 +83,7 @@ impl Analyzer<'_> {
     }
 
     /// Analyses the items of GROUP BY, where an unqualified name matches an input column first, and
-    /// then an output column.
+    /// then an output column. `outputs` are the known names of the output columns.
     pub(crate) fn analyze_group_items(&mut self, items: &mut [Node], outputs: &BTreeSet<String>) {
         for item in items {
             if let Some(NodeEnum::GroupingSet(set)) = item.node.as_mut() {
@@ -93,12 +93,13 @@ impl Analyzer<'_> {
 
             // PostgreSQL reads `(a, b)` as a list of items, and `ROW(a, b)` as one expression.
             if let Some(NodeEnum::RowExpr(row)) = item.node.as_mut()
-                && row.row_format() == pg_query::protobuf::CoercionForm::CoerceImplicitCast
+                && row.row_format() == pb::CoercionForm::CoerceImplicitCast
             {
                 self.analyze_group_items(&mut row.args, outputs);
                 continue;
             }
 
+            // Anything but a bare name is an ordinary expression over the input columns.
             let Some(name) = unqualified_name(item) else {
                 item.children(self);
                 continue;
@@ -106,10 +107,14 @@ impl Analyzer<'_> {
             if !self.resolver.charge_budget_for_lookup(&mut self.collector, &mut self.rewriter) {
                 continue;
             }
-
             if self.resolver.is_input_column(name) {
                 item.children(self);
-            } else if !outputs.contains(name) || self.resolver.may_be_input_column(name) {
+                continue;
+            }
+
+            // A name that can only mean an output column reads nothing beyond the select list.
+            let is_only_output = outputs.contains(name) && !self.resolver.may_be_input_column(name);
+            if !is_only_output {
                 self.with_output_columns_in_scope(|walk| walk.node(item));
             }
         }

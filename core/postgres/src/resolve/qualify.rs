@@ -41,37 +41,43 @@ fn token_ranges(text: &str) -> Vec<Range<usize>> {
         .collect()
 }
 
-/// Maps an error position in `sent` back to `text`. Both count characters from 1. `sent` must have the
-/// tokens of `text`, with qualifiers added.
+/// Maps an error position in `sent` back to `text`. Both count characters from 1. `sent` must have
+/// the tokens of `text`, with qualifiers added.
 #[must_use]
 pub fn original_error_position(text: &str, sent: &str, position: usize) -> Option<usize> {
     let char_index = position.checked_sub(1)?;
     let (error_byte, _) = sent.char_indices().nth(char_index)?;
-    let written = token_ranges(text);
-    let forwarded = token_ranges(sent);
+    let tokens = token_ranges(text);
+    let sent_tokens = token_ranges(sent);
 
+    // Walk both token lists in step, up to the token that has the error.
     let mut sent_index = 0;
-    for (index, token) in written.iter().enumerate() {
+    for (index, token) in tokens.iter().enumerate() {
         // Skip a qualifier and its dot, unless the client wrote them.
-        let is_qualifier = nth_token_text(sent, &forwarded, sent_index + 1) == Some(".");
-        let is_written = nth_token_text(text, &written, index)
-            == nth_token_text(sent, &forwarded, sent_index)
-            && nth_token_text(text, &written, index + 1) == Some(".");
-        if is_qualifier && !is_written {
+        let sent_qualifier = qualifier_at(sent, &sent_tokens, sent_index);
+        if sent_qualifier.is_some() && sent_qualifier != qualifier_at(text, &tokens, index) {
             sent_index += 2;
         }
 
-        let sent_token = forwarded.get(sent_index)?;
+        let sent_token = sent_tokens.get(sent_index)?;
         if error_byte < sent_token.end {
-            let is_same_length = sent_token.len() == token.len();
-            let offset =
-                if is_same_length { error_byte.saturating_sub(sent_token.start) } else { 0 };
-            let before_error = text.get(..token.start + offset)?;
+            // If the token was respelled with another length, the error maps to its start.
+            let mut original_byte = token.start;
+            if sent_token.len() == token.len() {
+                original_byte += error_byte.saturating_sub(sent_token.start);
+            }
+            let before_error = text.get(..original_byte)?;
             return Some(before_error.chars().count() + 1);
         }
         sent_index += 1;
     }
     None
+}
+
+/// Returns the text of token number `index` if a dot follows it.
+fn qualifier_at<'t>(text: &'t str, tokens: &[Range<usize>], index: usize) -> Option<&'t str> {
+    let precedes_dot = nth_token_text(text, tokens, index + 1) == Some(".");
+    if precedes_dot { nth_token_text(text, tokens, index) } else { None }
 }
 
 /// Returns the byte offsets of the relation names in the DROP or COMMENT that `tokens` start with.
@@ -141,6 +147,7 @@ pub(crate) fn is_relation_name_in_use(resolver: &NameResolver<'_>, name: &str) -
 }
 
 /// Records and returns the schema of the relation in object number `index` of a DROP or COMMENT.
+/// Returns `None` if the object has no unqualified relation name, or if it cannot be qualified.
 pub(crate) fn qualify_drop_or_comment_target(
     resolver: &mut NameResolver<'_>,
     index: usize,
@@ -150,10 +157,40 @@ pub(crate) fn qualify_drop_or_comment_target(
     collector: &mut FactCollector,
     clause: &ClauseContext,
 ) -> Option<String> {
-    use pb::ObjectType as T;
-    let Some(NodeEnum::List(list)) = object.and_then(|it| it.node.as_ref()) else { return None };
+    let name = unqualified_relation_of(object?, kind)?;
+    let resolved = resolver.names.resolve_relation_name(resolver.catalog, "", name);
 
-    let is_part = matches!(
+    // The edge knows only the session's temporary indexes.
+    if kind == pb::ObjectType::ObjectIndex && resolved != ResolvedRelation::Temporary {
+        return None;
+    }
+
+    // A name that means nothing now must not reach a relation that is outside the path. It is
+    // qualified with a schema in which it was not found.
+    let is_outside_path =
+        resolved == ResolvedRelation::Unknown && is_relation_name_in_use(resolver, name);
+    let schema = if is_outside_path {
+        match resolver.names.creation_schema() {
+            "" => "pg_temp".to_owned(),
+            creation_schema => creation_schema.to_owned(),
+        }
+    } else {
+        resolved_schema(name, resolved, script)?
+    };
+
+    if !can_qualify(resolver, script, clause) {
+        return None;
+    }
+    let statement_number = collector.facts.statements;
+    resolver.qualifiers.by_list_index.insert((statement_number, index), schema.clone());
+    Some(schema)
+}
+
+/// Returns the name of the relation or index that `object` is or belongs to, if it has no schema.
+fn unqualified_relation_of(object: &Node, kind: pb::ObjectType) -> Option<&str> {
+    use pb::ObjectType as T;
+    let Some(NodeEnum::List(list)) = &object.node else { return None };
+    let is_part_of_relation = matches!(
         kind,
         T::ObjectColumn
             | T::ObjectTabconstraint
@@ -161,40 +198,17 @@ pub(crate) fn qualify_drop_or_comment_target(
             | T::ObjectPolicy
             | T::ObjectRule
     );
-    let is_temporary = |name| {
-        let name = parse::as_string(name).unwrap_or_default();
-        resolver.names.resolve_relation_name(resolver.catalog, "", name)
-            == ResolvedRelation::Temporary
-    };
+
     let name = match list.items.as_slice() {
-        [name] if is_relation_kind(kind) => name,
-        // The edge knows only the session's temporary indexes.
-        [name] if kind == T::ObjectIndex && is_temporary(name) => name,
-        [name, _] if is_part => name,
+        [name] if is_relation_kind(kind) || kind == T::ObjectIndex => name,
+        [name, _part] if is_part_of_relation => name,
         _ => return None,
     };
-
-    let name = parse::as_string(name).unwrap_or_default();
-    let found = resolver.names.resolve_relation_name(resolver.catalog, "", name);
-    // A name that means nothing now must not reach a relation that is outside the path.
-    let is_elsewhere =
-        found == ResolvedRelation::Unknown && is_relation_name_in_use(resolver, name);
-    let schema = match resolver.names.creation_schema() {
-        "" if is_elsewhere => Some("pg_temp".to_owned()),
-        first if is_elsewhere => Some(first.to_owned()),
-        _ => resolved_schema(name, found, script),
-    };
-    let schema = schema?;
-    if !can_qualify(resolver, script, clause) {
-        return None;
-    }
-
-    resolver.qualifiers.by_list_index.insert((collector.facts.statements, index), schema.clone());
-    Some(schema)
+    Some(parse::as_string(name).unwrap_or_default())
 }
 
-/// Qualifies a function name if another search path could find another function. Returns the
-/// functions that the call may still reach under such a path, because its overloads are in several schemas.
+/// Qualifies a function name if another search path could find another function. If it cannot be
+/// qualified, returns the functions that the call may still reach under such a path.
 pub(crate) fn qualify_function(
     resolver: &mut NameResolver<'_>,
     name: &str,
@@ -203,26 +217,39 @@ pub(crate) fn qualify_function(
     clause: &ClauseContext,
 ) -> Vec<u32> {
     let catalog = resolver.catalog;
-    let is_on_path = |schema: &str| resolver.names.effective_path().any(|it| it == schema);
-    // PostgreSQL never looks for a function in a temporary schema.
-    let is_elsewhere = |schema: &str| !is_on_path(schema) && !schema.starts_with("pg_temp");
-    let elsewhere = catalog.functions_named(name).filter(|it| is_elsewhere(&it.schema));
-    let elsewhere: Vec<u32> = elsewhere.map(|it| it.oid).collect();
-    if elsewhere.is_empty()
-        || resolver.is_inside_view()
-        || (clause.in_body && !path_may_have_changed(resolver))
-    {
+    let is_on_path = |schema: &str| resolver.names.effective_path().any(|entry| entry == schema);
+
+    let mut outside_path: Vec<u32> = Vec::new();
+    for function in catalog.functions_named(name) {
+        // PostgreSQL never looks for a function in a temporary schema.
+        if !is_on_path(&function.schema) && !function.schema.starts_with("pg_temp") {
+            outside_path.push(function.oid);
+        }
+    }
+    if outside_path.is_empty() {
         return Vec::new();
     }
 
-    let schemas = catalog.functions_named(name).map(|it| it.schema.as_str());
-    let schemas: BTreeSet<&str> = schemas.filter(|it| is_on_path(it)).collect();
-    if schemas.len() > 1 || !can_qualify(resolver, script, clause) {
-        return elsewhere;
+    // A view's names are already resolved, and a body is safe while the path is the known one.
+    let has_known_path = clause.in_body && !path_may_have_changed(resolver);
+    if resolver.is_inside_view() || has_known_path {
+        return Vec::new();
+    }
+
+    // No single qualifier is right if the overloads are in several schemas of the path.
+    let mut schemas_on_path: BTreeSet<&str> = BTreeSet::new();
+    for function in catalog.functions_named(name) {
+        if is_on_path(&function.schema) {
+            schemas_on_path.insert(function.schema.as_str());
+        }
+    }
+    if schemas_on_path.len() > 1 || !can_qualify(resolver, script, clause) {
+        return outside_path;
     }
 
     // A name that the catalog does not list on the path is a built-in, or it does not exist.
-    add_qualifier(resolver, location, schemas.first().unwrap_or(&"pg_catalog"), script, clause);
+    let schema = schemas_on_path.first().copied().unwrap_or("pg_catalog");
+    add_qualifier(resolver, location, schema, script, clause);
     Vec::new()
 }
 
@@ -243,41 +270,53 @@ fn resolved_schema(
 }
 
 impl NameResolver<'_> {
-    /// Records the schema that a relation name resolved to.
+    /// Records the schema that a relation name resolved to, so that the rewrite can insert it.
     pub(crate) fn qualify_relation(
         &mut self,
         relation: &pb::RangeVar,
-        found: ResolvedRelation<'_>,
+        resolved: ResolvedRelation<'_>,
         script: &ScriptEffects,
         collector: &mut FactCollector,
         clause: &ClauseContext,
     ) {
+        // The names in a view were resolved when it was created.
         if self.is_inside_view() {
             return;
         }
 
-        let name = &relation.relname;
-        let is_qualified = !relation.schemaname.is_empty();
-        if is_qualified && !self.names.search_path.contains(&relation.schemaname) {
-            refuse_numbered_temp_schema(collector, &relation.schemaname);
+        // A name that has a schema needs no qualifier.
+        let written_schema = &relation.schemaname;
+        if !written_schema.is_empty() {
+            if !self.names.search_path.contains(written_schema) {
+                refuse_numbered_temp_schema(collector, written_schema);
+            }
+            if written_schema.starts_with("pg_temp") {
+                self.qualifiers.temporary_uses += 1;
+            }
+            return;
         }
 
-        let schema = if is_qualified { None } else { resolved_schema(name, found, script) };
-        let is_temporary = schema.as_ref().unwrap_or(&relation.schemaname).starts_with("pg_temp");
-        self.qualifiers.temporary_uses += usize::from(is_temporary);
-        let Some(schema) = schema else { return };
+        let name = &relation.relname;
+        let Some(schema) = resolved_schema(name, resolved, script) else { return };
+        let is_temporary = schema.starts_with("pg_temp");
+        if is_temporary {
+            self.qualifiers.temporary_uses += 1;
+        }
         if !clause.in_body {
             return add_qualifier(self, relation.location, &schema, script, clause);
         }
 
-        // A function body cannot be rewritten, so an ambiguous name in it is unknown.
-        let count = self.catalog.relations_named(name).take(2).count();
-        let is_ambiguous = count > usize::from(matches!(found, ResolvedRelation::Relation(_)));
-        if is_ambiguous
-            && (is_temporary
-                || !self.names.is_safe_from_shadowing(&schema)
-                || path_may_have_changed(self))
-        {
+        // A function body cannot be rewritten. A name in it is therefore unknown if another
+        // relation has that name too, and the name could come to mean that relation.
+        let own_count = usize::from(matches!(resolved, ResolvedRelation::Relation(_)));
+        let has_namesake = self.catalog.relations_named(name).count() > own_count;
+        if !has_namesake {
+            return;
+        }
+        let may_resolve_elsewhere = is_temporary
+            || !self.names.is_safe_from_shadowing(&schema)
+            || path_may_have_changed(self);
+        if may_resolve_elsewhere {
             collector.record_stale_name(name);
         }
     }
@@ -293,14 +332,14 @@ impl PendingQualifiers {
         let unplaced = |what: &str| OpaqueReason::UnknownNode(what.to_owned());
         let mut qualifiers = self.names;
 
+        // The names in DROP and COMMENT have no locations, so they are found among the tokens. The
+        // entries are sorted by statement, so each statement is scanned once.
         let tokens = if self.by_list_index.is_empty() { Vec::new() } else { token_ranges(text) };
         let mut scanned_statement = 0;
         let mut name_offsets = Vec::new();
         for ((statement, name_index), schema) in self.by_list_index {
             if statement != scanned_statement {
-                let raw = usize::try_from(statement).ok().and_then(|n| tree.stmts.get(n - 1));
-                let start =
-                    raw.and_then(|raw| usize::try_from(raw.stmt_location).ok()).unwrap_or(0);
+                let start = Self::statement_start(tree, statement).unwrap_or(0);
                 let first_token = tokens.partition_point(|token| token.start < start);
                 let statement_tokens = tokens.get(first_token..).unwrap_or_default();
                 name_offsets = drop_or_comment_name_offsets(text, statement_tokens);
@@ -312,18 +351,26 @@ impl PendingQualifiers {
             qualifiers.insert(offset, schema);
         }
 
+        // A name in a DO block has an offset in the value of a string constant. Only between dollar
+        // quotes is that value the same as its text. A `$` in the schema could end the quotes.
         for ((constant_start, offset), schema) in self.in_blocks {
-            // Only between dollar quotes is the value the same as its text.
             let constant = text.get(constant_start..).unwrap_or_default();
-            let tag_length = match constant.strip_prefix('$').and_then(|rest| rest.find('$')) {
-                Some(length) if !schema.contains('$') => length,
+            let tag_length =
+                constant.strip_prefix('$').and_then(|after_dollar| after_dollar.find('$'));
+            let body_start = match tag_length {
+                Some(length) if !schema.contains('$') => constant_start + length + "$$".len(),
                 _ => return Err(unplaced("an unqualified name in a DO block without $$")),
             };
-            let body_start = constant_start + tag_length + "$$".len();
             qualifiers.insert(body_start + offset, schema);
         }
 
         Ok(qualifiers)
+    }
+
+    /// Returns the byte offset of the statement with this `number`, which starts at 1.
+    fn statement_start(tree: &pb::ParseResult, number: u32) -> Option<usize> {
+        let index = usize::try_from(number).ok()? - 1;
+        usize::try_from(tree.stmts.get(index)?.stmt_location).ok()
     }
 }
 

@@ -64,19 +64,22 @@ impl Analyzer<'_> {
     ) -> BTreeMap<String, ColumnMask> {
         let Self { resolver, rewriter, script, collector, clause, .. } = self;
         let Some(masks) = rewriter.masks else { return BTreeMap::new() };
+        let excludes_children = false;
         let mut target_masks =
-            mask::effective_column_masks(resolver.catalog, masks, relation, false);
+            mask::effective_column_masks(resolver.catalog, masks, relation, excludes_children);
+
+        // Only a simple view passes writes on to a base relation, which may be a view itself.
         if relation.kind != RelationKind::View || resolver.view_depth >= VIEW_DEPTH_MAX {
             return target_masks;
         }
         let Some(view_base) = resolver.find_view_base(relation, script, collector, clause) else {
             return target_masks;
         };
-
         self.resolver.view_depth += 1;
         let base_masks = self.write_target_masks(&view_base.base);
         self.resolver.view_depth -= 1;
 
+        // A view column that is a plain reference gets the mask of its base column.
         for (column, base_name) in relation.columns.iter().zip(&view_base.columns) {
             if let Some(base_name) = base_name
                 && let Some(mask) = base_masks.get(base_name)
@@ -116,6 +119,8 @@ impl Analyzer<'_> {
 }
 
 impl NameResolver<'_> {
+    /// Returns the relation that a view selects from, or `None` unless its FROM clause consists of
+    /// one known relation.
     pub(crate) fn find_view_base(
         &mut self,
         view: &Relation,
@@ -130,18 +135,23 @@ impl NameResolver<'_> {
             return None;
         };
 
-        let of_definition = NameContext { search_path: Vec::new(), ..NameContext::default() };
-        let names = std::mem::replace(&mut self.names, Cow::Owned(of_definition));
-        let changed = std::mem::replace(&mut script.names_changed, false);
+        // The definition's names do not follow the session's search path, so that is set aside.
+        let view_names = NameContext { search_path: Vec::new(), ..NameContext::default() };
+        let session_names = std::mem::replace(&mut self.names, Cow::Owned(view_names));
+        let names_changed = std::mem::take(&mut script.names_changed);
         self.view_depth += 1;
-        let found = collector.resolve_relation(from, self, script, clause);
-        self.view_depth -= 1;
-        script.names_changed = changed;
-        self.names = names;
 
-        let ResolvedRelation::Relation(base) = found else { return None };
+        let resolved = collector.resolve_relation(from, self, script, clause);
+
+        self.view_depth -= 1;
+        script.names_changed = names_changed;
+        self.names = session_names;
+
+        // Map each output of the view to its base column, if it is a plain reference.
+        let ResolvedRelation::Relation(base) = resolved else { return None };
         let (_, renames) = alias_and_columns(from.alias.as_ref());
-        let columns = select.target_list.iter().map(|t| base_column(t, base, &renames)).collect();
+        let outputs = select.target_list.iter();
+        let columns = outputs.map(|output| base_column(output, base, &renames)).collect();
         Some(ViewBase { base: base.clone(), only: !from.inh, columns })
     }
 }

@@ -35,38 +35,40 @@ impl Analyzer<'_> {
         let Self { resolver, script, code, .. } = self;
         resolver.view_expansions += 1;
         if resolver.view_depth >= VIEW_DEPTH_MAX || resolver.view_expansions > VIEW_EXPANSIONS_MAX {
-            return Err(OpaqueReason::Limit(format!(
-                "view {} depends on too many other views",
-                view.name
-            )));
+            let why = format!("view {} depends on too many other views", view.name);
+            return Err(OpaqueReason::Limit(why));
         }
 
-        let levels = crate::syntax_tree::limits::check_and_estimate_depth(definition)?;
-        if !parse::fits_on_stack(levels + crate::REWRITE_EXTRA_DEPTH) {
+        let tree_depth = crate::syntax_tree::limits::check_and_estimate_depth(definition)?;
+        if !parse::fits_on_stack(tree_depth + crate::REWRITE_EXTRA_DEPTH) {
+            // This makes the whole analysis restart on a larger stack.
             resolver.too_deep = true;
             return Err(OpaqueReason::Limit("a view definition is nested too deeply".into()));
         }
         let mut select = parse::parse_query(definition)?;
 
-        // The definition's names do not follow the session's search path: see `resolve`.
-        let of_definition = NameContext { search_path: Vec::new(), ..NameContext::default() };
-        let names = std::mem::replace(&mut resolver.names, Cow::Owned(of_definition));
+        // The definition's names do not follow the session's search path. The bodies of the
+        // functions that it calls do, so the session's names are kept for them.
+        let view_names = NameContext { search_path: Vec::new(), ..NameContext::default() };
+        let outer_names = std::mem::replace(&mut resolver.names, Cow::Owned(view_names));
         if code.bodies.session.is_none() {
-            code.bodies.session = Some(NameContext::clone(&names));
+            code.bodies.session = Some(NameContext::clone(&outer_names));
         }
-        let levels = std::mem::take(&mut resolver.levels);
-        let ctes = std::mem::take(&mut resolver.ctes);
-        let changed = std::mem::replace(&mut script.names_changed, false);
+
+        // The definition sees nothing of the query that uses the view.
+        let outer_levels = std::mem::take(&mut resolver.levels);
+        let outer_ctes = std::mem::take(&mut resolver.ctes);
+        let names_changed = std::mem::take(&mut script.names_changed);
         resolver.view_depth += 1;
 
         self.analyze_select(&mut select);
 
         let Self { resolver, script, .. } = self;
         resolver.view_depth -= 1;
-        script.names_changed = changed;
-        resolver.ctes = ctes;
-        resolver.levels = levels;
-        resolver.names = names;
+        script.names_changed = names_changed;
+        resolver.ctes = outer_ctes;
+        resolver.levels = outer_levels;
+        resolver.names = outer_names;
         Ok(select)
     }
 }

@@ -49,18 +49,23 @@ impl<'t> TriggerBodyScan<'_, 't> {
     pub(crate) fn written_columns(&self) -> Vec<StoredColumns<'t>> {
         let mut writes = Vec::new();
         for statement in self.tokens.split(|token| token == ";") {
-            let token_is =
-                |at: usize, wanted: &str| statement.get(at).is_some_and(|token| token == wanted);
             let mut called_functions = BTreeSet::new();
-            for (at, token) in statement.iter().enumerate() {
-                if token == "insert" && token_is(at + 1, "into") {
-                    self.add_insert_writes(statement, at + 2, &mut writes);
-                } else if token == "merge" && token_is(at + 1, "into") {
-                    self.add_merge_writes(statement, at + 2, &mut writes);
-                } else if token == "update" {
-                    self.add_update_writes(statement, at + 1, &mut writes);
-                } else if token_is(at + 1, "(") {
-                    called_functions.insert(token);
+            for (index, token) in statement.iter().enumerate() {
+                // The name of the written table follows the keywords.
+                let next_token = statement.get(index + 1).map(String::as_str);
+                match (token.as_str(), next_token) {
+                    ("insert", Some("into")) => {
+                        self.add_insert_writes(statement, index + 2, &mut writes);
+                    }
+                    ("merge", Some("into")) => {
+                        self.add_merge_writes(statement, index + 2, &mut writes);
+                    }
+                    ("update", _) => self.add_update_writes(statement, index + 1, &mut writes),
+                    // Any other word before a parenthesis may be the name of a function.
+                    (_, Some("(")) => {
+                        called_functions.insert(token);
+                    }
+                    _ => {}
                 }
             }
 
@@ -106,34 +111,43 @@ impl<'t> TriggerBodyScan<'_, 't> {
         stored
     }
 
-    /// Returns the relations that the name at `at` may refer to, and the index after the name. For
-    /// a view, includes the relations that it reads.
+    /// Returns the relations that the name at token `start` may refer to, and the index after the
+    /// name. For a view, includes the relations that it reads.
     fn resolve_relations_at_token(
         &self,
         statement: &[String],
-        at: usize,
+        start: usize,
     ) -> (Vec<&Relation>, usize) {
-        let is = |at: usize, wanted: &str| statement.get(at).is_some_and(|token| token == wanted);
-        let at = if is(at, "only") { at + 1 } else { at };
-        let at = if is(at + 1, ".") { at + 2 } else { at };
-        let name = statement.get(at).map(String::as_str).unwrap_or_default();
+        let token_at = |index: usize| statement.get(index).map(String::as_str);
 
-        let mut named = self.relations_matching(|relation| relation == name);
-        if named.is_empty() && statement.iter().any(|token| token == "execute") {
-            named = self.guess_dynamic_sql_targets(statement);
+        // The name has the form `[ONLY] [schema .] name`. It is looked up in every schema.
+        let mut name_index = start;
+        if token_at(name_index) == Some("only") {
+            name_index += 1;
+        }
+        if token_at(name_index + 1) == Some(".") {
+            name_index += 2;
+        }
+        let name = token_at(name_index).unwrap_or_default();
+        let mut relations = self.relations_matching(|relation| relation == name);
+
+        // Dynamic SQL may compute the name.
+        let is_dynamic = statement.iter().any(|token| token == "execute");
+        if relations.is_empty() && is_dynamic {
+            relations = self.guess_dynamic_sql_targets(statement);
         }
 
-        let below = |view: &&Relation| view.definition.is_some();
-        let views: Vec<_> = named.iter().copied().filter(below).collect();
-        for view in views {
-            let definition =
-                derived_columns::tokenize(view.definition.as_deref().unwrap_or_default());
-            named.extend(
-                self.relations_matching(|relation| definition.iter().any(|word| word == relation)),
-            );
+        // A write to a view may reach any relation that its definition names.
+        let mut base_relations = Vec::new();
+        for relation in &relations {
+            let Some(definition) = &relation.definition else { continue };
+            let words = derived_columns::tokenize(definition);
+            let is_named = |base: &str| words.iter().any(|word| word == base);
+            base_relations.extend(self.relations_matching(is_named));
         }
+        relations.extend(base_relations);
 
-        (named, at + 1)
+        (relations, name_index + 1)
     }
 
     fn relations_matching(&self, is: impl Fn(&str) -> bool) -> Vec<&Relation> {
@@ -163,28 +177,31 @@ impl<'t> TriggerBodyScan<'_, 't> {
         }
     }
 
+    /// Adds the columns that an INSERT fills to `writes`. Its table is named at token `name_start`.
     fn add_insert_writes(
         &self,
         statement: &'t [String],
-        at: usize,
-        found: &mut Vec<StoredColumns<'t>>,
+        name_start: usize,
+        writes: &mut Vec<StoredColumns<'t>>,
     ) {
-        let (relations, after_name) = self.resolve_relations_at_token(statement, at);
+        // The statement continues with `name [(columns)] source [ON CONFLICT … DO UPDATE SET …]`.
+        let (relations, after_name) = self.resolve_relations_at_token(statement, name_start);
         let (column_list, source_start) = match parse_paren_list(statement, after_name) {
             Some((column_list, after_list)) => (Some(column_list), after_list),
             None => (None, after_name),
         };
+        let source = statement.get(source_start..).unwrap_or_default();
+        let set_clause = Self::tokens_after_do_update(source);
 
         // Dynamic SQL has its values elsewhere in the statement.
         let is_dynamic = statement.iter().any(|token| token == "execute");
-        let has_values = statement.get(source_start).is_some_and(|token| token == "values");
-        let row = if has_values && !is_dynamic {
+        let dynamic_source = if is_dynamic { Some(statement) } else { None };
+        let has_values = source.first().is_some_and(|token| token == "values");
+        let first_row = if has_values && !is_dynamic {
             parse_paren_list(statement, source_start + 1)
         } else {
             None
         };
-        let rest = statement.get(source_start..).unwrap_or_default();
-        let conflict_update = rest.windows(2).position(|pair| pair == ["do", "update"]);
 
         for relation in relations {
             let names: Vec<String> = match &column_list {
@@ -192,29 +209,32 @@ impl<'t> TriggerBodyScan<'_, 't> {
                 _ => relation.columns.iter().map(|column| column.name.to_lowercase()).collect(),
             };
 
-            if let Some((values, _)) = &row
+            if let Some((values, _)) = &first_row
                 && values.len() <= names.len()
                 && !values.iter().any(|value| is_row_star(value))
             {
+                // Each value fills the column at its position.
                 for (name, value) in names.iter().zip(values) {
                     let columns = columns_matching(relation, |column| column == name);
-                    found.push(StoredColumns { columns, source_tokens: value, by_name: false });
+                    writes.push(StoredColumns { columns, source_tokens: value, by_name: false });
                 }
             } else {
-                let columns =
-                    columns_matching(relation, |column| names.iter().any(|name| name == column));
-                found.push(StoredColumns { columns, source_tokens: statement, by_name: true });
+                // The positions are unknown, so the whole statement is the source of every column.
+                let is_filled = |column: &str| names.iter().any(|name| name == column);
+                let columns = columns_matching(relation, is_filled);
+                writes.push(StoredColumns { columns, source_tokens: statement, by_name: true });
             }
 
-            if let Some(position) = conflict_update {
-                let set_clause = rest.get(position + 2..).unwrap_or_default();
-                found.extend(set_clause_columns(
-                    relation,
-                    set_clause,
-                    is_dynamic.then_some(statement),
-                ));
+            if let Some(set_clause) = set_clause {
+                writes.extend(set_clause_columns(relation, set_clause, dynamic_source));
             }
         }
+    }
+
+    /// Returns the tokens that follow the `DO UPDATE` of an upsert, if there is one.
+    fn tokens_after_do_update(tokens: &[String]) -> Option<&[String]> {
+        let position = tokens.windows(2).position(|pair| pair == ["do", "update"])?;
+        tokens.get(position + 2..)
     }
 
     fn add_merge_writes(

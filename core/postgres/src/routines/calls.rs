@@ -37,20 +37,25 @@ pub(crate) fn is_populate_record_function(name: &str) -> bool {
 impl Analyzer<'_> {
     /// Analyses a function call in an expression.
     pub(crate) fn analyze_call(&mut self, call: &mut pb::FuncCall) {
-        if !self.resolver.is_inside_view() && !self.clause.in_body {
+        // A later check compares these locations with all calls in the client's SQL.
+        let is_client_sql = !self.resolver.is_inside_view() && !self.clause.in_body;
+        if is_client_sql {
             self.code.implicit_uses.calls.insert(call.location);
         }
 
+        // An unqualified call with one argument may also be a column reference or a cast.
         let name_parts = parse::strings(&call.funcname);
         let only_argument = match (name_parts.as_slice(), call.args.as_slice()) {
             ([_], [argument]) => Some(argument),
             _ => None,
         };
         self.record_call(&name_parts, only_argument);
-        if let [name] = name_parts.as_slice() {
+
+        // Bind an unqualified name to its schema, or else record what other search paths can reach.
+        if let [unqualified] = name_parts.as_slice() {
             let Self { resolver, script, clause, .. } = self;
             let still_reachable =
-                qualify::qualify_function(resolver, name, call.location, script, clause);
+                qualify::qualify_function(resolver, unqualified, call.location, script, clause);
             for oid in still_reachable {
                 self.record_user_function_call(oid);
             }
@@ -58,18 +63,20 @@ impl Analyzer<'_> {
 
         let Self { resolver, script, collector, rewriter, clause, .. } = self;
         let name = name_parts.last().map_or("", String::as_str);
+
+        // A temporary relation can take over a sequence name that a body leaves unqualified.
         if clause.in_body
             && matches!(name, "nextval" | "currval")
-            && let Some(sequence) = call.args.first().and_then(parse::string_constant)
-            && !sequence.contains('.')
+            && let Some(argument) = call.args.first().and_then(parse::string_constant)
+            && !argument.contains('.')
         {
-            let sequence = named_relations::normalize_identifier(sequence);
+            let sequence = named_relations::normalize_identifier(argument);
             if resolver.names.temp_relations.contains(&sequence) {
                 collector.record_stale_name(&sequence);
             }
         }
 
-        // Constant arguments take one lock, however many rows there are.
+        // Constant arguments take one advisory lock, however many rows there are.
         if !call.args.iter().all(is_const_or_param) {
             collector.check_advisory_lock(name, resolver, clause);
         }
@@ -84,17 +91,24 @@ impl Analyzer<'_> {
         }
 
         call.children(self);
+
+        // These functions need the row type of their first argument, which a subselect lacks.
         if is_populate_record_function(name) {
             self.resolver.cast_to_row_type(call.args.first_mut());
         }
     }
 
-    /// Records a call of the function `name`. `value` is its only argument, if it has exactly one.
-    /// The call may then be a column reference or a cast.
-    pub(crate) fn record_call(&mut self, name: &[String], value: Option<&pg_query::Node>) {
+    /// Records a call of the function whose name has these parts. `only_argument` is set if it has
+    /// exactly one argument. The call may then be a column reference or a cast.
+    pub(crate) fn record_call(
+        &mut self,
+        name_parts: &[String],
+        only_argument: Option<&pg_query::Node>,
+    ) {
         let Self { resolver, script, collector, code, clause, .. } = self;
-        let (schema, name) = match name {
+        let (schema, name) = match name_parts {
             [name] => ("", name.as_str()),
+            // The first of three parts is the database.
             [schema, name] | [_, schema, name] => (schema.as_str(), name.as_str()),
             _ => return collector.mark_opaque(OpaqueReason::UnknownNode("a function name".into())),
         };
@@ -102,50 +116,55 @@ impl Analyzer<'_> {
         collector.record_effects_by_function_name(name, resolver, clause);
         code.record_possible_cast(name, resolver);
 
-        let reached = resolver.candidate_user_functions(schema, name, script);
-        for function in &reached {
-            self.record_user_function_call(*function);
+        // Overloads are not told apart, so every visible user-defined function counts as called.
+        let user_functions = resolver.candidate_user_functions(schema, name, script);
+        if !user_functions.is_empty() {
+            for oid in user_functions {
+                self.record_user_function_call(oid);
+            }
+            return;
         }
 
-        let Self { resolver, collector, .. } = self;
-        match reached.first() {
-            Some(_) => {}
-            None if !is_system_schema(schema) => {
-                collector.facts.functions.insert(format!("{schema}.{name}"));
-                collector.mark_opaque(OpaqueReason::UntrustedFunction(format!("{schema}.{name}")));
-            }
-            None => collector.record_builtin_call(schema, name, value, resolver),
+        // Any other function is a built-in, or is missing from the catalog and cannot be trusted.
+        if is_system_schema(schema) {
+            collector.record_builtin_call(schema, name, only_argument, resolver);
+        } else {
+            let qualified_name = format!("{schema}.{name}");
+            collector.facts.functions.insert(qualified_name.clone());
+            collector.mark_opaque(OpaqueReason::UntrustedFunction(qualified_name));
         }
     }
 
-    /// Treats `name` in `x.name` or `(x).name` as the call `name(x)`. Returns whether such a function exists.
+    /// Treats `name` in `x.name` or `(x).name` as the call `name(x)`. Returns whether such a
+    /// function exists.
     pub(crate) fn record_dot_notation_call(&mut self, name: &str) -> bool {
-        let Self { resolver, collector, code, rewriter, clause, .. } = self;
+        let Self { resolver, script, collector, code, rewriter, clause, .. } = self;
         // A type name in this position is a cast.
         code.record_possible_cast(name, resolver);
         if name == "current_setting" {
             collector.analyze_current_setting_call(&mut [], resolver, rewriter, clause);
         }
 
+        let catalog = resolver.catalog;
         let is_builtin =
-            resolver.catalog.functions_named(name).any(|f| is_system_schema(&f.schema));
-        if is_builtin || !self.resolver.candidate_user_functions("", name, &self.script).is_empty()
-        {
-            self.record_call(&[name.to_owned()], None);
-            let Self { resolver, collector, clause, .. } = self;
-            collector.check_advisory_lock(name, resolver, clause);
-            collector.record_persisted_rows(
-                builtin_functions::exposes_args_to_other_sessions(name),
-                clause,
-            );
-            return true;
+            catalog.functions_named(name).any(|function| is_system_schema(&function.schema));
+        let exists = is_builtin || !resolver.candidate_user_functions("", name, script).is_empty();
+        if !exists {
+            // If the snapshot omits the built-in functions, the name may still be one of them.
+            if !resolver.catalog_has_builtins() {
+                collector.record_effects_by_function_name(name, resolver, clause);
+            }
+            return false;
         }
 
+        self.record_call(&[name.to_owned()], None);
+
+        // The argument is not known here, so it is assumed to differ from row to row.
         let Self { resolver, collector, clause, .. } = self;
-        if !resolver.catalog_has_builtins() {
-            collector.record_effects_by_function_name(name, resolver, clause);
-        }
-        false
+        collector.check_advisory_lock(name, resolver, clause);
+        let persists_data = builtin_functions::exposes_args_to_other_sessions(name);
+        collector.record_persisted_rows(persists_data, clause);
+        true
     }
 }
 
@@ -237,31 +256,35 @@ impl FactCollector {
         script: &mut ScriptEffects,
         clause: &ClauseContext,
     ) {
+        // With named arguments, the first one need not be the setting's name.
         let has_named_args =
             args.iter().any(|arg| matches!(arg.node, Some(NodeEnum::NamedArgExpr(_))));
-        let constant_name = args.first().and_then(settings::constant_setting_name);
+        let name_arg = if has_named_args { None } else { args.first() };
 
-        // A cast could turn the value into another name. Only a top-level parameter is one of Bind.
-        let is_top_level = !clause.in_body && !resolver.is_inside_view();
-        let parameter_index = match args.first().and_then(|arg| arg.node.as_ref()) {
-            Some(NodeEnum::ParamRef(parameter)) if is_top_level && !has_named_args => {
+        // The name may be a bare parameter, but a cast could turn its value into another name. Only
+        // the parameters of the client's own SQL get their values from Bind.
+        let is_client_sql = !clause.in_body && !resolver.is_inside_view();
+        let parameter_index = match name_arg.and_then(|arg| arg.node.as_ref()) {
+            Some(NodeEnum::ParamRef(parameter)) if is_client_sql => {
                 usize::try_from(parameter.number - 1).ok()
             }
             _ => None,
         };
 
-        let parameters = &resolver.names.hints.parameters;
-        if parameter_index.is_some() && matches!(parameters, ParameterValues::Unbound) {
-            self.facts.settings.insert(UNBOUND_SETTING.to_owned());
-            self.add_kind(StatementKind::Set, clause);
-            return;
-        }
-        let bound_name = match (parameter_index, parameters) {
+        let bound_name = match (parameter_index, &resolver.names.hints.parameters) {
+            // The statement is only prepared, and will be decided again with its values.
+            (Some(_), ParameterValues::Unbound) => {
+                self.facts.settings.insert(UNBOUND_SETTING.to_owned());
+                self.add_kind(StatementKind::Set, clause);
+                return;
+            }
             (Some(index), ParameterValues::Bound(values)) => values.get(index).cloned().flatten(),
             _ => None,
         };
 
-        if !has_named_args && let Some(setting) = constant_name.or(bound_name) {
+        // If the name is known, the call has the same effects as SET.
+        let constant_name = name_arg.and_then(settings::constant_setting_name);
+        if let Some(setting) = constant_name.or(bound_name) {
             if guardrails::is_read_only_mode_setting(&setting) {
                 self.add_session_effect(SessionEffect::ReadWrite);
             }
@@ -271,6 +294,7 @@ impl FactCollector {
             return;
         }
 
+        // Otherwise any setting may change, including the search path.
         self.rare_sql.insert(RareSql::ComputedSettingName);
         self.invalidate_name_resolution(script);
         let reason = if parameter_index.is_some() {
@@ -338,14 +362,15 @@ impl FactCollector {
         if runs_dynamic_sql(name) {
             self.mark_opaque(OpaqueReason::DynamicSql(name.to_owned()));
         }
+        // `setval` has the same effect as ALTER SEQUENCE … RESTART.
         if name == "setval" {
-            // ALTER SEQUENCE … RESTART by another name.
             self.add_kind(StatementKind::Alter, clause);
         }
         if is_untrusted(name) {
             self.mark_opaque(OpaqueReason::UntrustedFunction(name.to_owned()));
         }
 
+        // A built-in function may reveal information about the server's work.
         match builtin_functions::classify_disclosure(resolver.catalog, name) {
             FunctionDisclosure::Nothing => {}
             FunctionDisclosure::Work => {

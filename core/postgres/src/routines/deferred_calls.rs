@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::{Catalog, ColumnMasks, Function, OpaqueReason, StatementFacts};
+use writ_model::{Catalog, ColumnMasks, OpaqueReason, StatementFacts};
 
 use crate::analyzer::{Analyzer, CodeTracker, NameResolver, ScriptEffects};
 use crate::mask_sql::mask;
@@ -21,27 +21,30 @@ pub fn are_functions_still_safe(
     names: &NameContext,
     masks: &ColumnMasks,
 ) -> bool {
+    // Built-in functions do not change, and policy has already decided on the opaque ones.
     let opaque_names: Vec<&str> = facts.opaque.iter().map(OpaqueReason::detail).collect();
-    let needs_check =
-        |name: &&String| !name.starts_with("pg_catalog.") && !opaque_names.contains(&name.as_str());
-    let called: BTreeSet<&String> = facts.functions.iter().filter(needs_check).collect();
+    let mut called: BTreeSet<&String> = BTreeSet::new();
+    for name in &facts.functions {
+        if !name.starts_with("pg_catalog.") && !opaque_names.contains(&name.as_str()) {
+            called.insert(name);
+        }
+    }
 
-    let verdict = parse::with_enough_stack("", 0, || {
+    let check = || {
         let mut walk = Analyzer::new(catalog, names, None);
-        let is_safe = walk.code.are_all_functions_safe(
-            &called,
-            names,
-            masks,
-            &mut walk.resolver,
-            &walk.script,
-        );
-        if walk.resolver.too_deep {
+        let Analyzer { code, resolver, script, .. } = &mut walk;
+        let is_safe = code.are_all_functions_safe(&called, names, masks, resolver, script);
+        if resolver.too_deep {
+            // The check is then repeated on a large stack.
             return Ok(None);
         }
         Ok(Some(is_safe))
-    });
+    };
 
-    verdict.unwrap_or(false)
+    // No statement is parsed here, so no stack is reserved for one.
+    let statement = "";
+    let extra_depth = 0;
+    parse::with_enough_stack(statement, extra_depth, check).unwrap_or(false)
 }
 
 fn trigger_may_use_whole_row(trigger_body: &str) -> bool {
@@ -50,7 +53,8 @@ fn trigger_may_use_whole_row(trigger_body: &str) -> bool {
 }
 
 impl CodeTracker {
-    /// Returns true if every function in `called` exists, and only computes and reads unmasked data.
+    /// Returns true if every function in `called` exists, and only computes and reads unmasked
+    /// data. The functions are given as `schema.name`, and all overloads are checked.
     fn are_all_functions_safe(
         &mut self,
         called: &BTreeSet<&String>,
@@ -60,25 +64,28 @@ impl CodeTracker {
         script: &ScriptEffects,
     ) -> bool {
         let catalog = resolver.catalog;
-        let qualified_name = |function: &Function| format!("{}.{}", function.schema, function.name);
-
         let mut checked = BTreeSet::new();
         for function in catalog.functions() {
-            let name = qualified_name(function);
+            let name = format!("{}.{}", function.schema, function.name);
             if !called.contains(&name) {
                 continue;
             }
 
-            let trigger_body = catalog.function_body(function.oid).filter(|body| body.trigger);
-            let facts = match trigger_body.and_then(|body| body.body.as_deref()) {
-                Some(text) if function.language == "plpgsql" => {
-                    if trigger_may_use_whole_row(text) {
-                        return false;
-                    }
-                    self.trigger_body_facts(None, text, names, resolver, script)
+            let facts = if function.language == "plpgsql"
+                && let Some(body) = catalog.function_body(function.oid)
+                && body.trigger
+                && let Some(text) = body.body.as_deref()
+            {
+                // The trigger's table is not known here, so its whole rows may hold masked values.
+                if trigger_may_use_whole_row(text) {
+                    return false;
                 }
-                _ => self.function_facts_if_read_only(function.oid, resolver, script),
+                self.trigger_body_facts(None, text, names, resolver, script)
+            } else {
+                self.function_facts_if_read_only(function.oid, resolver, script)
             };
+
+            // A function has no facts if it may do more than compute and read.
             let Some(facts) = facts else { return false };
             if mask::reads_masked_column(catalog, masks, &facts) {
                 return false;
@@ -86,6 +93,7 @@ impl CodeTracker {
             checked.insert(name);
         }
 
+        // A function that is missing from the catalog has not been checked.
         checked.len() == called.len()
     }
 }

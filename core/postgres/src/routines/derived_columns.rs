@@ -34,34 +34,33 @@ pub fn derived_columns(catalog: &Catalog) -> Vec<DerivedColumn> {
         .unwrap_or_else(|_| collect_derived_columns(catalog))
 }
 
+/// Finds every pair of derived column and source column, on the current stack.
 fn collect_derived_columns(catalog: &Catalog) -> Vec<DerivedColumn> {
-    let behind = catalog.implicit_code();
-    let mut found = generated_columns(behind);
+    // The catalog lists the columns that a generated column reads directly.
+    let implicit_code = catalog.implicit_code();
+    let mut derived = generated_columns(implicit_code);
 
+    // The functions of defaults, generated columns and triggers can read further columns.
     let names = NameContext::default();
     let mut walk = Analyzer::new(catalog, &names, None);
-    for hook in &behind.hooks {
+    let Analyzer { code, resolver, script, .. } = &mut walk;
+    for hook in &implicit_code.hooks {
         match hook.event {
             HookEvent::Default | HookEvent::Generated | HookEvent::Virtual => {
-                add_column_default_sources(
-                    &mut walk.code,
-                    hook,
-                    &mut found,
-                    &mut walk.resolver,
-                    &walk.script,
-                );
+                add_column_default_sources(code, hook, &mut derived, resolver, script);
             }
-            HookEvent::Trigger => add_trigger_sources(catalog, hook, &mut found),
+            HookEvent::Trigger => add_trigger_sources(catalog, hook, &mut derived),
             _ => {}
         }
     }
 
-    for relation in catalog.relations().iter().filter(|r| r.kind == RelationKind::MaterializedView)
-    {
-        add_matview_sources(catalog, relation, &mut found);
+    for relation in catalog.relations() {
+        if relation.kind == RelationKind::MaterializedView {
+            add_matview_sources(catalog, relation, &mut derived);
+        }
     }
 
-    found.into_iter().collect()
+    derived.into_iter().collect()
 }
 
 /// Adds the columns that a default's function reads.
@@ -103,65 +102,94 @@ fn add_matview_sources(catalog: &Catalog, view: &Relation, found: &mut BTreeSet<
     }
 }
 
+/// Adds the columns that a trigger fills to `derived`, each with the columns it may derive from.
 fn add_trigger_sources(
     catalog: &Catalog,
     hook: &RelationHook,
-    found: &mut BTreeSet<DerivedColumn>,
+    derived: &mut BTreeSet<DerivedColumn>,
 ) {
     let Some(relation) = catalog.relation_by_oid(hook.relation) else { return };
     let Some(function) = catalog.function_by_oid(hook.function) else { return };
+
+    // This built-in trigger names its target and its sources in its arguments.
     if function.name.starts_with("tsvector_update_trigger") {
-        add_tsvector_trigger_sources(relation, &hook.arguments, found);
+        add_tsvector_trigger_sources(relation, &hook.arguments, derived);
         return;
     }
 
+    // Of the other triggers, only those in PL/pgSQL can be read.
     if function.language != "plpgsql" {
         return;
     }
-    let Some(text) = catalog.function_body(hook.function).and_then(|b| b.body.as_deref()) else {
-        return;
-    };
-
+    let Some(body) = catalog.function_body(hook.function) else { return };
+    let Some(text) = body.body.as_deref() else { return };
     let tokens = tokenize(text);
+
+    // A value derives from the columns that it names. If it uses a variable, it may derive from any
+    // column that the body names.
     let variables = declare_section_words(&tokens);
     let columns_in_body = mentioned_columns(catalog, relation, &tokens, &tokens);
-    let sources_of = |source_tokens: &[String]| {
-        if uses_variables(&variables, source_tokens) {
+    let sources_of = |value: &[String]| {
+        if uses_variables(&variables, value) {
             columns_in_body.clone()
         } else {
-            mentioned_columns(catalog, relation, source_tokens, source_tokens)
+            mentioned_columns(catalog, relation, value, value)
         }
     };
 
+    // A trigger can store values in other tables, and in the new row of its own.
     let arguments = hook.arguments.as_slice();
     let cache = &FunctionWriteCache::default();
     let scan =
         TriggerBodyScan { catalog, trigger_table: relation, arguments, tokens: &tokens, cache };
+    add_other_table_sources(&scan, sources_of, derived);
+    add_new_row_sources(relation, &tokens, sources_of, derived);
+}
+
+/// Adds the columns that a trigger writes in other tables. `sources_of` returns the columns that a
+/// value derives from.
+fn add_other_table_sources(
+    scan: &TriggerBodyScan<'_, '_>,
+    sources_of: impl Fn(&[String]) -> BTreeSet<SourceColumn>,
+    derived: &mut BTreeSet<DerivedColumn>,
+) {
+    let table = scan.trigger_table;
     for StoredColumns { columns, source_tokens, by_name } in scan.written_columns() {
-        // Keep only the trigger's own relation: another named relation may be the audit table
-        // itself.
+        // Keep only the trigger's own table: another named relation may be the audit table itself.
         let mut sources = sources_of(source_tokens);
-        sources.retain(|from| from.relation == relation.oid);
-        for &column in columns.iter().filter(|column| column.relation != relation.oid) {
+        sources.retain(|from| from.relation == table.oid);
+
+        for &column in columns.iter().filter(|column| column.relation != table.oid) {
+            // In a copy of a whole row, a column with a namesake derives only from that.
             let namesake =
-                if by_name { same_named_column(catalog, column, relation) } else { None };
+                if by_name { same_named_column(scan.catalog, column, table) } else { None };
             for &from in &sources {
                 if namesake.is_none_or(|namesake| from == namesake) {
-                    found.insert(DerivedColumn { column, from });
+                    derived.insert(DerivedColumn { column, from });
                 }
             }
         }
     }
+}
 
-    for TriggerAssignment { target, tokens: source_tokens } in assignments_to_new(&tokens) {
-        let sources = sources_of(source_tokens);
-        for assigned in &relation.columns {
+/// Adds the columns of NEW that the `body` of a trigger on `table` assigns. `sources_of` returns
+/// the columns that a value derives from.
+fn add_new_row_sources(
+    table: &Relation,
+    body: &[String],
+    sources_of: impl Fn(&[String]) -> BTreeSet<SourceColumn>,
+    derived: &mut BTreeSet<DerivedColumn>,
+) {
+    for TriggerAssignment { target, tokens: value } in assignments_to_new(body) {
+        let sources = sources_of(value);
+        for assigned in &table.columns {
+            // An assignment without a target column assigns the whole row.
             if target.is_some_and(|name| name != assigned.name.to_lowercase()) {
                 continue;
             }
-            let column = SourceColumn { relation: relation.oid, column: assigned.number };
+            let column = SourceColumn { relation: table.oid, column: assigned.number };
             for &from in sources.iter().filter(|from| **from != column) {
-                found.insert(DerivedColumn { column, from });
+                derived.insert(DerivedColumn { column, from });
             }
         }
     }
@@ -178,31 +206,36 @@ fn same_named_column(
     Some(SourceColumn { relation: own.oid, column: own.column(name)?.number })
 }
 
-/// The columns that `tokens` name, of `own` and of the relations that `around` names.
+/// Returns the columns that `tokens` name. They may belong to the trigger's table, or to a relation
+/// that `context_tokens` name.
 fn mentioned_columns(
     catalog: &Catalog,
-    own: &Relation,
+    trigger_table: &Relation,
     tokens: &[String],
-    around: &[String],
+    context_tokens: &[String],
 ) -> BTreeSet<SourceColumn> {
     let words: BTreeSet<&str> = tokens.iter().map(String::as_str).collect();
-    let relations: BTreeSet<&str> = around.iter().map(String::as_str).collect();
-    let whole = uses_whole_row(tokens);
+    let context_words: BTreeSet<&str> = context_tokens.iter().map(String::as_str).collect();
+    let has_whole_row = uses_whole_row(tokens);
 
-    let mut found = BTreeSet::new();
-    for relation in catalog.relations().iter().filter(|r| !r.is_system()) {
-        let is_own = relation.oid == own.oid;
-        if !is_own && !relations.contains(relation.name.to_lowercase().as_str()) {
+    let mut mentioned = BTreeSet::new();
+    for relation in catalog.relations().iter().filter(|relation| !relation.is_system()) {
+        let is_trigger_table = relation.oid == trigger_table.oid;
+        let is_named = context_words.contains(relation.name.to_lowercase().as_str());
+        if !is_trigger_table && !is_named {
             continue;
         }
+
+        // NEW or OLD as a whole row stands for all columns of the trigger's table.
+        let uses_all_columns = is_trigger_table && has_whole_row;
         for column in &relation.columns {
-            if (is_own && whole) || words.contains(column.name.to_lowercase().as_str()) {
-                found.insert(SourceColumn { relation: relation.oid, column: column.number });
+            if uses_all_columns || words.contains(column.name.to_lowercase().as_str()) {
+                mentioned.insert(SourceColumn { relation: relation.oid, column: column.number });
             }
         }
     }
 
-    found
+    mentioned
 }
 
 /// Returns true if NEW or OLD is used as a whole row, other than in `RETURN NEW`.
@@ -241,29 +274,35 @@ struct TriggerAssignment<'a> {
 fn assignments_to_new(tokens: &[String]) -> Vec<TriggerAssignment<'_>> {
     let mut assignments = Vec::new();
     for statement in tokens.split(|token| token == ";") {
-        let token_at = |at: usize| statement.get(at).map(String::as_str);
-        for at in 0..statement.len() {
-            if token_at(at) != Some("new") {
-                continue;
-            }
-
-            let field = if token_at(at + 1) == Some(".") { token_at(at + 2) } else { None };
-            let operator_at = if field.is_some() { at + 3 } else { at + 1 };
-            let operator = token_at(operator_at);
-            // Elsewhere, `=` is a comparison.
-            let starts_statement =
-                at == 0 || matches!(token_at(at - 1), Some("begin" | "then" | "else" | "loop"));
-
-            if operator == Some(":=") || (starts_statement && operator == Some("=")) {
-                let value = statement.get(operator_at + 1..).unwrap_or_default();
-                assignments.push(TriggerAssignment { target: field, tokens: value });
-            } else if is_into_target(statement, at) {
-                assignments.push(TriggerAssignment { target: field, tokens: statement });
+        for (index, token) in statement.iter().enumerate() {
+            if token == "new" {
+                assignments.extend(assignment_at(statement, index));
             }
         }
     }
-
     assignments
+}
+
+/// Returns the assignment whose target is the NEW at token `index` of `statement`, if there is one.
+fn assignment_at(statement: &[String], index: usize) -> Option<TriggerAssignment<'_>> {
+    let (before, from_new) = statement.split_at_checked(index)?;
+    let (target, after_target) = match from_new {
+        [_new, dot, column, after @ ..] if dot == "." => (Some(column.as_str()), after),
+        [_new, after @ ..] => (None, after),
+        [] => return None,
+    };
+
+    // `=` assigns only at the start of a statement. Elsewhere, it is a comparison.
+    let previous = before.last().map(String::as_str);
+    let starts_statement = matches!(previous, None | Some("begin" | "then" | "else" | "loop"));
+    if let [operator, value @ ..] = after_target
+        && (operator == ":=" || (starts_statement && operator == "="))
+    {
+        return Some(TriggerAssignment { target, tokens: value });
+    }
+
+    // After INTO, the value can come from any part of the statement.
+    is_into_target(statement, index).then_some(TriggerAssignment { target, tokens: statement })
 }
 
 /// Returns true if the token at `at` is a target of an INTO clause that receives a query's result.

@@ -29,32 +29,33 @@ const BODIES_MAX: usize = 256;
 /// Returns true if a statement is known not to change any function, operator or cast.
 pub(crate) fn changes_no_routines(statement: &NodeEnum) -> bool {
     use NodeEnum as N;
-    matches!(
-        statement,
+    match statement {
         N::SelectStmt(_)
-            | N::InsertStmt(_)
-            | N::UpdateStmt(_)
-            | N::DeleteStmt(_)
-            | N::MergeStmt(_)
-            | N::CopyStmt(_)
-            | N::TransactionStmt(_)
-            | N::VariableSetStmt(_)
-            | N::CommentStmt(_)
-            | N::CreateStmt(_)
-            | N::CreateTableAsStmt(_)
-            | N::CreateSeqStmt(_)
-            | N::AlterSeqStmt(_)
-            | N::CreateEnumStmt(_)
-            | N::AlterEnumStmt(_)
-            | N::CompositeTypeStmt(_)
-            | N::CreateDomainStmt(_)
-            | N::ViewStmt(_)
-            | N::IndexStmt(_)
-            | N::AlterTableStmt(_)
-    ) || match statement {
+        | N::InsertStmt(_)
+        | N::UpdateStmt(_)
+        | N::DeleteStmt(_)
+        | N::MergeStmt(_)
+        | N::CopyStmt(_)
+        | N::TransactionStmt(_)
+        | N::VariableSetStmt(_)
+        | N::CommentStmt(_)
+        | N::CreateStmt(_)
+        | N::CreateTableAsStmt(_)
+        | N::CreateSeqStmt(_)
+        | N::AlterSeqStmt(_)
+        | N::CreateEnumStmt(_)
+        | N::AlterEnumStmt(_)
+        | N::CompositeTypeStmt(_)
+        | N::CreateDomainStmt(_)
+        | N::ViewStmt(_)
+        | N::IndexStmt(_)
+        | N::AlterTableStmt(_) => true,
+
+        // CREATE SCHEMA can contain further statements, which are not examined here.
         N::CreateSchemaStmt(create) => create.schema_elts.is_empty(),
-        // Renaming or moving a relation changes no code. `function_facts_if_read_only` handles code that looks it
-        // up by name.
+
+        // Renaming or moving a relation changes no code. `function_facts_if_read_only` handles code
+        // that looks it up by name.
         N::RenameStmt(rename) => is_relation_object(rename.rename_type()),
         N::AlterObjectSchemaStmt(moved) => is_relation_object(moved.object_type()),
         _ => false,
@@ -101,8 +102,9 @@ impl CodeTracker {
         resolver: &mut NameResolver<'_>,
         script: &ScriptEffects,
     ) -> Option<Rc<StatementFacts>> {
+        // The names in a body are resolved when it runs, so DDL can change their meaning. A
+        // compiled function has no names, and is affected only by DDL on code.
         if script.has_ddl && (script.code_changed || !resolver.is_compiled(oid)) {
-            // The names in a body are resolved when it runs.
             return None;
         }
 
@@ -117,13 +119,15 @@ impl CodeTracker {
         }
 
         // A compiled function calls nothing, so it does not count towards the limits.
-        let cost = usize::from(!resolver.is_compiled(oid));
+        let has_body = !resolver.is_compiled(oid);
         let is_at_limit =
             self.bodies.depth >= BODY_DEPTH_MAX || self.bodies.analyzed_count >= BODIES_MAX;
-        if cost > 0 && is_at_limit {
+        if has_body && is_at_limit {
             return None;
         }
+        let cost = usize::from(has_body);
 
+        // Enter the function. Its caller's state is restored after the analysis.
         self.bodies.in_progress.insert(oid);
         let cycle_start = self.bodies.provisional.len();
         self.bodies.depth += cost;
@@ -138,62 +142,75 @@ impl CodeTracker {
         self.bodies.in_progress.remove(&oid);
         self.bodies.recursive.remove(&oid);
 
+        // While a cycle of calls is still being analysed, the cached facts are provisional. Once it
+        // is complete, all of its functions get the facts of the first one.
         self.bodies.facts_by_oid.insert(oid, facts.clone());
-        if self.bodies.recursive.is_empty() {
-            // All functions of a cycle get the facts of the first one.
+        let is_inside_cycle = !self.bodies.recursive.is_empty();
+        if is_inside_cycle {
+            self.bodies.provisional.push(oid);
+        } else {
             let cycle = self.bodies.provisional.split_off(cycle_start);
             for member in cycle {
                 self.bodies.facts_by_oid.insert(member, facts.clone());
             }
-        } else {
-            self.bodies.provisional.push(oid);
         }
         facts
     }
 
+    /// Analyses a function according to its language, without the cache. Returns its reads and
+    /// calls, or `None` if it may do anything else.
     fn analyze_function(
         &mut self,
         oid: u32,
         resolver: &mut NameResolver<'_>,
         script: &ScriptEffects,
     ) -> Option<Rc<StatementFacts>> {
+        // Whether the names in some code were resolved when the function was created.
+        const RESOLVED: bool = true;
+        const UNRESOLVED: bool = false;
+
         let catalog = resolver.catalog;
         let function = catalog.function_by_oid(oid)?;
-        if oid < FIRST_USER_OID {
+        let is_builtin = oid < FIRST_USER_OID;
+        if is_builtin {
             return builtin_functions::only_computes_or_reads(function).then(Rc::default);
         }
-
         let body = catalog.function_body(oid)?;
         let source = body.body.as_deref();
+
+        // Any call may evaluate the defaults of the arguments.
         let mut default_facts = None;
         if let Some(defaults) = &body.defaults {
-            let query = format!("SELECT {defaults}");
-            let facts = self.analyze_sql_body(function, body, &query, true, resolver, script)?;
+            let sql = format!("SELECT {defaults}");
+            let facts = self.analyze_sql_body(function, body, &sql, RESOLVED, resolver, script)?;
             default_facts = Some(facts);
         }
 
+        let is_aggregate = !body.support.is_empty();
         let facts = match function.language.as_str() {
-            _ if !body.support.is_empty() => {
-                self.combined_function_facts(&body.support, resolver, script)?
-            }
+            _ if is_aggregate => self.combined_function_facts(&body.support, resolver, script)?,
+            // The source of such a function is the name of the built-in code that it runs.
             "internal" => {
-                let name = source?;
-                let mut builtins = catalog.functions_named(name).filter(|f| f.oid < FIRST_USER_OID);
+                let namesakes = catalog.functions_named(source?);
+                let mut builtins = namesakes.filter(|namesake| namesake.oid < FIRST_USER_OID);
                 if !builtins.all(builtin_functions::only_computes_or_reads) {
                     return None;
                 }
                 Rc::default()
             }
             "c" if compiled_functions::is_pure_computation(function, body) => Rc::default(),
+            // A body that is stored parsed is valid syntax only inside CREATE FUNCTION.
             "sql" if body.parsed => {
-                let source = source?;
-                let text = format!("CREATE FUNCTION f() RETURNS int LANGUAGE sql {source}");
-                self.analyze_sql_body(function, body, &text, true, resolver, script)?
+                let sql = format!("CREATE FUNCTION f() RETURNS int LANGUAGE sql {}", source?);
+                self.analyze_sql_body(function, body, &sql, RESOLVED, resolver, script)?
             }
-            "sql" => self.analyze_sql_body(function, body, source?, false, resolver, script)?,
+            "sql" => {
+                self.analyze_sql_body(function, body, source?, UNRESOLVED, resolver, script)?
+            }
             // A trigger's function is called by triggers alone.
             "plpgsql" if !body.trigger => {
-                let names = self.function_name_context(function, body, false, resolver)?;
+                let names = self.function_name_context(function, body, UNRESOLVED, resolver)?;
+                // The function's name can qualify its arguments.
                 let entries = [RangeEntry::derived(&function.name)];
                 let arguments = Some(body.arguments.as_slice());
                 self.plpgsql_body_facts(source?, arguments, &entries, &names, resolver, script)?
@@ -223,8 +240,8 @@ impl CodeTracker {
         Some(Rc::new(all))
     }
 
-    /// Analyses a body as a separate query string. `resolved` is true if every name in it is
-    /// schema-qualified.
+    /// Analyses `text`, which is code of `function`, as a separate query string. Returns its facts
+    /// if it only reads. `resolved` is true if every name in it is schema-qualified.
     fn analyze_sql_body(
         &mut self,
         function: &Function,
@@ -234,29 +251,31 @@ impl CodeTracker {
         resolver: &mut NameResolver<'_>,
         script: &ScriptEffects,
     ) -> Option<Rc<StatementFacts>> {
-        let levels = crate::syntax_tree::limits::check_and_estimate_depth(text).ok()?;
-        if (!resolved && !parses_same_in_both_escape_modes(text))
-            || !resolver.check_stack_room(levels)
-        {
+        let tree_depth = crate::syntax_tree::limits::check_and_estimate_depth(text).ok()?;
+
+        // A body that is stored as text is parsed under the caller's `standard_conforming_strings`.
+        if !resolved && !parses_same_in_both_escape_modes(text) {
+            return None;
+        }
+        if !resolver.check_stack_room(tree_depth) {
             return None;
         }
 
         let names = self.function_name_context(function, body, resolved, resolver)?;
         let mut tree = parse::parse(text).ok()?;
-        self.with_body_analyzer(
-            &names,
-            resolved,
-            |below| {
-                below.resolver.levels.push(argument_scope(function, body));
-                below.analyze_body_queries(&mut tree)
-            },
-            resolver,
-            script,
-        )
+
+        // The function's arguments are the outermost scope of its queries.
+        let analyze_queries = |analyzer: &mut Analyzer<'_>| {
+            analyzer.resolver.levels.push(argument_scope(function, body));
+            analyzer.analyze_body_queries(&mut tree)
+        };
+        self.with_body_analyzer(&names, resolved, analyze_queries, resolver, script)
     }
 
-    /// Runs `work` with a separate analyser for a function body. Returns the body's facts if it
-    /// consists only of queries.
+    /// Runs `work` with a separate analyser for a function body. `work` returns true if the body
+    /// consists only of queries. Returns the body's facts if it does nothing but read.
+    ///
+    /// `resolved` is true if the body's names were resolved when the function was created.
     pub(crate) fn with_body_analyzer(
         &mut self,
         names: &NameContext,
@@ -268,12 +287,15 @@ impl CodeTracker {
         let mut analyzer = Analyzer::new(resolver.catalog, names, None);
         analyzer.script.names_changed = script.names_changed && !resolved;
         analyzer.clause.in_body = true;
+        // A body cannot be rewritten, so each name counts with all its possible meanings.
         analyzer.resolver.reads_all_scopes = true;
-        let allowed = self.bodies.allowed.clone();
+
+        // Lend the cache of function bodies to the new analyser.
+        let allowed_callees = self.bodies.allowed.clone();
         std::mem::swap(&mut analyzer.code.bodies, &mut self.bodies);
 
-        // Callees resolve names with this body's search path. A body resolved at creation has no
-        // path of its own.
+        // Callees resolve names with this body's search path, so results that were cached under
+        // another one are set aside. A body resolved at creation has no path of its own.
         let has_own_path = !resolved || !names.search_path.is_empty();
         let bodies = &mut analyzer.code.bodies;
         let mut caller_state = None;
@@ -287,6 +309,7 @@ impl CodeTracker {
         let has_only_queries = work(&mut analyzer);
         analyzer.record_implicit_code();
 
+        // Restore the caller's results, and take the cache back.
         if let Some((session, provisional, facts_by_oid)) = caller_state {
             analyzer.code.bodies.session = session;
             analyzer.code.bodies.provisional = provisional;
@@ -295,25 +318,31 @@ impl CodeTracker {
         std::mem::swap(&mut analyzer.code.bodies, &mut self.bodies);
         resolver.too_deep |= analyzer.resolver.too_deep;
 
+        // The calls that this function is trusted to make do not count as opaque.
         let mut facts = analyzer.collector.into_facts();
         facts.opaque.retain(|reason| match reason {
-            OpaqueReason::UntrustedFunction(name) => !allowed.contains(name),
+            OpaqueReason::UntrustedFunction(name) => !allowed_callees.contains(name),
             _ => true,
         });
 
-        let only_reads = facts.opaque.is_empty()
-            && facts.writes.is_empty()
-            && facts.session.is_empty()
-            && facts.defines.is_empty()
-            && facts.kinds.iter().all(|kind| *kind == StatementKind::Select);
-        if !has_only_queries || !only_reads {
+        if !has_only_queries || !Self::has_only_reads(&facts) {
             return None;
         }
         Some(Rc::new(facts))
     }
 
+    /// Returns true if `facts` are complete, and show nothing but queries without side effects.
+    fn has_only_reads(facts: &StatementFacts) -> bool {
+        facts.opaque.is_empty()
+            && facts.writes.is_empty()
+            && facts.session.is_empty()
+            && facts.defines.is_empty()
+            && facts.kinds.iter().all(|kind| *kind == StatementKind::Select)
+    }
+
     /// Returns the name resolution state inside a function: the caller's, with the function's own
-    /// settings applied.
+    /// settings applied. Returns `None` if it cannot be determined. `resolved` is true if the names
+    /// in the code were resolved when the function was created.
     pub(crate) fn function_name_context(
         &mut self,
         function: &Function,
@@ -321,63 +350,70 @@ impl CodeTracker {
         resolved: bool,
         resolver: &NameResolver<'_>,
     ) -> Option<NameContext> {
-        // Bodies stored as strings are resolved when they run: see `Analyzer::expand_view`.
-        let mut names =
-            self.bodies.session.get_or_insert_with(|| NameContext::clone(&resolver.names)).clone();
+        use crate::statements::settings::{SettingEffect, classify_setting};
+
+        // A body that is stored as text follows the session's names, even if a view calls it.
+        let session_names =
+            self.bodies.session.get_or_insert_with(|| NameContext::clone(&resolver.names));
+        let mut names = session_names.clone();
         if resolved {
             names.search_path.clear();
         }
 
+        // A function may set its own search path. Any other setting must be harmless.
         for setting in &body.settings {
             let (name, value) = setting.split_once('=')?;
             if name.eq_ignore_ascii_case("search_path") {
                 names.search_path = parse_search_path(value)?;
                 names.hints.has_own_path = true;
-            } else if crate::statements::settings::classify_setting(&name.to_ascii_lowercase())
-                != crate::statements::settings::SettingEffect::Harmless
-            {
+            } else if classify_setting(&name.to_ascii_lowercase()) != SettingEffect::Harmless {
                 return None;
             }
         }
 
-        let by_role = names.search_path.iter().any(|s| s == "$user");
-        (!by_role || !function.security_definer).then_some(names)
+        // Under SECURITY DEFINER, `$user` means the function's owner instead of the session's role.
+        let depends_on_role = names.search_path.iter().any(|schema| schema == "$user");
+        if depends_on_role && function.security_definer {
+            return None;
+        }
+        Some(names)
     }
 
-    /// Adds the reads and calls of a harmless function to the statement's facts. A body cannot be
-    /// rewritten, so the statement is refused if the body reads masked columns.
+    /// Adds `body_facts`, the reads and calls of the harmless function `oid`, to the statement's
+    /// facts.
     pub(crate) fn include_body_facts(
         &mut self,
-        function: u32,
-        body: &StatementFacts,
+        oid: u32,
+        body_facts: &StatementFacts,
         resolver: &NameResolver<'_>,
         collector: &mut FactCollector,
         rewriter: &mut MaskRewriter<'_>,
     ) {
-        let found = resolver.catalog.function_by_oid(function);
-        let name = found.map(|f| format!("{}.{}", f.schema, f.name));
+        let catalog = resolver.catalog;
+        let function = catalog.function_by_oid(oid);
+        let name = function.map(|function| format!("{}.{}", function.schema, function.name));
 
-        // Policy may permit such a function by name, whatever it reads.
-        let by_name = found.is_some_and(|f| f.language == "plpgsql")
-            && resolver.catalog.function_body(function).is_some_and(|body| !body.trigger);
-        if by_name && !body.reads.is_empty() {
-            self.code_reads.push((name.clone().unwrap_or_default(), body.clone()));
-        }
-        if let Some(masks) = rewriter.masks
-            && !by_name
-            && mask::reads_masked_column(resolver.catalog, masks, body)
+        let is_plpgsql = function.is_some_and(|function| function.language == "plpgsql");
+        let is_callable = catalog.function_body(oid).is_some_and(|body| !body.trigger);
+        if is_plpgsql && is_callable {
+            // Policy may permit such a function by name, whatever it reads.
+            if !body_facts.reads.is_empty() {
+                self.code_reads.push((name.clone().unwrap_or_default(), body_facts.clone()));
+            }
+        } else if let Some(masks) = rewriter.masks
+            && mask::reads_masked_column(catalog, masks, body_facts)
         {
-            rewriter.refuse_rewrite(format!(
-                "{} reads masked columns",
-                name.as_deref().unwrap_or("a function")
-            ));
+            // A body cannot be rewritten, so the statement is refused.
+            let reader = name.as_deref().unwrap_or("a function");
+            rewriter.refuse_rewrite(format!("{reader} reads masked columns"));
         }
 
-        if function >= FIRST_USER_OID {
+        let is_user_defined = oid >= FIRST_USER_OID;
+        if is_user_defined {
             collector.facts.functions.extend(name);
         }
-        collector.facts.functions.extend(body.functions.iter().cloned());
-        collector.include_reads(body);
+        collector.facts.functions.extend(body_facts.functions.iter().cloned());
+        collector.include_reads(body_facts);
     }
 }
 

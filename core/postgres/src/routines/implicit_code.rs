@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::catalog::FIRST_USER_OID;
-use writ_model::implicit_code::{HookEvent, RelationConstraint, RelationHook, UserDomain};
+use writ_model::implicit_code::{HookEvent, RelationHook, UserCast, UserDomain};
 use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 
-use crate::analyzer::{Analyzer, CodeTracker, FactCollector, NameResolver};
+use crate::analyzer::{Analyzer, CodeTracker, FactCollector, NameResolver, ScriptEffects};
 use crate::resolve::qualify;
 use crate::routines::calls::is_populate_record_function;
 use crate::syntax_tree::parse;
@@ -120,15 +120,17 @@ impl Analyzer<'_> {
             return;
         }
 
+        // Record the code that is attached to the relations which are read or written.
         if !catalog.implicit_code().hooks.is_empty() {
-            let Self { collector, .. } = self;
-            let maintains = collector.facts.kinds.contains(&Kind::Maintenance);
+            let kinds = &self.collector.facts.kinds;
+            let is_maintenance = kinds.contains(&Kind::Maintenance);
             // LOCK names relations but reads none of their rows.
-            let locks = collector.facts.kinds.iter().all(|kind| *kind == Kind::Lock);
-            let read = if locks { Vec::new() } else { collector.read_oids() };
-            for oid in read {
-                let Some(relation) = catalog.relation_by_oid(oid) else { continue };
-                self.record_code_run_on_read(relation, maintains);
+            let only_locks = kinds.iter().all(|kind| *kind == Kind::Lock);
+            if !only_locks {
+                for oid in self.collector.read_oids() {
+                    let Some(relation) = catalog.relation_by_oid(oid) else { continue };
+                    self.record_code_run_on_read(relation, is_maintenance);
+                }
             }
             for written in self.collector.written_columns() {
                 let Some(relation) = catalog.relation_by_oid(written.oid) else { continue };
@@ -136,11 +138,16 @@ impl Analyzer<'_> {
             }
         }
 
+        // DDL fires the event triggers, which belong to no relation.
         if self.code.implicit_uses.defines {
-            for hook in catalog.relation_hooks(0).filter(|h| h.event == HookEvent::Definition) {
-                self.record_user_function_call(hook.function);
+            const NO_RELATION: u32 = 0;
+            for hook in catalog.relation_hooks(NO_RELATION) {
+                if hook.event == HookEvent::Definition {
+                    self.record_user_function_call(hook.function);
+                }
             }
         }
+
         if self.resolver.has_casts_or_domains() {
             self.record_casts_and_domain_checks();
         }
@@ -180,25 +187,31 @@ impl Analyzer<'_> {
         }
     }
 
+    /// Records the defaults, checks, policies and triggers that run when the query string writes
+    /// `columns` of `relation`.
     fn record_code_run_on_write(&mut self, relation: &Relation, columns: &BTreeSet<String>) {
         let catalog = self.resolver.catalog;
         let kinds = &self.collector.facts.kinds;
-        let inserts = [Kind::Insert, Kind::Merge, Kind::CopyIn].iter().any(|k| kinds.contains(k));
-        let changes = inserts || kinds.contains(&Kind::Update);
+        let inserting_kinds = [Kind::Insert, Kind::Merge, Kind::CopyIn];
+        let inserts_rows = inserting_kinds.iter().any(|kind| kinds.contains(kind));
+        let stores_rows = inserts_rows || kinds.contains(&Kind::Update);
+        let deletes_rows = kinds.contains(&Kind::Delete) || kinds.contains(&Kind::Truncate);
+        let changes_rows = stores_rows || deletes_rows;
+        // A table that is altered or refreshed may have all rows and indexes written anew.
         let rebuilds = kinds.contains(&Kind::Alter) || kinds.contains(&Kind::Maintenance);
-        let fires = changes || kinds.contains(&Kind::Delete) || kinds.contains(&Kind::Truncate);
 
-        let given = |hook: &RelationHook| {
-            let column = relation.columns.iter().find(|c| c.number == hook.column);
-            column.is_some_and(|c| columns.contains(&c.name))
-        };
         for hook in catalog.relation_hooks(relation.oid) {
             let runs = match hook.event {
-                HookEvent::Default => self.code.implicit_uses.defaults || (inserts && !given(hook)),
-                // A table that is altered or refreshed may have all rows written and all indexes built anew.
-                HookEvent::Generated | HookEvent::Write => changes || rebuilds,
-                HookEvent::Policy => fires && self.resolver.row_security_applies(relation),
-                HookEvent::Trigger | HookEvent::Rule => fires,
+                HookEvent::Default => {
+                    // A default runs on request, or if an inserted row has no value for its column.
+                    let column =
+                        relation.columns.iter().find(|column| column.number == hook.column);
+                    let has_value = column.is_some_and(|column| columns.contains(&column.name));
+                    self.code.implicit_uses.defaults || (inserts_rows && !has_value)
+                }
+                HookEvent::Generated | HookEvent::Write => stores_rows || rebuilds,
+                HookEvent::Policy => changes_rows && self.resolver.row_security_applies(relation),
+                HookEvent::Trigger | HookEvent::Rule => changes_rows,
                 HookEvent::Virtual | HookEvent::Forced | HookEvent::Definition => false,
             };
             if runs {
@@ -233,30 +246,35 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Records the implicit code of the relations that foreign key actions change when rows of
-    /// relation `oid` change.
-    fn record_code_run_by_fk_cascade(&mut self, oid: u32) {
+    /// Records the implicit code of the relations that foreign key actions change when rows of the
+    /// relation `written_oid` change.
+    fn record_code_run_by_fk_cascade(&mut self, written_oid: u32) {
+        use HookEvent as E;
         let catalog = self.resolver.catalog;
-        let mut next = vec![oid];
-        let mut seen = BTreeSet::from([oid]);
+        let mut pending = vec![written_oid];
+        let mut visited = BTreeSet::from([written_oid]);
 
-        while let Some(oid) = next.pop() {
-            let acting = |key: &&RelationConstraint| key.has_action && key.referenced == oid;
-            for key in catalog.constraints(oid).filter(acting) {
-                let Some(relation) = catalog.relation_by_oid(key.relation) else { continue };
-                if !seen.insert(key.relation) {
+        while let Some(changed_oid) = pending.pop() {
+            for key in catalog.constraints(changed_oid) {
+                let acts_on_change = key.has_action && key.referenced == changed_oid;
+                if !acts_on_change {
                     continue;
                 }
-                next.push(key.relation);
-                next.extend(catalog.child_relation_oids(key.relation));
+                let Some(referencing) = catalog.relation_by_oid(key.relation) else { continue };
+                if !visited.insert(key.relation) {
+                    continue;
+                }
 
-                // PostgreSQL runs these actions as the table's owner, bypassing row security.
-                let runs = |hook: &&RelationHook| {
-                    use HookEvent as E;
-                    !matches!(hook.event, E::Virtual | E::Forced | E::Policy | E::Definition)
-                };
-                for hook in catalog.relation_hooks(relation.oid).filter(runs) {
-                    self.record_hook_run(relation, hook);
+                // The change can cascade further, from this table and from its children.
+                pending.push(key.relation);
+                pending.extend(catalog.child_relation_oids(key.relation));
+
+                // The code for writes runs, except for policies. PostgreSQL runs these actions as
+                // the table's owner, bypassing row security.
+                for hook in catalog.relation_hooks(referencing.oid) {
+                    if !matches!(hook.event, E::Virtual | E::Forced | E::Policy | E::Definition) {
+                        self.record_hook_run(referencing, hook);
+                    }
                 }
             }
         }
@@ -287,71 +305,64 @@ impl Analyzer<'_> {
     pub(super) fn record_casts_and_domain_checks(&mut self) {
         let Self { resolver, script, collector, code, .. } = self;
         let catalog = resolver.catalog;
-        let implicit_code = catalog.implicit_code();
+
+        // Complete the set of named types. Those of a new table count only if something is written.
         let write_kinds = [Kind::Insert, Kind::Update, Kind::Merge, Kind::CopyIn, Kind::Unknown];
         let is_write = write_kinds.iter().any(|kind| collector.facts.kinds.contains(kind));
         if is_write {
             code.implicit_uses.types.append(&mut code.implicit_uses.new_column_types);
         }
-        // A new relation may have columns of any type that was read.
-        let may_fill_new_relation = is_write && script.has_ddl;
         code.add_domain_base_types(resolver);
 
-        // A harmless function that reads relations counts too: its reads are the statement's (E3).
-        let mut must_record = |oid: u32| {
-            let facts = code.function_facts_if_read_only(oid, resolver, script);
-            facts.is_none_or(|facts| !facts.reads.is_empty())
-        };
-        let mut casts = Vec::new();
-        for cast in &implicit_code.casts {
-            if must_record(cast.function) {
-                casts.push(cast);
-            }
-        }
-        let mut domains = Vec::new();
-        for domain in &implicit_code.domains {
-            if domain.functions.iter().any(|oid| must_record(*oid)) {
-                domains.push(domain);
-            }
-        }
+        // A new relation may have columns of any type that was read.
+        let may_fill_new_relation = is_write && script.has_ddl;
+
+        let (casts, domains) = code.casts_and_domains_with_effects(resolver, script);
         if casts.is_empty() && domains.is_empty() {
             return;
         }
 
+        // Find the column types of the relations that are read or written. A named row type counts
+        // as written, because its values can be made without the relation.
         let mut written_oids: Vec<u32> =
             collector.written_columns().into_iter().map(|written| written.oid).collect();
-        // A value of a relation's row type can be made without the relation.
-        let row_types =
-            catalog.relations().iter().filter(|r| code.implicit_uses.types.contains(&r.name));
-        written_oids.extend(row_types.map(|relation| relation.oid));
+        for relation in catalog.relations() {
+            if code.implicit_uses.types.contains(&relation.name) {
+                written_oids.push(relation.oid);
+            }
+        }
         let mut used_oids = collector.read_oids();
         used_oids.extend(&written_oids);
         let used_types = resolver.column_and_component_types(&used_oids);
         let written_types = resolver.column_and_component_types(&written_oids);
 
+        // A cast can run if values of both its types can occur.
         for cast in casts {
-            let is_involved = |type_name: &str| {
+            let can_occur = |type_name: &str| {
                 let (_, unqualified) = split_type_name(type_name);
                 // The server's own types are printed without a schema.
-                !type_name.contains('.')
+                let is_builtin = !type_name.contains('.');
+                is_builtin
                     || used_types.contains_key(type_name)
                     || self.code.implicit_uses.types.contains(&unqualified)
             };
-            if is_involved(&cast.source) && is_involved(&cast.target) {
+            if can_occur(&cast.source) && can_occur(&cast.target) {
                 self.record_user_function_call(cast.function);
             }
         }
 
+        // A domain's checks run when a value is made. A column that is only read leads to that if
+        // the domain is nested in another value, or if values may be converted.
         for domain in domains {
             let (_, unqualified) = split_type_name(&domain.name);
             let uses = &self.code.implicit_uses;
+            let is_named = uses.types.contains(&unqualified);
+            let is_written = written_types.contains_key(&domain.name);
             let may_convert = uses.has_coercion || may_fill_new_relation;
-            let is_read =
+            let is_made_by_read =
                 used_types.get(&domain.name).is_some_and(|is_nested| *is_nested || may_convert);
-            if is_read
-                || written_types.contains_key(&domain.name)
-                || uses.types.contains(&unqualified)
-            {
+
+            if is_named || is_written || is_made_by_read {
                 for oid in &domain.functions {
                     self.record_user_function_call(*oid);
                 }
@@ -433,6 +444,30 @@ impl CodeTracker {
         self.implicit_uses.has_coercion = true;
     }
 
+    /// Returns the casts and domains whose functions may do more than compute. A harmless function
+    /// that reads relations counts too: its reads are the statement's (E3).
+    fn casts_and_domains_with_effects<'c>(
+        &mut self,
+        resolver: &mut NameResolver<'c>,
+        script: &ScriptEffects,
+    ) -> (Vec<&'c UserCast>, Vec<&'c UserDomain>) {
+        let catalog = resolver.catalog;
+        let implicit_code = catalog.implicit_code();
+        let mut has_effects = |oid: u32| {
+            let facts = self.function_facts_if_read_only(oid, resolver, script);
+            facts.is_none_or(|facts| !facts.reads.is_empty())
+        };
+
+        let casts = implicit_code.casts.iter().filter(|cast| has_effects(cast.function)).collect();
+        let mut domains = Vec::new();
+        for domain in &implicit_code.domains {
+            if domain.functions.iter().any(|oid| has_effects(*oid)) {
+                domains.push(domain);
+            }
+        }
+        (casts, domains)
+    }
+
     /// Records that any column may get its default value.
     pub(crate) fn record_column_defaults_use(&mut self) {
         self.implicit_uses.defaults = true;
@@ -483,35 +518,47 @@ impl NameResolver<'_> {
         relation.row_security && (forced || relation.owner != self.names.role)
     }
 
-    /// Returns the column types of `relations` and their component types. The flag is true if the
-    /// type is nested in another value.
+    /// Returns the row types of `relations`, their user-defined column types, and the components of
+    /// those. Each type's flag is true if the type is nested in another value.
     fn column_and_component_types(&self, relations: &[u32]) -> BTreeMap<String, bool> {
-        let mut types = BTreeMap::new();
+        const NESTED: bool = true;
+        const NOT_NESTED: bool = false;
+
         let mut pending = Vec::new();
         let mut row_types = Vec::new();
         for oid in relations {
             let Some(relation) = self.catalog.relation_by_oid(*oid) else { continue };
-            pending.extend(relation.columns.iter().map(|c| (c.type_name.clone(), false)));
+            for column in &relation.columns {
+                pending.push((column.type_name.clone(), NOT_NESTED));
+            }
             row_types.push(format!("{}.{}", relation.schema, relation.name));
         }
 
-        while let Some((type_name, is_nested)) = pending.pop() {
+        let mut types: BTreeMap<String, bool> = BTreeMap::new();
+        while let Some((type_name, is_in_other_value)) = pending.pop() {
             // The server's own types are printed without a schema.
             if !type_name.contains('.') {
                 continue;
             }
-            let is_array = type_name.ends_with(']');
-            let is_nested = is_nested || is_array;
+
+            // Array brackets and modifiers are stripped. The elements of an array count as nested.
             let base_name = type_name.split(['[', '(']).next().unwrap_or_default().to_owned();
-            let is_recorded =
-                types.get(&base_name).is_some_and(|was_nested| *was_nested || !is_nested);
-            if is_recorded {
+            let is_array = type_name.ends_with(']');
+            let is_nested = is_in_other_value || is_array;
+
+            // A type is visited again only if it now turns out to be nested.
+            if let Some(&was_nested) = types.get(&base_name)
+                && (was_nested || !is_nested)
+            {
                 continue;
             }
 
+            // A composite type contains the types of its columns, and a domain has a base type.
             let (schema, unqualified) = split_type_name(&base_name);
             if let Some(composite) = self.catalog.relation(&schema, &unqualified) {
-                pending.extend(composite.columns.iter().map(|c| (c.type_name.clone(), true)));
+                for column in &composite.columns {
+                    pending.push((column.type_name.clone(), NESTED));
+                }
             }
             let domains = &self.catalog.implicit_code().domains;
             if let Some(domain) = domains.iter().find(|domain| domain.name == base_name) {
@@ -521,7 +568,7 @@ impl NameResolver<'_> {
         }
 
         for row_type in row_types {
-            types.insert(row_type, true);
+            types.insert(row_type, NESTED);
         }
         types
     }

@@ -28,36 +28,44 @@ impl NameResolver<'_> {
     }
 
     /// Returns true if a user-defined function may create temporary relations. The session would
-    /// treat such a relation as its own, although it may hold data from elsewhere.
+    /// treat such a relation as its own, although it may hold data from elsewhere. `visited` holds
+    /// the functions that were already searched.
     pub(crate) fn function_may_create_temp_table(
         &self,
         function: u32,
-        seen: &mut BTreeSet<u32>,
+        visited: &mut BTreeSet<u32>,
     ) -> bool {
-        if function < FIRST_USER_OID || !seen.insert(function) {
+        if function < FIRST_USER_OID {
+            return false;
+        }
+        let is_first_visit = visited.insert(function);
+        if !is_first_visit {
             return false;
         }
 
+        // The search is lexical, so it also covers the constant parts of dynamic SQL.
         let Some(body) = self.catalog.function_body(function) else { return false };
-        let Some(text) = body.body.as_deref() else { return false };
-
-        let text = text.to_lowercase();
-        let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
+        let Some(source) = body.body.as_deref() else { return false };
+        let text = source.to_lowercase();
+        let is_separator = |character: char| !character.is_alphanumeric() && character != '_';
         let words: Vec<&str> = text.split(is_separator).filter(|word| !word.is_empty()).collect();
+
+        // A relation is made temporary by a keyword, as in CREATE TEMP TABLE, or by its schema.
         let has_temp_keyword = words.windows(2).any(|pair| {
             matches!(
                 pair,
                 ["create" | "replace" | "local" | "global" | "into", "temp" | "temporary"]
             )
         });
-        if has_temp_keyword || words.iter().any(|word| word.starts_with("pg_temp")) {
+        let has_temp_schema = words.iter().any(|word| word.starts_with("pg_temp"));
+        if has_temp_keyword || has_temp_schema {
             return true;
         }
 
         // Any word may be the name of a function that the body calls.
         for word in words {
             for callee in self.catalog.functions_named(word) {
-                if self.function_may_create_temp_table(callee.oid, seen) {
+                if self.function_may_create_temp_table(callee.oid, visited) {
                     return true;
                 }
             }
@@ -70,7 +78,9 @@ impl NameResolver<'_> {
     fn is_search_path_unambiguous(&self) -> bool {
         let catalog = self.catalog;
         let path: Vec<&str> =
-            self.names.effective_path().filter(|s| !s.starts_with("pg_temp")).collect();
+            self.names.effective_path().filter(|schema| !schema.starts_with("pg_temp")).collect();
+
+        // A schema before `pg_catalog` could hide built-in objects.
         if path.first() != Some(&"pg_catalog") {
             return false;
         }
@@ -79,30 +89,34 @@ impl NameResolver<'_> {
         let is_from_extension =
             |oid: u32| catalog.function_body(oid).is_some_and(|body| body.extension.is_some());
 
+        // Each relation on the path must have a unique name.
         for relation in catalog.relations() {
-            if is_on_path(&relation.schema) && catalog.relations_named(&relation.name).count() != 1
-            {
-                return false;
+            if !is_on_path(&relation.schema) {
+                continue;
             }
-        }
-        for function in catalog.functions() {
-            if is_on_path(&function.schema)
-                && !is_from_extension(function.oid)
-                && catalog.functions_named(&function.name).count() != 1
-            {
+            if catalog.relations_named(&relation.name).count() != 1 {
                 return false;
             }
         }
 
-        // An extension's operators are for its own types, and resolve the same way with the default
-        // path.
+        // So must each function, unless it belongs to an extension.
+        for function in catalog.functions() {
+            if !is_on_path(&function.schema) || is_from_extension(function.oid) {
+                continue;
+            }
+            if catalog.functions_named(&function.name).count() != 1 {
+                return false;
+            }
+        }
+
+        // Only an extension's operators are allowed. They are for its own types, and resolve the
+        // same way with the default path if their schema is on it.
         for operator in &catalog.implicit_code().operators {
             if !is_on_path(&operator.schema) {
                 continue;
             }
-            if !self.names.is_on_default_path(&operator.schema)
-                || !is_from_extension(operator.function)
-            {
+            let is_on_default_path = self.names.is_on_default_path(&operator.schema);
+            if !is_on_default_path || !is_from_extension(operator.function) {
                 return false;
             }
         }

@@ -39,7 +39,8 @@ const RELATION_LIST_START_WORDS: [&str; 12] = [
 const RELATION_LIST_END_WORDS: [&str; 7] =
     ["select", "where", "group", "order", "having", "returning", "into"];
 
-/// Returns a description of each function, trigger and row security policy that names one of `relations`.
+/// Returns a description of each function, trigger and row security policy that names one of
+/// `relations`.
 pub(crate) fn find_code_referencing_relations(
     catalog: &Catalog,
     relations: &BTreeSet<String>,
@@ -48,58 +49,78 @@ pub(crate) fn find_code_referencing_relations(
     if relations.is_empty() {
         return descriptions;
     }
-
+    let implicit_code = catalog.implicit_code();
     let mut report =
         |code: String, name: &str| descriptions.insert(format!("{code}, which names {name}"));
-    let implicit_code = catalog.implicit_code();
+
+    // A function can name a relation in its body. An internal function has only a symbol there.
     let folded_names: Vec<(String, &String)> =
         relations.iter().map(|name| (name.to_ascii_lowercase(), name)).collect();
     for body in &implicit_code.functions {
         let Some(function) = catalog.function_by_oid(body.oid) else { continue };
         let Some(text) = &body.body else { continue };
-
-        let folded_text = text.to_ascii_lowercase();
-        let mut candidates = Vec::new();
-        for (folded, name) in &folded_names {
-            // A quote is doubled in the text, and a Unicode escape can spell any name.
-            if folded_text.contains(folded.as_str())
-                || folded.contains(['"', '\''])
-                || folded_text.contains("u&")
-            {
-                candidates.push(*name);
-            }
-        }
-        if function.language == "internal" || candidates.is_empty() {
+        if function.language == "internal" {
             continue;
         }
-
-        let is_sql = matches!(function.language.as_str(), "sql" | "plpgsql");
-        if is_sql && let Some(identifiers) = possible_relation_names(text, STRING_DEPTH_MAX) {
-            candidates.retain(|name| identifiers.contains(*name));
-        }
-        for name in candidates {
+        for name in relations_named_in_body(text, &function.language, &folded_names) {
             report(format!("function {}.{}", function.schema, function.name), name);
         }
     }
 
-    let name_of =
-        |oid: u32| catalog.relation_by_oid(oid).map_or("", |relation| relation.name.as_str());
+    // A trigger can pass a relation's name to its function as an argument.
     for hook in &implicit_code.hooks {
         for name in hook.arguments.iter().flat_map(|argument| candidate_names(argument)) {
             if relations.contains(&name) {
-                report(format!("a trigger on {}", name_of(hook.relation)), &name);
+                report(format!("a trigger on {}", relation_name(catalog, hook.relation)), &name);
             }
         }
     }
 
+    // A policy can read another relation. Its dependencies belong to no column.
     for read in &implicit_code.dependencies {
-        let is_policy_read = read.column == 0 && read.source != read.relation;
-        if is_policy_read && relations.contains(name_of(read.source)) {
-            report(format!("a policy on {}", name_of(read.relation)), name_of(read.source));
+        let is_policy = read.column == 0;
+        if !is_policy || read.source == read.relation {
+            continue;
+        }
+        let source_name = relation_name(catalog, read.source);
+        if relations.contains(source_name) {
+            report(format!("a policy on {}", relation_name(catalog, read.relation)), source_name);
         }
     }
 
     descriptions
+}
+
+/// Returns the relations that the function body `text` may name. `folded_names` holds each name in
+/// lower case and as it is.
+fn relations_named_in_body<'n>(
+    text: &str,
+    language: &str,
+    folded_names: &[(String, &'n String)],
+) -> Vec<&'n String> {
+    let folded_text = text.to_ascii_lowercase();
+    let mut candidates = Vec::new();
+    for (folded, name) in folded_names {
+        // A quote is doubled in the text, and a Unicode escape can spell any name.
+        let may_be_escaped = folded.contains(['"', '\'']) || folded_text.contains("u&");
+        if may_be_escaped || folded_text.contains(folded.as_str()) {
+            candidates.push(*name);
+        }
+    }
+
+    // In SQL and PL/pgSQL, a name counts only in a position where a relation can be.
+    if !candidates.is_empty()
+        && matches!(language, "sql" | "plpgsql")
+        && let Some(identifiers) = possible_relation_names(text, STRING_DEPTH_MAX)
+    {
+        candidates.retain(|name| identifiers.contains(*name));
+    }
+    candidates
+}
+
+/// Returns the name of the relation with this oid, or the empty string if it is unknown.
+fn relation_name(catalog: &Catalog, oid: u32) -> &str {
+    catalog.relation_by_oid(oid).map_or("", |relation| relation.name.as_str())
 }
 
 /// Returns the names that a whole string can stand for, as in `nextval('app.ids')` or `format('%I', 'Log')`.
@@ -146,6 +167,7 @@ fn decode_unicode_literal(written: &str) -> Option<String> {
 }
 
 /// Returns the identifiers of `text` that may be relations, or `None` if it cannot be scanned.
+/// `string_depth` limits how many levels of nested string constants are scanned as SQL.
 fn possible_relation_names(text: &str, string_depth: usize) -> Option<BTreeSet<String>> {
     let mut tokens = pg_query::scan_tokens(text).ok()?;
     tokens.retain(|token| !matches!(token.token(), Token::SqlComment | Token::CComment));
@@ -154,25 +176,30 @@ fn possible_relation_names(text: &str, string_depth: usize) -> Option<BTreeSet<S
 
     let mut names = BTreeSet::new();
     let mut position = ListPosition::default();
-    for (at, (token, word)) in tokens.iter().zip(&words).enumerate() {
-        let before = words.get(..at).unwrap_or_default();
-        let after = words.get(at + 1..).unwrap_or_default();
+    for (index, (token, word)) in tokens.iter().zip(&words).enumerate() {
+        let before = words.get(..index).unwrap_or_default();
+        let after = words.get(index + 1..).unwrap_or_default();
+        // A relation can lend its types, as in `orders%ROWTYPE` and `orders.id%TYPE`.
+        let lends_type = matches!(after, ["%", ..] | [".", _, "%", ..]);
+
         match token.token() {
+            // UESCAPE chooses another escape character, which is not decoded here.
             Token::Uescape => return None,
+            // A name with Unicode escapes counts in any position.
             Token::Uident => {
                 let name = decode_unicode_literal(word)?;
                 names.insert(name);
             }
+            // A string constant may hold a name or dynamic SQL.
             Token::Sconst => add_names_in_string(&string_value(word), string_depth, &mut names),
             Token::Usconst => {
                 let value = decode_unicode_literal(word)?;
                 add_names_in_string(&value, string_depth, &mut names);
             }
-            // `orders%ROWTYPE` and `orders.id%TYPE`.
-            _ if position.expects_name || matches!(after, ["%", ..] | [".", _, "%", ..]) => {
+            _ if position.expects_name || lends_type => {
                 names.insert(normalize_identifier(word));
             }
-            // A relation is also a type: `r orders;` and `x::orders`.
+            // A relation is also a type, as in `r orders;` and `x::orders`.
             Token::Ident if is_type_name_expected(before) => {
                 names.insert(normalize_identifier(word));
             }
@@ -210,25 +237,35 @@ struct ListPosition {
 }
 
 impl ListPosition {
-    /// Moves past `word`, which is in lower case.
+    /// Moves past `word`, and decides whether the word after it can be a relation's name.
+    /// `previous` and `word` are in lower case.
     fn advance(&mut self, previous: &str, word: &str, next: Option<&&str>) {
-        let expected = std::mem::take(&mut self.expects_name);
+        let expected_name = std::mem::take(&mut self.expects_name);
+        let is_schema = expected_name && next == Some(&".");
+        // After a dot or AS, a keyword is a name, unless it starts a query.
+        let is_plain_name =
+            matches!(previous, "." | "as") && !matches!(word, "(" | "select" | "table");
+
         match word {
-            "." | "only" => self.expects_name = expected,
-            _ if expected && next == Some(&".") => self.expects_name = true,
-            // After a dot or AS, a keyword is a name.
-            _ if matches!(previous, "." | "as") && !matches!(word, "(" | "select" | "table") => {}
+            // The name is still to come in `ONLY schema.name`.
+            "." | "only" => self.expects_name = expected_name,
+            _ if is_schema => self.expects_name = true,
+            _ if is_plain_name => {}
+
+            // Parentheses hold a list of relations only if they stand in the place of a name.
             "(" => {
                 self.outer.push(self.in_list);
-                self.in_list = expected;
-                self.expects_name = expected;
+                self.in_list = expected_name;
+                self.expects_name = expected_name;
             }
             ")" => self.in_list = self.outer.pop().unwrap_or_default(),
             "," => self.expects_name = self.in_list,
             ";" => *self = Self::default(),
-            // Any other INTO assigns variables.
+
+            // One relation follows these keywords. Any other INTO assigns variables.
             "into" if matches!(previous, "insert" | "merge") => self.expects_name = true,
             "update" => self.expects_name = true,
+
             _ if RELATION_LIST_START_WORDS.contains(&word) => {
                 self.in_list = true;
                 self.expects_name = true;

@@ -73,23 +73,29 @@ pub(crate) struct PlpgsqlBody {
     pub(crate) variables: BTreeSet<String>,
 }
 
-/// Parses a body. `arguments` holds the argument names, or is `None` for a trigger function.
+/// Parses a body, or returns `None` if it is not supported. `arguments` holds the argument names,
+/// or is `None` for a trigger function.
 pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlBody> {
+    // The parser recurses for each nested expression and block, so both are limited.
     limits::check_and_estimate_depth(text).ok()?;
-    let opens_block = |word: &&str| {
-        BLOCK_OPENING_KEYWORDS.iter().any(|keyword| word.eq_ignore_ascii_case(keyword))
-    };
-    if split_words(text).filter(opens_block).count() > BLOCKS_MAX {
+    let block_count = split_words(text).filter(|word| opens_block(word)).count();
+    if block_count > BLOCKS_MAX {
         return None;
     }
 
-    // The parser does not report aliases, so reads of a trigger's rows under another name would be missed.
-    if arguments.is_none() && declares_alias(text) {
+    // The parser does not report aliases, so reads of a trigger's rows under another name would be
+    // missed.
+    let is_trigger = arguments.is_none();
+    if is_trigger && declares_alias(text) {
         return None;
     }
-
     let initializers = variable_initializers(text)?;
-    let tag = (0..).map(|n| format!("$w{n}$")).find(|tag| !text.contains(tag.as_str()))?;
+
+    // The parser needs a whole CREATE FUNCTION, with a dollar quote that the body does not contain.
+    let mut tags = (0..).map(|number| format!("$w{number}$"));
+    let tag = tags.find(|tag| !text.contains(tag.as_str()))?;
+
+    // The function's types are not known here, so signatures are tried until one fits the body.
     for signature in candidate_signatures(arguments) {
         let create = format!("CREATE FUNCTION {signature} LANGUAGE plpgsql AS {tag}{text}{tag}");
         let Ok(parsed) = pg_query::parse_plpgsql(&create) else { continue };
@@ -100,6 +106,10 @@ pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlB
         }
     }
     None
+}
+
+fn opens_block(word: &str) -> bool {
+    BLOCK_OPENING_KEYWORDS.iter().any(|keyword| word.eq_ignore_ascii_case(keyword))
 }
 
 /// Returns whether a body has `ALIAS FOR`, or cannot be scanned.
@@ -125,41 +135,35 @@ fn split_words(text: &str) -> impl Iterator<Item = &str> {
 /// is mistaken for a declaration, it is either analysed twice or makes the body unknown (E2).
 fn variable_initializers(text: &str) -> Option<Vec<SqlFragment>> {
     let words = scan_words(text)?;
-    let is_assignment = |word: &&ScannedWord<'_>| {
-        matches!(word.token, Token::ColonEquals | Token::Ascii61 | Token::Default)
-    };
-
     let mut initializers = Vec::new();
     let mut is_in_declare_section = false;
+
     // A semicolon ends a declaration wherever it stands.
-    for part in words.split(|word| word.text == ";") {
-        let word_is = |at: usize, keyword: &str| {
-            part.get(at).is_some_and(|word| word.text.eq_ignore_ascii_case(keyword))
-        };
-        if word_is(0, "begin") {
+    for statement in words.split(|word| word.text == ";") {
+        if starts_with_keywords(statement, &["begin"]) {
             is_in_declare_section = false;
         }
 
-        let mut declaration_starts = Vec::new();
-        if is_in_declare_section && !word_is(0, "declare") {
-            declaration_starts.push(0);
+        // A declaration is a whole statement of a DECLARE section, or follows that keyword.
+        let mut declarations = Vec::new();
+        if is_in_declare_section && !starts_with_keywords(statement, &["declare"]) {
+            declarations.push(statement);
         }
         // A column may be called DECLARE, so check what follows every occurrence.
-        for at in 0..part.len() {
-            if word_is(at, "declare") {
-                declaration_starts.push(at + 1);
-                is_in_declare_section |= !word_is(at + 1, "begin");
+        for (index, word) in statement.iter().enumerate() {
+            if word.text.eq_ignore_ascii_case("declare") {
+                let after_declare = statement.get(index + 1..)?;
+                declarations.push(after_declare);
+                let is_empty_section = starts_with_keywords(after_declare, &["begin"]);
+                is_in_declare_section |= !is_empty_section;
             }
         }
 
-        for start in declaration_starts {
-            let is_cursor = word_is(start + 1, "cursor")
-                || (word_is(start + 1, "scroll") && word_is(start + 2, "cursor"))
-                || (word_is(start + 1, "no") && word_is(start + 2, "scroll"));
-            let declaration = part.get(start..)?;
-            if !is_cursor
-                && let Some(operator) = declaration.iter().find(is_assignment)
-                && let Some(last) = part.last()
+        // The value extends from the assignment operator to the end of the declaration.
+        for declaration in declarations {
+            if !declares_cursor(declaration)
+                && let Some(operator) = declaration.iter().find(|word| is_assignment(word))
+                && let Some(last) = declaration.last()
             {
                 let value = text.get(operator.end..last.end)?;
                 initializers.push(SqlFragment::Value(value.to_owned()));
@@ -170,32 +174,59 @@ fn variable_initializers(text: &str) -> Option<Vec<SqlFragment>> {
     Some(initializers)
 }
 
+/// Returns true if `words` start with `keywords`, in any case.
+fn starts_with_keywords(words: &[ScannedWord<'_>], keywords: &[&str]) -> bool {
+    words.len() >= keywords.len()
+        && words.iter().zip(keywords).all(|(word, keyword)| word.text.eq_ignore_ascii_case(keyword))
+}
+
+/// Returns true for a declaration of the form `name [[NO] SCROLL] CURSOR …`.
+fn declares_cursor(declaration: &[ScannedWord<'_>]) -> bool {
+    let [_name, after_name @ ..] = declaration else { return false };
+    starts_with_keywords(after_name, &["cursor"])
+        || starts_with_keywords(after_name, &["scroll", "cursor"])
+        || starts_with_keywords(after_name, &["no", "scroll"])
+}
+
+/// Returns true if `word` is `:=`, `=` or DEFAULT.
+fn is_assignment(word: &ScannedWord<'_>) -> bool {
+    matches!(word.token, Token::ColonEquals | Token::Ascii61 | Token::Default)
+}
+
+/// Collects the SQL fragments and variables from the parser's output. Returns `None` if the body
+/// has a statement whose effects are not visible in its SQL.
 fn body_from_json(parsed: &Json) -> Option<PlpgsqlBody> {
     let mut body = PlpgsqlBody::default();
-    let mut open = vec![parsed];
-    while let Some(value) = open.pop() {
-        match value {
-            Json::Array(all) => open.extend(all),
-            Json::Object(fields) => {
-                for (name, value) in fields {
-                    if name.starts_with("PLpgSQL_stmt_")
-                        && !ANALYZABLE_STATEMENTS.contains(&name.as_str())
-                        || name == "dynquery"
-                    {
-                        return None;
-                    }
-                    if matches!(name.as_str(), "PLpgSQL_var" | "PLpgSQL_rec") {
-                        let refname = value.get("refname").and_then(Json::as_str);
-                        body.variables.extend(refname.map(str::to_owned));
-                    }
-                    if name == "PLpgSQL_expr" {
-                        body.fragments.extend(sql_fragments(value)?);
-                    } else {
-                        open.push(value);
-                    }
-                }
+    let mut pending = vec![parsed];
+    while let Some(value) = pending.pop() {
+        let fields = match value {
+            Json::Object(fields) => fields,
+            Json::Array(elements) => {
+                pending.extend(elements);
+                continue;
             }
-            _ => {}
+            _ => continue,
+        };
+
+        // Each node of the tree is a field that is named after the node's type.
+        for (name, child) in fields {
+            let is_statement = name.starts_with("PLpgSQL_stmt_");
+            if is_statement && !ANALYZABLE_STATEMENTS.contains(&name.as_str()) {
+                return None;
+            }
+
+            match name.as_str() {
+                // This is dynamic SQL inside a supported statement, as in OPEN … FOR EXECUTE.
+                "dynquery" => return None,
+                "PLpgSQL_expr" => body.fragments.extend(sql_fragments(child)?),
+                "PLpgSQL_var" | "PLpgSQL_rec" => {
+                    if let Some(variable) = child.get("refname").and_then(Json::as_str) {
+                        body.variables.insert(variable.to_owned());
+                    }
+                    pending.push(child);
+                }
+                _ => pending.push(child),
+            }
         }
     }
 

@@ -75,48 +75,60 @@ impl CodeTracker {
 
     /// Returns the reads and calls of a PL/pgSQL body, or `None` if it may do anything else.
     ///
-    /// `arguments` holds the argument names, or is `None` for a trigger function. `given` holds
+    /// `arguments` holds the argument names, or is `None` for a trigger function. `records` holds
     /// further names with fields, such as NEW and OLD.
     pub(crate) fn plpgsql_body_facts(
         &mut self,
         text: &str,
         arguments: Option<&[String]>,
-        given: &[RangeEntry],
+        records: &[RangeEntry],
         names: &NameContext,
         resolver: &mut NameResolver<'_>,
         script: &ScriptEffects,
     ) -> Option<Rc<StatementFacts>> {
-        let levels = limits::check_and_estimate_depth(text).ok()?;
-        if !function_bodies::parses_same_in_both_escape_modes(text)
-            || !resolver.check_stack_room(levels)
-        {
+        let tree_depth = limits::check_and_estimate_depth(text).ok()?;
+
+        // The body is parsed when it runs, under the caller's `standard_conforming_strings`.
+        if !function_bodies::parses_same_in_both_escape_modes(text) {
             return None;
         }
-
+        if !resolver.check_stack_room(tree_depth) {
+            return None;
+        }
         let body = plpgsql::parse(text, arguments)?;
-        let mut entries = Vec::new();
-        for name in &body.variables {
-            if given.iter().all(|entry| entry.alias != *name) {
-                entries.push(RangeEntry::derived(name));
-            }
-        }
-        entries.extend(given.iter().cloned());
-        for entry in &mut entries {
-            entry.unqualified = false;
-        }
 
-        // An unqualified name can mean a variable, but not one of its fields.
-        let variables = body.variables.iter().cloned().collect();
-        entries
-            .push(RangeEntry { source: RangeSource::Known(variables), ..RangeEntry::derived("") });
-        let entries = entries.into_iter().map(Rc::new).collect();
-        let scope = QueryLevel { entries, has_variables: true, ..QueryLevel::default() };
-
+        // The variables are the outermost scope of each piece of SQL in the body.
+        let scope = Self::variable_scope(&body, records);
         let analyze_body = |analyzer: &mut Analyzer<'_>| {
             analyzer.resolver.levels.push(scope);
             analyzer.code.record_words_as_types(text, &analyzer.resolver);
             body.fragments.iter().all(|fragment| analyzer.analyze_fragment(fragment))
         };
-        self.with_body_analyzer(names, false, analyze_body, resolver, script)
+
+        // PL/pgSQL never resolves its names when the function is created.
+        let is_resolved = false;
+        self.with_body_analyzer(names, is_resolved, analyze_body, resolver, script)
+    }
+
+    /// Returns the scope of a body's variables. `records` replace the variables of the same names.
+    fn variable_scope(body: &plpgsql::PlpgsqlBody, records: &[RangeEntry]) -> QueryLevel {
+        // Any variable may have fields, so each gets an entry.
+        let mut entries = Vec::new();
+        for name in &body.variables {
+            if records.iter().all(|record| record.alias != *name) {
+                entries.push(RangeEntry::derived(name));
+            }
+        }
+        entries.extend(records.iter().cloned());
+
+        // An unqualified name can mean a variable, but not one of its fields.
+        for entry in &mut entries {
+            entry.unqualified = false;
+        }
+        let source = RangeSource::Known(body.variables.iter().cloned().collect());
+        entries.push(RangeEntry { source, ..RangeEntry::derived("") });
+
+        let entries = entries.into_iter().map(Rc::new).collect();
+        QueryLevel { entries, has_variables: true, ..QueryLevel::default() }
     }
 }

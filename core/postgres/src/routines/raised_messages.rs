@@ -85,43 +85,53 @@ impl CodeSearch<'_> {
         Ok(())
     }
 
+    /// Queues the objects that `context`, the call stack of a message, involves. Fails if a running
+    /// function cannot be identified.
     fn add_call_stack(&mut self, context: &str) -> SearchResult {
+        // The innermost frame comes first, and must be a PL/pgSQL function.
         if !context.starts_with(FRAME_PREFIX) {
             return Err(MayReachMaskedValue);
         }
 
+        // A frame continues with `[schema.]name(arguments)`. Every function of that name counts.
         let catalog = self.catalog;
         let mut running = BTreeSet::new();
         for frame in context.lines().filter_map(|line| line.strip_prefix(FRAME_PREFIX)) {
-            // A DO block has no argument list.
-            let (qualified, _) = frame.split_once('(').ok_or(MayReachMaskedValue)?;
-            let name = normalize_identifier(qualified.rsplit('.').next().unwrap_or_default());
+            // A DO block has no argument list, and its code is not known.
+            let (qualified_name, _) = frame.split_once('(').ok_or(MayReachMaskedValue)?;
+            let written_name = qualified_name.rsplit('.').next().unwrap_or_default();
+            let name = normalize_identifier(written_name);
             if catalog.functions_named(&name).next().is_none() {
                 return Err(MayReachMaskedValue);
             }
-            running.extend(catalog.functions_named(&name).map(|it| it.oid));
+            running.extend(catalog.functions_named(&name).map(|function| function.oid));
         }
         self.pending.extend(running.iter().copied().map(ReachedObject::Function));
+        self.add_tables_that_run(&running);
 
-        // A trigger or a check gets the rows of its table. The context does not say which table that was.
-        for hook in &catalog.implicit_code().hooks {
-            if hook.event != HookEvent::Default
-                && running.contains(&hook.function)
-                && let Some(table) = catalog.relation_by_oid(hook.relation)
-            {
-                // A partitioned table stands for all of its partitions.
-                let mut parents =
-                    table.parents.iter().filter_map(|it| catalog.relation_by_oid(*it));
-                let partitioned = parents.find(|it| it.kind == RelationKind::PartitionedTable);
-                self.pending.push(ReachedObject::Relation(partitioned.unwrap_or(table).oid));
-            }
-        }
-
-        // The server quotes the names of SQL functions, and of the tables that a foreign key's action changes.
+        // The server quotes the names of SQL functions, and of the tables that a foreign key's
+        // action changes.
         for name in context.split('"') {
             self.add_objects_named(name);
         }
         Ok(())
+    }
+
+    /// Queues every table that can pass its rows to one of `functions`, through a trigger or a
+    /// check. A call stack does not say which table that was.
+    fn add_tables_that_run(&mut self, functions: &BTreeSet<u32>) {
+        let catalog = self.catalog;
+        for hook in &catalog.implicit_code().hooks {
+            if hook.event == HookEvent::Default || !functions.contains(&hook.function) {
+                continue;
+            }
+            let Some(table) = catalog.relation_by_oid(hook.relation) else { continue };
+
+            // A partitioned table stands for all of its partitions.
+            let mut parents = table.parents.iter().filter_map(|oid| catalog.relation_by_oid(*oid));
+            let partitioned = parents.find(|parent| parent.kind == RelationKind::PartitionedTable);
+            self.pending.push(ReachedObject::Relation(partitioned.unwrap_or(table).oid));
+        }
     }
 
     /// Adds the functions that code can run without naming them or their table.
@@ -187,6 +197,8 @@ impl CodeSearch<'_> {
         }
     }
 
+    /// Searches the code of a function, and queues the objects that it may use. Fails if the code
+    /// cannot be read, or may reach a masked value.
     fn visit_function(&mut self, oid: u32) -> SearchResult {
         // `search_code` judges the built-in functions by their names.
         if oid < FIRST_USER_OID {
@@ -206,6 +218,7 @@ impl CodeSearch<'_> {
             return Ok(());
         }
 
+        // Only SQL and PL/pgSQL can be searched. Compiled code must be known to only compute.
         match (function.language.as_str(), &body.body) {
             ("sql" | "plpgsql", Some(text)) => self.search_code(text),
             (language, _) if is_compiled(language) && is_pure_computation(function, body) => Ok(()),

@@ -26,26 +26,28 @@ impl WriteEvents {
     pub(crate) fn from_facts(facts: &StatementFacts, catalog: &Catalog) -> Self {
         // A view or a rule can turn one write into another.
         for write in &facts.writes {
-            let is_table = catalog
-                .relation_by_oid(write.oid)
-                .is_some_and(|relation| relation.definition.is_none());
-            if !is_table
-                || catalog.relation_hooks(write.oid).any(|hook| hook.event == HookEvent::Rule)
-            {
+            let relation = catalog.relation_by_oid(write.oid);
+            let is_table = relation.is_some_and(|relation| relation.definition.is_none());
+            if !is_table {
+                return Self::ANY;
+            }
+            if catalog.relation_hooks(write.oid).any(|hook| hook.event == HookEvent::Rule) {
                 return Self::ANY;
             }
         }
 
+        // Each kind of statement adds the bits of the trigger events that it can cause.
         let mut kinds = 0;
         for kind in &facts.kinds {
             kinds |= match kind {
                 K::Select | K::Notify | K::Transaction => 0,
                 K::Insert | K::CopyIn if !facts.rows.upserts => INSERT,
+                // ON CONFLICT can also update rows.
                 K::Insert => INSERT | UPDATE,
                 K::Update => UPDATE,
                 K::Delete => DELETE,
                 K::Truncate => TRUNCATE,
-                _ => u8::MAX,
+                _ => Self::ANY.kinds,
             };
         }
 
@@ -86,33 +88,50 @@ impl WriteEvents {
         }
     }
 
-    /// Returns false if `hook` is a trigger that the write cannot fire.
+    /// Returns false if `hook` is a trigger that the write cannot fire. If the catalog lacks the
+    /// details of the trigger, the write is assumed to fire it.
     pub(crate) fn can_fire(&self, hook: &RelationHook, catalog: &Catalog) -> bool {
         if hook.event != HookEvent::Trigger {
             return true;
         }
         let Some(table) = catalog.relation_by_oid(hook.relation) else { return true };
-
-        let write_kinds =
-            self.with_partition_moves(table).kinds & (INSERT | DELETE | UPDATE | TRUNCATE);
-        let may_be_written = |number: &i16| {
-            let Some(written) = &self.columns else { return true };
-            let column = table.columns.iter().find(|column| column.number == *number);
-            column.is_none_or(|column| column.generated || written.contains(&column.name))
-        };
-        let fires = |trigger: &TriggerEvents| match trigger.kinds & write_kinds {
-            0 => false,
-            UPDATE => trigger.columns.is_empty() || trigger.columns.iter().any(may_be_written),
-            _ => true,
-        };
-
         let Some(table_triggers) = catalog.implicit_code().triggers.get(&hook.relation) else {
             return true;
         };
-        let mut triggers =
-            table_triggers.iter().filter(|trigger| trigger.function == hook.function).peekable();
-        // A function in a trigger's condition is not listed.
-        let is_unlisted = triggers.peek().is_none();
-        is_unlisted || triggers.any(fires)
+
+        let events = self.with_partition_moves(table);
+        let mut is_listed = false;
+        for trigger in table_triggers {
+            if trigger.function != hook.function {
+                continue;
+            }
+            if events.matches_trigger(trigger, table) {
+                return true;
+            }
+            is_listed = true;
+        }
+
+        // A function in a trigger's condition is not listed, so it is assumed to run.
+        !is_listed
+    }
+
+    /// Returns true if the write causes one of the events that `trigger` of `table` is defined for.
+    fn matches_trigger(&self, trigger: &TriggerEvents, table: &Relation) -> bool {
+        let write_kinds = self.kinds & (INSERT | DELETE | UPDATE | TRUNCATE);
+        match trigger.kinds & write_kinds {
+            0 => false,
+            // A trigger with `UPDATE OF` fires only for the columns that it lists.
+            UPDATE if !trigger.columns.is_empty() => {
+                trigger.columns.iter().any(|number| self.may_update_column(table, *number))
+            }
+            _ => true,
+        }
+    }
+
+    /// Returns true if the write may update the column of `table` that has this number.
+    fn may_update_column(&self, table: &Relation, number: i16) -> bool {
+        let Some(written) = &self.columns else { return true };
+        let column = table.columns.iter().find(|column| column.number == number);
+        column.is_none_or(|column| column.generated || written.contains(&column.name))
     }
 }

@@ -76,22 +76,29 @@ pub(crate) fn mark_if_unmeasurable(
     names: &NameContext,
 ) -> StatementFacts {
     use StatementKind as K;
-    let has = |kind| facts.kinds.contains(&kind);
-    let may_commit = has(K::Do) || has(K::Call);
+    let has_kind = |kind| facts.kinds.contains(&kind);
 
+    // A DO block or a procedure can commit by itself.
+    let may_commit = has_kind(K::Do) || has_kind(K::Call);
+
+    // Functions and triggers make changes of their own. Code that is too complex to analyse
+    // counts as unmeasurable.
     let mut calls = unverified_calls(&facts, catalog);
     if !catalog.implicit_code().triggers.is_empty() {
         calls.extend(triggers_fired_by(&facts, catalog));
     }
     let effects = effects_of(&calls, catalog, names);
+    let runs_unmeasurable_code = effects.is_none_or(|effects| effects.is_unmeasurable);
 
+    // The server counts no rows for a foreign table.
+    let row_changing_kinds = [K::Insert, K::Update, K::Delete, K::Merge, K::CopyIn];
+    let changes_rows = row_changing_kinds.into_iter().any(has_kind);
     let changes_foreign_rows =
-        [K::Insert, K::Update, K::Delete, K::Merge, K::CopyIn].into_iter().any(has)
-            && facts.writes.iter().any(|write| has_foreign_rows(catalog, write.oid));
+        changes_rows && facts.writes.iter().any(|write| has_foreign_rows(catalog, write.oid));
 
     facts.rows.is_unmeasurable |= truncates_table(&facts)
         || may_commit
-        || effects.is_none_or(|it| it.is_unmeasurable)
+        || runs_unmeasurable_code
         || changes_foreign_rows
         || may_write_in_cursor(&facts, catalog);
     facts
@@ -243,24 +250,28 @@ fn has_own_search_path(catalog: &Catalog, function: u32) -> bool {
     settings.any(|it| it.to_ascii_lowercase().starts_with("search_path="))
 }
 
-/// Returns `None` if a body does not fit on this stack.
+/// Returns the effects of `calls` and of all the code that they run in turn. Returns `None` if a
+/// body does not fit on this stack.
 fn collect_effects<'c>(
     mut calls: Vec<CodeCall<'c>>,
     catalog: &'c Catalog,
     names: &NameContext,
 ) -> Option<TriggerEffects> {
     let mut effects = TriggerEffects::default();
-    let mut seen = BTreeSet::new();
+    let mut seen_calls = BTreeSet::new();
     let mut body_count = 0;
 
     while let Some(call) = calls.pop() {
-        let CodeCall { function, relation, is_deferrable, .. } = call;
-        // The partitions of a table share its triggers.
+        // Each call is examined once. The partitions of a table share its triggers.
+        let CodeCall { function, relation, arguments, is_deferrable } = call;
         let table_oid = relation.map(|table| *table.parents.first().unwrap_or(&table.oid));
-        if !seen.insert((function.oid, table_oid, call.arguments, is_deferrable)) {
+        let is_new_call = seen_calls.insert((function.oid, table_oid, arguments, is_deferrable));
+        if !is_new_call {
             continue;
         }
 
+        // A body that is missing or exceeds a limit is skipped. If it can run as late as the
+        // commit, its unknown changes cannot be measured.
         body_count += 1;
         let body = catalog.function_body(function.oid).and_then(|body| body.body.as_deref());
         let depth = body.and_then(|text| limits::check_and_estimate_depth(text).ok());
@@ -271,42 +282,59 @@ fn collect_effects<'c>(
                 continue;
             }
         };
+
         if !parse::fits_on_stack(depth) {
             return None;
         }
-
-        // dblink writes on a connection of its own, which commits by itself.
-        effects.is_unmeasurable |= text.to_lowercase().contains("dblink");
-        // The client can change the search path before the commit.
-        effects.is_unmeasurable |= is_deferrable
-            && !has_own_search_path(catalog, function.oid)
-            && depends_on_search_path(text, catalog, names);
-
-        let facts = analyze_body(function, text, catalog, names);
-        let may_change_rows = facts.as_ref().is_none_or(changes_existing_rows);
-        effects.is_unmeasurable |=
-            facts.as_ref().is_some_and(truncates_table) || (is_deferrable && may_change_rows);
-        if let Some(facts) = &facts {
-            let callees =
-                facts.functions.iter().flat_map(|name| user_functions_named(catalog, name));
-            calls.extend(callees.map(|function| CodeCall { function, ..call }));
-        }
-
-        let writes: Vec<(u32, BTreeSet<String>)> = match facts {
-            Some(facts) => {
-                facts.writes.into_iter().map(|write| (write.oid, write.columns)).collect()
-            }
-            None => guess_writes_from_words(call, text, catalog),
-        };
-        for (oid, columns) in writes {
-            effects.is_unmeasurable |= has_foreign_rows(catalog, oid);
-            effects.is_unmeasurable |= is_deferrable
-                && catalog.relation_hooks(oid).any(|hook| hook.event == HookEvent::Rule);
-            add_calls_caused_by_write(catalog, oid, call, &mut calls);
-            effects.writes.entry(oid).or_default().extend(columns);
-        }
+        add_body_effects(call, text, catalog, names, &mut effects, &mut calls);
     }
     Some(effects)
+}
+
+/// Adds the effects of one call, whose function has the body `text`, to `effects`. Adds the
+/// functions and triggers that the body runs to `pending_calls`.
+fn add_body_effects<'c>(
+    call: CodeCall<'c>,
+    text: &str,
+    catalog: &'c Catalog,
+    names: &NameContext,
+    effects: &mut TriggerEffects,
+    pending_calls: &mut Vec<CodeCall<'c>>,
+) {
+    let CodeCall { function, is_deferrable, .. } = call;
+
+    // dblink writes on a connection of its own, which commits by itself.
+    effects.is_unmeasurable |= text.to_lowercase().contains("dblink");
+    // The client can change the search path before the commit.
+    effects.is_unmeasurable |= is_deferrable
+        && !has_own_search_path(catalog, function.oid)
+        && depends_on_search_path(text, catalog, names);
+
+    // The row counts miss a TRUNCATE, and any change that happens as late as the commit.
+    let facts = analyze_body(function, text, catalog, names);
+    let may_change_rows = facts.as_ref().is_none_or(changes_existing_rows);
+    effects.is_unmeasurable |= facts.as_ref().is_some_and(truncates_table);
+    effects.is_unmeasurable |= is_deferrable && may_change_rows;
+
+    // The functions that the body calls are examined later.
+    if let Some(facts) = &facts {
+        let callees = facts.functions.iter().flat_map(|name| user_functions_named(catalog, name));
+        pending_calls.extend(callees.map(|function| CodeCall { function, ..call }));
+    }
+
+    // Each write of the body can run further code.
+    let writes: Vec<(u32, BTreeSet<String>)> = match facts {
+        Some(facts) => facts.writes.into_iter().map(|write| (write.oid, write.columns)).collect(),
+        None => guess_writes_from_words(call, text, catalog),
+    };
+    for (oid, columns) in writes {
+        effects.is_unmeasurable |= has_foreign_rows(catalog, oid);
+        // A rule can turn one write into another.
+        effects.is_unmeasurable |=
+            is_deferrable && catalog.relation_hooks(oid).any(|hook| hook.event == HookEvent::Rule);
+        add_calls_caused_by_write(catalog, oid, call, pending_calls);
+        effects.writes.entry(oid).or_default().extend(columns);
+    }
 }
 
 /// Returns the functions in SQL or a procedural language that a table's defaults, checks and policies call.
@@ -332,7 +360,8 @@ fn user_functions_named<'c>(catalog: &'c Catalog, qualified: &str) -> Vec<&'c Fu
     named.filter(|f| f.oid >= FIRST_USER_OID && f.schema == schema).collect()
 }
 
-/// Analyses a body. Returns `None` if it has dynamic SQL or is in another language.
+/// Returns the facts of `text`, which is the body of `function`. Returns `None` if the body has
+/// dynamic SQL or is in a language other than SQL and PL/pgSQL.
 pub(crate) fn analyze_body(
     function: &Function,
     text: &str,
@@ -340,23 +369,30 @@ pub(crate) fn analyze_body(
     names: &NameContext,
 ) -> Option<StatementFacts> {
     let body = catalog.function_body(function.oid)?;
-    let pieces = match function.language.as_str() {
-        "plpgsql" => plpgsql::parse(text, (!body.trigger).then_some(&body.arguments))?.fragments,
+    let fragments = match function.language.as_str() {
+        "plpgsql" => {
+            // A trigger function declares no arguments.
+            let arguments = if body.trigger { None } else { Some(&body.arguments[..]) };
+            plpgsql::parse(text, arguments)?.fragments
+        }
         "sql" if !body.parsed => vec![plpgsql::SqlFragment::Statement(text.to_owned())],
         _ => return None,
     };
 
-    let mut walk = Analyzer::new(catalog, names, None);
-    let names = walk.code.function_name_context(function, body, false, &walk.resolver)?;
-    let mut walk = Analyzer::new(catalog, &names, None);
+    // The body's names are resolved when it runs, under the function's own settings.
+    let is_resolved = false;
+    let mut caller = Analyzer::new(catalog, names, None);
+    let body_names =
+        caller.code.function_name_context(function, body, is_resolved, &caller.resolver)?;
 
     // Variables are unknown names here. That does not affect which relations are written.
-    let is_known = pieces.iter().all(|piece| walk.analyze_fragment(piece));
-    if walk.resolver.has_casts_or_domains() {
-        walk.record_casts_and_domain_checks();
+    let mut analyzer = Analyzer::new(catalog, &body_names, None);
+    let is_fully_analyzed = fragments.iter().all(|fragment| analyzer.analyze_fragment(fragment));
+    if analyzer.resolver.has_casts_or_domains() {
+        analyzer.record_casts_and_domain_checks();
     }
 
-    is_known.then(|| walk.collector.into_facts())
+    is_fully_analyzed.then(|| analyzer.collector.into_facts())
 }
 
 /// Returns true if an unqualified name in a body could mean another table, function or operator under another search path.

@@ -67,19 +67,22 @@ fn label_application_names(
     label: &LabelText,
 ) -> Result<Option<String>, OpaqueReason> {
     let mut tree = parse::parse(text)?;
-    let mut walk = Analyzer::new(catalog, names, None);
+
+    // Each top-level SET of the name gets the label. All other statements are analysed.
+    let mut analyzer = Analyzer::new(catalog, names, None);
     let mut is_changed = false;
-    for raw in &mut tree.stmts {
-        let Some(statement) = raw.stmt.as_deref_mut() else { continue };
+    for raw_statement in &mut tree.stmts {
+        let Some(statement) = raw_statement.stmt.as_deref_mut() else { continue };
         match statement.node.as_mut() {
             Some(NodeEnum::VariableSetStmt(set)) if is_application_name(set) => {
                 is_changed |= prepend_label(set, label)?;
             }
-            _ => walk.analyze_statement(statement),
+            _ => analyzer.analyze_statement(statement),
         }
     }
 
-    let facts = &walk.collector.facts;
+    // A name that one of the other statements sets would have no label.
+    let facts = &analyzer.collector.facts;
     if facts.settings.contains(APPLICATION_NAME) {
         return Err(unsupported_change_error());
     }
@@ -87,9 +90,11 @@ fn label_application_names(
         return Ok(None);
     }
 
-    let is_unprintable = |reason: &&OpaqueReason| matches!(reason, OpaqueReason::Syntax(_));
-    if let Some(reason) = facts.opaque.iter().find(is_unprintable) {
-        return Err(reason.clone());
+    // A tree in which the analysis found invalid syntax cannot be printed safely.
+    for reason in &facts.opaque {
+        if matches!(reason, OpaqueReason::Syntax(_)) {
+            return Err(reason.clone());
+        }
     }
     parse::print(tree).map(Some)
 }

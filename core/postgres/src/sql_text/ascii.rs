@@ -22,65 +22,82 @@ pub fn to_ascii_sql(text: &str) -> Option<String> {
     parse::with_enough_stack(text, 0, means_the_same).is_ok_and(|same| same).then_some(written)
 }
 
+/// Returns `text` with each token that has non-ASCII characters in an ASCII form. Returns `None`
+/// if a token has no such form, or if there are non-ASCII characters between the tokens.
 fn escape_non_ascii(text: &str) -> Option<String> {
     let tokens = pg_query::scan_tokens(text).ok()?;
-    let kind_at = |index: usize| tokens.get(index).map(ScanToken::token);
     let mut out = String::with_capacity(text.len() * 2);
     let mut copied_until = 0;
+
     for (index, token) in tokens.iter().enumerate() {
         let start = usize::try_from(token.start).ok()?;
         let end = usize::try_from(token.end).ok()?;
-        let piece = text.get(start..end)?;
-        if piece.is_ascii() {
+        let token_text = text.get(start..end)?;
+        if token_text.is_ascii() {
             continue;
         }
 
+        // The text since the previous escaped token is copied unchanged.
         let before_token = text.get(copied_until..start)?;
         if !before_token.is_ascii() {
             return None;
         }
         out.push_str(before_token);
+        write_token_as_ascii(&tokens, index, token_text, &mut out)?;
         copied_until = end;
-
-        match token.token() {
-            Token::SqlComment | Token::CComment => {
-                write_comment_as_ascii(piece, &mut out);
-            }
-            Token::Sconst => {
-                let follows_nchar = index > 0 && kind_at(index - 1) == Some(Token::Nchar);
-                if follows_nchar && out.ends_with(['n', 'N']) {
-                    // `N'…'`: the letter belongs to the quote, and is a name without it.
-                    out.truncate(out.len() - 1);
-                    out.push_str("nchar");
-                }
-                // The preceding character may be a letter: `date'…'`.
-                out.push_str(" E'");
-                write_escape_string_body(piece, &mut out)?;
-                out.push('\'');
-            }
-            Token::Ident => {
-                out.push_str(" U&\"");
-                write_unicode_identifier(piece, &mut out)?;
-                out.push('"');
-            }
-            Token::Usconst | Token::Uident => {
-                if kind_at(index + 1) == Some(Token::Uescape) {
-                    return None;
-                }
-                for character in piece.chars() {
-                    write_unicode_char(character, &mut out);
-                }
-            }
-            _ => return None,
-        }
     }
 
-    let rest = text.get(copied_until..)?;
-    if !rest.is_ascii() {
+    let remainder = text.get(copied_until..)?;
+    if !remainder.is_ascii() {
         return None;
     }
-    out.push_str(rest);
+    out.push_str(remainder);
     Some(out)
+}
+
+/// Writes the token at `index` in an ASCII form. Returns `None` if it has no such form.
+fn write_token_as_ascii(
+    tokens: &[ScanToken],
+    index: usize,
+    token_text: &str,
+    out: &mut String,
+) -> Option<()> {
+    let kind_at = |index: usize| tokens.get(index).map(ScanToken::token);
+    match kind_at(index)? {
+        Token::SqlComment | Token::CComment => write_comment_as_ascii(token_text, out),
+        // A string constant becomes `E'…'`.
+        Token::Sconst => {
+            // The letter of `N'…'` is a prefix only directly before the quote, so it is replaced
+            // by the type name that it stands for.
+            let follows_nchar = index > 0 && kind_at(index - 1) == Some(Token::Nchar);
+            if follows_nchar && out.ends_with(['n', 'N']) {
+                out.pop();
+                out.push_str("nchar");
+            }
+            // The space is needed if the preceding character is a letter, as in `date'…'`.
+            out.push_str(" E'");
+            write_escape_string_body(token_text, out)?;
+            out.push('\'');
+        }
+        // An identifier becomes `U&"…"`.
+        Token::Ident => {
+            out.push_str(" U&\"");
+            write_unicode_identifier(token_text, out)?;
+            out.push('"');
+        }
+        // These tokens already have the `U&` form.
+        Token::Usconst | Token::Uident => {
+            // A UESCAPE clause selects an escape character other than the backslash.
+            if kind_at(index + 1) == Some(Token::Uescape) {
+                return None;
+            }
+            for character in token_text.chars() {
+                write_unicode_char(character, out);
+            }
+        }
+        _ => return None,
+    }
+    Some(())
 }
 
 fn write_comment_as_ascii(piece: &str, out: &mut String) {
@@ -126,39 +143,43 @@ fn write_escaped_char(character: char, out: &mut String) {
     }
 }
 
-/// Writes a string constant of any form as the contents of `E''`.
-fn write_escape_string_body(piece: &str, out: &mut String) -> Option<()> {
-    if let Some(after_dollar) = piece.strip_prefix('$') {
+/// Writes a string constant of any form as the contents of `E''`. Returns `None` if the constant
+/// is malformed.
+fn write_escape_string_body(constant: &str, out: &mut String) -> Option<()> {
+    // In `$tag$…$tag$`, every character between the tags stands for itself.
+    if let Some(after_dollar) = constant.strip_prefix('$') {
         let tag_length = after_dollar.find('$')? + "$$".len();
-        let tag = piece.get(..tag_length)?;
-        let contents = piece.strip_prefix(tag)?.strip_suffix(tag)?;
+        let tag = constant.get(..tag_length)?;
+        let contents = constant.strip_prefix(tag)?.strip_suffix(tag)?;
         for character in contents.chars() {
             write_escaped_char(character, out);
         }
         return Some(());
     }
 
-    let has_backslash_escapes = piece.starts_with(['e', 'E']);
-    let (_, after_quote) = piece.split_once('\'')?;
-    let mut rest = after_quote.chars().peekable();
-    while let Some(character) = rest.next() {
+    // Otherwise the constant is `'…'` or `E'…'`.
+    let has_backslash_escapes = constant.starts_with(['e', 'E']);
+    let (_, after_quote) = constant.split_once('\'')?;
+    let mut characters = after_quote.chars().peekable();
+    while let Some(character) = characters.next() {
         match character {
             '\\' if has_backslash_escapes => {
-                let escaped = rest.next()?;
+                let escaped = characters.next()?;
                 if escaped.is_ascii() {
                     out.extend(['\\', escaped]);
                 } else {
-                    // It stands for itself.
+                    // A non-ASCII character after a backslash stands for itself.
                     write_escaped_char(escaped, out);
                 }
             }
-            '\'' if rest.peek() == Some(&'\'') => {
-                rest.next();
+            // A doubled quote has the same meaning in `E''`.
+            '\'' if characters.peek() == Some(&'\'') => {
+                characters.next();
                 out.push_str("''");
             }
             // The constant ends here, or continues on another line.
-            '\'' => skip_to_string_continuation(&mut rest),
-            character => write_escaped_char(character, out),
+            '\'' => skip_to_string_continuation(&mut characters),
+            _ => write_escaped_char(character, out),
         }
     }
 

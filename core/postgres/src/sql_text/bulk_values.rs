@@ -51,6 +51,7 @@ enum BulkValueClass<'t> {
 /// Returns `text` without the VALUES rows that have the same form as earlier ones. Returns `None`
 /// if there is nothing to remove, or if the rows are not plain.
 pub(crate) fn dedup_values_rows_by_shape(text: &str) -> Option<String> {
+    // A short statement is analysed in full, and a very long one exceeds the limit.
     if !(FULL_ANALYSIS_BYTES_MAX..=TEXT_BYTES_MAX).contains(&text.len()) {
         return None;
     }
@@ -63,22 +64,24 @@ pub(crate) fn dedup_values_rows_by_shape(text: &str) -> Option<String> {
     let mut seen_shapes = HashSet::new();
 
     loop {
+        // The first rows are always kept, so that the INSERT does not look like a bounded write.
         let (row_end, shape) = scan_row(bytes, row_start)?;
         let is_new_shape = seen_shapes.insert(shape);
         if is_new_shape || kept_rows < RETAINED_ROWS_MIN {
-            kept_rows += 1;
-            if out.len() > list_start {
+            if kept_rows > 0 {
                 out.push(',');
             }
             out.push_str(text.get(row_start..row_end)?);
+            kept_rows += 1;
         }
 
-        let separator_at = skip_space(bytes, row_end);
-        if bytes.get(separator_at) != Some(&b',') {
+        // The list ends at a row without a comma after it. The remaining text is copied unchanged.
+        let separator_offset = skip_space(bytes, row_end);
+        if bytes.get(separator_offset) != Some(&b',') {
             out.push_str(text.get(row_end..)?);
             break;
         }
-        row_start = skip_space(bytes, separator_at + 1);
+        row_start = skip_space(bytes, separator_offset + 1);
     }
 
     let is_shorter = out.len() < text.len();
@@ -142,37 +145,47 @@ fn scan_row(text: &[u8], at: usize) -> Option<(usize, Vec<BulkValueClass<'_>>)> 
 }
 
 /// Scans one value: a number, a plain string without a backslash, or a keyword such as NULL.
-fn scan_value(text: &[u8], at: usize) -> Option<(usize, BulkValueClass<'_>)> {
-    match *text.get(at)? {
-        b'\'' => {
-            let end = string_end(text, at + 1)?;
-            let value = std::str::from_utf8(text.get(at + 1..end - 1)?).ok()?;
-            let mask = is_redacted_constant(value).then_some(value);
-            if text.get(end..end + 2) != Some(b"::") {
-                return Some((end, BulkValueClass::Text { cast: None, mask }));
-            }
-
-            let cast = word_at(text, end + 2);
-            let known = LITERAL_CAST_TYPES.into_iter().find(|known| known.as_bytes() == cast)?;
-            Some((end + 2 + cast.len(), BulkValueClass::Text { cast: Some(known), mask }))
-        }
-        sign @ (b'-' | b'0'..=b'9') => {
-            let from = at + usize::from(sign == b'-');
-            let rest = text.get(from..)?;
-            let length = rest.iter().take_while(|b| b.is_ascii_digit() || **b == b'.').count();
-            let number = rest.get(..length)?;
-            let plain = number.first().is_some_and(u8::is_ascii_digit)
-                && number.iter().filter(|b| **b == b'.').count() <= 1;
-            plain.then_some((from + length, BulkValueClass::Number))
-        }
+/// Returns its end and its class.
+fn scan_value(text: &[u8], start: usize) -> Option<(usize, BulkValueClass<'_>)> {
+    match *text.get(start)? {
+        b'\'' => scan_string(text, start),
+        b'-' => scan_unsigned_number(text, start + 1),
+        b'0'..=b'9' => scan_unsigned_number(text, start),
         _ => {
-            let word = word_at(text, at);
-            let known = ["null", "true", "false", "default"];
-            let known =
-                known.into_iter().find(|known| word.eq_ignore_ascii_case(known.as_bytes()))?;
-            Some((at + word.len(), BulkValueClass::Word(known)))
+            let word = word_at(text, start);
+            let keyword = ["null", "true", "false", "default"]
+                .into_iter()
+                .find(|keyword| word.eq_ignore_ascii_case(keyword.as_bytes()))?;
+            Some((start + word.len(), BulkValueClass::Word(keyword)))
         }
     }
+}
+
+/// Scans a plain string, which may have a cast to one of [`LITERAL_CAST_TYPES`].
+fn scan_string(text: &[u8], start: usize) -> Option<(usize, BulkValueClass<'_>)> {
+    let end = string_end(text, start + 1)?;
+    let value = std::str::from_utf8(text.get(start + 1..end - 1)?).ok()?;
+    let mask = is_redacted_constant(value).then_some(value);
+
+    let type_start = end + "::".len();
+    if text.get(end..type_start) != Some(b"::") {
+        return Some((end, BulkValueClass::Text { cast: None, mask }));
+    }
+
+    let type_name = word_at(text, type_start);
+    let cast = LITERAL_CAST_TYPES.into_iter().find(|name| name.as_bytes() == type_name)?;
+    Some((type_start + type_name.len(), BulkValueClass::Text { cast: Some(cast), mask }))
+}
+
+/// Scans a number that starts with a digit and has at most one decimal point.
+fn scan_unsigned_number(text: &[u8], start: usize) -> Option<(usize, BulkValueClass<'_>)> {
+    let remainder = text.get(start..)?;
+    let length = remainder.iter().take_while(|byte| matches!(byte, b'0'..=b'9' | b'.')).count();
+    let number = remainder.get(..length)?;
+
+    let point_count = number.iter().filter(|byte| **byte == b'.').count();
+    let is_plain = number.first().is_some_and(u8::is_ascii_digit) && point_count <= 1;
+    is_plain.then_some((start + length, BulkValueClass::Number))
 }
 
 /// Returns the offset after the closing quote of a string.

@@ -6,8 +6,8 @@
 
 use pg_query::protobuf::Token;
 
-/// Returns `text` with every plain string that has a backslash written as `E'…'`, or `None` if it has
-/// no such string. `text` is read with `standard_conforming_strings` on.
+/// Returns `text` with every plain string that has a backslash written as `E'…'`, or `None` if it
+/// has no such string. `text` is read with `standard_conforming_strings` on.
 #[must_use]
 pub fn convert_to_escape_strings(text: &str) -> Option<String> {
     if !text.contains('\\') {
@@ -15,40 +15,50 @@ pub fn convert_to_escape_strings(text: &str) -> Option<String> {
     }
 
     let tokens = pg_query::scan_tokens(text).ok()?;
-    let would_absorb_prefix =
-        |last: char| last.is_alphanumeric() || !last.is_ascii() || "_$.".contains(last);
     let mut out = String::new();
     let mut copied_until = 0;
+    // The end of the previous token, if that token is the `N` of `N'…'`.
     let mut national_prefix_end = None;
+
     for token in tokens {
         let start = usize::try_from(token.start).ok()?;
         let end = usize::try_from(token.end).ok()?;
-        let written = text.get(start..end)?;
-        let is_plain_string = token.token() == Token::Sconst && written.starts_with('\'');
-        if is_plain_string && written.contains('\\') {
+        let token_text = text.get(start..end)?;
+
+        let is_plain_string = token.token() == Token::Sconst && token_text.starts_with('\'');
+        if is_plain_string && token_text.contains('\\') {
             out.push_str(text.get(copied_until..start)?);
-            // The letter of `N'…'` stands for a type name.
+            // A string cannot have two prefixes, so `N` is spelled out as the type name `Nchar`.
             if national_prefix_end == Some(start) {
                 out.push_str("char");
             }
-            if out.ends_with(would_absorb_prefix) {
-                out.push(' ');
-            }
-
-            out.push('E');
-            out.push_str(&written.replace('\\', "\\\\"));
+            push_as_escape_string(token_text, &mut out);
             copied_until = end;
         }
 
-        let is_national_prefix = token.token() == Token::Nchar && written.len() == 1;
+        let is_national_prefix = token.token() == Token::Nchar && token_text.len() == 1;
         national_prefix_end = is_national_prefix.then_some(end);
     }
 
-    if copied_until == 0 {
+    let has_converted_string = copied_until > 0;
+    if !has_converted_string {
         return None;
     }
     out.push_str(text.get(copied_until..).unwrap_or_default());
     Some(out)
+}
+
+/// Appends a plain string, which includes its quotes, as `E'…'`.
+fn push_as_escape_string(plain_string: &str, out: &mut String) {
+    // Without a space, the `E` would become part of a preceding name or number.
+    let would_absorb_prefix =
+        |last: char| last.is_alphanumeric() || !last.is_ascii() || "_$.".contains(last);
+    if out.ends_with(would_absorb_prefix) {
+        out.push(' ');
+    }
+
+    out.push('E');
+    out.push_str(&plain_string.replace('\\', "\\\\"));
 }
 
 #[cfg(test)]

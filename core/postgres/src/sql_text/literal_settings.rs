@@ -3,34 +3,44 @@
 use super::normalize::normalize_statements;
 use super::template::normalized_words;
 
-/// Returns each setting's name and the words of its value, in lower case and without quotes. Returns `None` unless
-/// the query string does nothing but assign constants.
+/// Returns each setting's name and the words of its value, in lower case and without quotes.
+/// Returns `None` unless the query string does nothing but assign constants.
 #[must_use]
 pub fn parse_constant_settings(text: &str) -> Option<Vec<(String, Vec<String>)>> {
-    let mut found = Vec::new();
+    let mut settings = Vec::new();
     for statement in normalize_statements(text).ok()? {
-        let words = statement.words.to_ascii_lowercase();
-        let words: Vec<&str> = words.split_terminator('\0').collect();
-        let (name, value) = match words.as_slice() {
+        let lowercase = statement.words.to_ascii_lowercase();
+        let words: Vec<&str> = lowercase.split_terminator('\0').collect();
+
+        // A setting is assigned by SET, or by a SELECT that calls `set_config`.
+        let (name_words, value_words) = match words.as_slice() {
             ["begin" | "show", ..] => continue,
-            ["set", "session" | "local", rest @ ..] | ["set", rest @ ..] => parse_assignment(rest)?,
+            ["set", "session" | "local", assignment @ ..] | ["set", assignment @ ..] => {
+                parse_assignment(assignment)?
+            }
             ["select", "pg_catalog", ".", call @ ..] | ["select", call @ ..] => {
                 parse_set_config(call)?
             }
             _ => return None,
         };
 
-        let unquoted = |word: &str| word.trim_matches(['\'', '"']).to_owned();
-        let name = name.iter().map(|it| unquoted(it)).collect::<String>();
-        // An escape could spell the name of any setting.
-        if !name.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '.')) {
+        // Only a plain name is accepted, because an escape could spell the name of any setting.
+        let name: String = name_words.iter().copied().map(unquote).collect();
+        let is_plain_name = name.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '.'));
+        if !is_plain_name {
             return None;
         }
 
-        found.push((name, value.iter().map(|it| unquoted(it)).collect()));
+        let value = value_words.iter().copied().map(unquote).collect();
+        settings.push((name, value));
     }
 
-    Some(found)
+    Some(settings)
+}
+
+/// Returns `word` without the single or double quotes around it.
+fn unquote(word: &str) -> String {
+    word.trim_matches(['\'', '"']).to_owned()
 }
 
 type Words<'w> = &'w [&'w str];

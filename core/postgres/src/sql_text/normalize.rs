@@ -37,34 +37,26 @@ pub fn normalize_statements(text: &str) -> Result<Vec<NormalizedStatement>, Norm
         return Ok(Vec::new());
     }
 
-    let ranges = parse::with_enough_stack(text, 0, || {
-        let tree = parse::parse(text)?;
-        let mut ranges = Vec::with_capacity(tree.stmts.len());
-        for statement in &tree.stmts {
-            let start = usize::try_from(statement.stmt_location).unwrap_or_default();
-            let length = usize::try_from(statement.stmt_len).unwrap_or_default();
-            // The last one goes to the end.
-            let end = if length == 0 { text.len() } else { start + length };
-            ranges.push(start..end);
-        }
-        Ok(Some(ranges))
-    });
-    let ranges = ranges.map_err(NormalizeError::Parser)?;
-
-    let tokens =
+    // The parser finds the boundaries of the statements, and the scanner finds their tokens.
+    let ranges = statement_ranges(text).map_err(NormalizeError::Parser)?;
+    let all_tokens =
         pg_query::scan_tokens(text).map_err(|error| NormalizeError::Scanner(error.to_string()))?;
-    let mut tokens = tokens.iter().peekable();
+
+    let mut tokens = all_tokens.iter().peekable();
     let mut statements = Vec::with_capacity(ranges.len());
     for range in ranges {
         let mut words = String::new();
         let mut words_start = None;
         let mut words_end = range.start;
+
+        // Each statement consumes the tokens that start before its end.
         while let Some(token) = tokens.next_if(|token| location_to_offset(token.start) < range.end)
         {
             let start = location_to_offset(token.start);
             let end = location_to_offset(token.end);
+            let is_between_statements = start < range.start;
             let is_comment = matches!(token.token(), Token::SqlComment | Token::CComment);
-            if start < range.start || is_comment {
+            if is_between_statements || is_comment {
                 continue;
             }
 
@@ -85,64 +77,82 @@ pub fn normalize_statements(text: &str) -> Result<Vec<NormalizedStatement>, Norm
     Ok(statements)
 }
 
+/// Returns the byte range of each statement of `text`, as the parser reports it.
+fn statement_ranges(text: &str) -> Result<Vec<Range<usize>>, writ_model::OpaqueReason> {
+    parse::with_enough_stack(text, 0, || {
+        let tree = parse::parse(text)?;
+        let mut ranges = Vec::with_capacity(tree.stmts.len());
+        for statement in &tree.stmts {
+            let start = usize::try_from(statement.stmt_location).unwrap_or_default();
+            let length = usize::try_from(statement.stmt_len).unwrap_or_default();
+            // A length of zero means that the statement extends to the end of the text.
+            let end = if length == 0 { text.len() } else { start + length };
+            ranges.push(start..end);
+        }
+        Ok(Some(ranges))
+    })
+}
+
 /// Returns false if every statement of `text` answers with nothing but a command tag or an error.
 #[must_use]
 pub fn may_return_rows(text: &str) -> bool {
-    fn statement_returns_rows(statement: Option<&pg_query::Node>) -> bool {
-        use pg_query::NodeEnum as N;
-        match statement.and_then(|it| it.node.as_ref()) {
-            Some(N::InsertStmt(it)) => it.returning_clause.is_some(),
-            Some(N::UpdateStmt(it)) => it.returning_clause.is_some(),
-            Some(N::DeleteStmt(it)) => it.returning_clause.is_some(),
-            Some(N::MergeStmt(it)) => it.returning_clause.is_some(),
-            Some(N::PrepareStmt(it)) => statement_returns_rows(it.query.as_deref()),
-            Some(N::CopyStmt(it)) => !it.is_from,
-            Some(
-                N::TransactionStmt(_)
-                | N::VariableSetStmt(_)
-                | N::ConstraintsSetStmt(_)
-                | N::LockStmt(_)
-                | N::TruncateStmt(_)
-                | N::CreateStmt(_)
-                | N::CreateTableAsStmt(_)
-                | N::CreateSchemaStmt(_)
-                | N::CreateSeqStmt(_)
-                | N::CreateEnumStmt(_)
-                | N::CreateFunctionStmt(_)
-                | N::CreateTrigStmt(_)
-                | N::CreateDomainStmt(_)
-                | N::CompositeTypeStmt(_)
-                | N::CreateExtensionStmt(_)
-                | N::CreatePolicyStmt(_)
-                | N::AlterPolicyStmt(_)
-                | N::AlterDomainStmt(_)
-                | N::AlterFunctionStmt(_)
-                | N::AlterObjectSchemaStmt(_)
-                | N::AlterOwnerStmt(_)
-                | N::CreateStatsStmt(_)
-                | N::IndexStmt(_)
-                | N::ViewStmt(_)
-                | N::AlterTableStmt(_)
-                | N::AlterSeqStmt(_)
-                | N::AlterEnumStmt(_)
-                | N::RenameStmt(_)
-                | N::CommentStmt(_)
-                | N::DropStmt(_)
-                | N::GrantStmt(_)
-                | N::VacuumStmt(_)
-                | N::RefreshMatViewStmt(_)
-                | N::ReindexStmt(_),
-            ) => false,
-            _ => true,
-        }
-    }
-
-    let any = || {
-        Ok(Some(
-            parse::parse(text)?.stmts.iter().any(|it| statement_returns_rows(it.stmt.as_deref())),
-        ))
+    let check = || {
+        let tree = parse::parse(text)?;
+        let returns_rows = tree.stmts.iter().any(|raw| statement_returns_rows(raw.stmt.as_deref()));
+        Ok(Some(returns_rows))
     };
-    parse::with_enough_stack(text, 0, any).unwrap_or(true)
+    parse::with_enough_stack(text, 0, check).unwrap_or(true)
+}
+
+/// Returns false if a statement answers with nothing but a command tag or an error.
+fn statement_returns_rows(statement: Option<&pg_query::Node>) -> bool {
+    use pg_query::NodeEnum as N;
+    match statement.and_then(|statement| statement.node.as_ref()) {
+        Some(N::InsertStmt(insert)) => insert.returning_clause.is_some(),
+        Some(N::UpdateStmt(update)) => update.returning_clause.is_some(),
+        Some(N::DeleteStmt(delete)) => delete.returning_clause.is_some(),
+        Some(N::MergeStmt(merge)) => merge.returning_clause.is_some(),
+        Some(N::PrepareStmt(prepare)) => statement_returns_rows(prepare.query.as_deref()),
+        Some(N::CopyStmt(copy)) => !copy.is_from,
+        Some(
+            N::TransactionStmt(_)
+            | N::VariableSetStmt(_)
+            | N::ConstraintsSetStmt(_)
+            | N::LockStmt(_)
+            | N::TruncateStmt(_)
+            | N::CreateStmt(_)
+            | N::CreateTableAsStmt(_)
+            | N::CreateSchemaStmt(_)
+            | N::CreateSeqStmt(_)
+            | N::CreateEnumStmt(_)
+            | N::CreateFunctionStmt(_)
+            | N::CreateTrigStmt(_)
+            | N::CreateDomainStmt(_)
+            | N::CompositeTypeStmt(_)
+            | N::CreateExtensionStmt(_)
+            | N::CreatePolicyStmt(_)
+            | N::AlterPolicyStmt(_)
+            | N::AlterDomainStmt(_)
+            | N::AlterFunctionStmt(_)
+            | N::AlterObjectSchemaStmt(_)
+            | N::AlterOwnerStmt(_)
+            | N::CreateStatsStmt(_)
+            | N::IndexStmt(_)
+            | N::ViewStmt(_)
+            | N::AlterTableStmt(_)
+            | N::AlterSeqStmt(_)
+            | N::AlterEnumStmt(_)
+            | N::RenameStmt(_)
+            | N::CommentStmt(_)
+            | N::DropStmt(_)
+            | N::GrantStmt(_)
+            | N::VacuumStmt(_)
+            | N::RefreshMatViewStmt(_)
+            | N::ReindexStmt(_),
+        ) => false,
+        // Any statement that is not listed above is assumed to return rows.
+        _ => true,
+    }
 }
 
 fn location_to_offset(at: i32) -> usize {

@@ -42,9 +42,12 @@ struct OperandFinder<'a> {
 }
 
 impl OperandFinder<'_> {
+    /// Collects the literal operands in the conditions and assigned values of one statement.
     fn visit_statement(&mut self, statement: Option<&Node>) {
-        match statement.and_then(|s| s.node.as_ref()) {
-            // `FROM pg_settings WHERE name = '…'` tells which setting `set_config(name, …)` changes.
+        let Some(statement) = statement else { return };
+        match &statement.node {
+            // In `FROM pg_settings WHERE name = '…'`, the literal tells which setting
+            // `set_config(name, …)` changes. It is therefore not collected.
             Some(NodeEnum::SelectStmt(select)) if select.from_clause.iter().any(is_pg_settings) => {
             }
             Some(NodeEnum::SelectStmt(select)) => {

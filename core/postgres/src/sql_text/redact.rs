@@ -22,46 +22,53 @@ pub fn redact_literals(text: &str) -> Option<String> {
     redact_at_depth(text, 0)
 }
 
+/// Returns `text` without its literals, or `None` if it cannot be tokenised. `depth` is the number
+/// of code strings that enclose `text`.
 fn redact_at_depth(text: &str, depth: usize) -> Option<String> {
     if text.bytes().all(is_space) {
         // The scanner's bindings do not expect a text without tokens.
         return Some(text.to_owned());
     }
 
-    // The C scanner is quadratic in what the limits bound.
+    // The C scanner can take quadratic time on text that exceeds the limits.
     limits::check_and_estimate_depth(text).ok()?;
     let tokens = pg_query::scan_tokens(text).ok()?;
-    let reads_code = depth < CODE_DEPTH_MAX && are_languages_supported(text, &tokens);
+    let can_redact_code = depth < CODE_DEPTH_MAX && are_languages_supported(text, &tokens);
 
-    let mut seen = TokenContext::default();
+    let mut context = TokenContext::default();
     let mut out = String::with_capacity(text.len());
-    let mut done = 0;
+    let mut copied_until = 0;
     for token in &tokens {
         let (start, end) = token_span(token)?;
-        // Between tokens there is nothing but space.
-        out.extend(text.get(done..start)?.bytes().filter(|b| is_space(*b)).map(char::from));
-        done = end;
+        push_white_space(text.get(copied_until..start)?, &mut out);
+        copied_until = end;
 
-        let piece = text.get(start..end)?;
+        let token_text = text.get(start..end)?;
         let kind = token.token();
+        let is_code = context.expects_code_string() && token_text.starts_with('$');
         match kind {
             Token::SqlComment => out.push_str("-- …"),
             Token::CComment => out.push_str("/* … */"),
-            Token::Iconst if seen.expects_row_count_or_ordinal() => out.push_str(piece),
-            Token::Sconst if reads_code && seen.expects_code_string() && piece.starts_with('$') => {
-                out.push_str(
-                    &redact_dollar_quoted_code(piece, depth + 1)
-                        .unwrap_or_else(|| LITERAL_PLACEHOLDER.to_owned()),
-                );
+            // Row limits and column positions are kept.
+            Token::Iconst if context.expects_row_count_or_ordinal() => out.push_str(token_text),
+            // Code in dollar quotes is redacted recursively, or else replaced as a whole.
+            Token::Sconst if is_code && can_redact_code => {
+                let redacted = redact_dollar_quoted_code(token_text, depth + 1);
+                out.push_str(redacted.as_deref().unwrap_or(LITERAL_PLACEHOLDER));
             }
             _ if is_literal(kind) => push_placeholder(&mut out),
-            _ => out.push_str(piece),
+            _ => out.push_str(token_text),
         }
-        seen.advance(kind);
+        context.advance(kind);
     }
 
-    out.extend(text.get(done..)?.bytes().filter(|b| is_space(*b)).map(char::from));
+    push_white_space(text.get(copied_until..)?, &mut out);
     Some(out)
+}
+
+/// Appends the white space in `gap`, which is the text between two tokens.
+fn push_white_space(gap: &str, out: &mut String) {
+    out.extend(gap.bytes().filter(|byte| is_space(*byte)).map(char::from));
 }
 
 fn is_space(byte: u8) -> bool {

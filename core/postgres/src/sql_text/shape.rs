@@ -83,38 +83,44 @@ impl StatementShape {
     }
 }
 
-/// Returns the length of the first token, and its class if it is a literal. Returns `None` if the token is not plain.
+/// Returns the length of the first token, and its class if it is a literal. Returns `None` if the
+/// token is not plain.
 #[inline]
 fn scan_token(text: &[u8]) -> Option<(usize, Option<LiteralClass>)> {
-    let word_length =
-        |from: usize| text.iter().skip(from).take_while(|byte| is_word_byte(**byte)).count();
     match text {
+        // A name, a keyword or a number.
         [first, ..] if is_word_byte(*first) => {
-            let length = word_length(0);
-            // `E'…'`, `B'…'` and the like have other rules.
-            if text.get(length) == Some(&b'\'') {
-                return None;
-            }
+            let length = word_end(text, 0)?;
             if !first.is_ascii_digit() {
                 return Some((length, None));
             }
             let class = text.get(..length).and_then(classify_number);
             Some((length, class))
         }
-        [b'\'', ..] => quoted_length(text).map(|length| (length, Some(LiteralClass::String))),
-        [b'"', ..] => quoted_length(text).map(|length| (length, None)),
-        [b'$', b'0'..=b'9', ..] => {
-            let length = 1 + word_length(1);
-            if text.get(length) == Some(&b'\'') {
-                return None;
-            }
-            Some((length, None))
-        }
+        // A string.
+        [b'\'', ..] => Some((quoted_length(text)?, Some(LiteralClass::String))),
+        // A quoted identifier.
+        [b'"', ..] => Some((quoted_length(text)?, None)),
+        // A parameter, such as `$1`.
+        [b'$', b'0'..=b'9', ..] => Some((word_end(text, "$".len())?, None)),
+        // A comment.
         [b'-', b'-', ..] => None,
+        // White space, punctuation or one character of an operator.
         [b' ' | b'\n' | b'\r' | b'\t' | b',' | b'(' | b')' | b';' | b':', ..]
         | [b'=' | b'<' | b'>' | b'!' | b'*' | b'+' | b'-', ..] => Some((1, None)),
         _ => None,
     }
+}
+
+/// Returns the end of the word at `start`. Returns `None` if a quote follows the word directly,
+/// because `E'…'`, `B'…'` and the like have other rules than plain strings.
+#[inline]
+fn word_end(text: &[u8], start: usize) -> Option<usize> {
+    let end = start + text.iter().skip(start).take_while(|byte| is_word_byte(**byte)).count();
+    if text.get(end) == Some(&b'\'') {
+        return None;
+    }
+    Some(end)
 }
 
 /// Letters, digits and the dot form one word, so `t1`, `1e5`, `0x1f` and `1_000` are not literals.
@@ -165,11 +171,13 @@ pub struct ShapeTemplate {
 }
 
 impl ShapeTemplate {
-    /// Makes the template of `text`, whose rewrite is `rewritten`. Returns `None` if none of its literals may vary.
+    /// Makes the template of `text`, whose rewrite is `rewritten`. Returns `None` if none of its
+    /// literals may vary.
     ///
-    /// A literal may vary if it is compared with a column. With `assignments`, an integer that is assigned to a column may vary
-    /// too. `probe` gets the statement with other literals. It must decide that statement afresh, and return its rewrite if the
-    /// decision is otherwise the same, or `None` if it is not.
+    /// A literal may vary if it is compared with a column. With `assignments`, an integer that is
+    /// assigned to a column may vary too. `probe` gets the statement with other literals. It must
+    /// decide that statement afresh, and return its rewrite if the decision is otherwise the same,
+    /// or `None` if it is not.
     pub fn new(
         text: &str,
         rewritten: Option<&str>,
@@ -180,14 +188,15 @@ impl ShapeTemplate {
         if !shape.scan(text.as_bytes()) {
             return None;
         }
-        let operands = operands::find_literal_operand_offsets(text, assignments);
+        let operand_offsets = operands::find_literal_operand_offsets(text, assignments);
 
+        // Each literal that may vary is replaced by a unique marker. The others are fixed.
         let mut fixed_literals = Vec::new();
         let mut markers = Vec::new();
         let mut marked_text = String::new();
         let mut copied_until = 0;
         for (index, (class, range)) in shape.literals.iter().enumerate() {
-            if operands.contains(&range.start) {
+            if operand_offsets.contains(&range.start) {
                 let marker = class.marker_literal(index);
                 marked_text.push_str(text.get(copied_until..range.start)?);
                 marked_text.push_str(&marker);
@@ -200,13 +209,18 @@ impl ShapeTemplate {
         }
         marked_text.push_str(text.get(copied_until..)?);
 
-        let is_taken = |(marker, _): &(String, usize)| {
-            text.contains(marker) || rewritten.is_some_and(|sql| sql.contains(marker))
-        };
-        if markers.is_empty() || markers.iter().any(is_taken) {
+        if markers.is_empty() {
             return None;
         }
 
+        // A marker that the SQL already contains could not be told apart from the inserted one.
+        for (marker, _) in &markers {
+            if text.contains(marker) || rewritten.is_some_and(|sql| sql.contains(marker)) {
+                return None;
+            }
+        }
+
+        // The rewrite of the marked statement shows where each literal belongs.
         let marked_rewrite = probe(&marked_text)?;
         let rewrite = match marked_rewrite {
             Some(sql) => Some(split_at_markers(&sql, &markers)?),

@@ -30,12 +30,17 @@ pub enum TransactionCommand {
 #[must_use]
 pub fn split_query_string(text: &str) -> Option<Vec<QueryPart>> {
     let mut parts = Vec::new();
-    let mut position = 0;
-    let mut offset = 0;
+    let mut byte_offset = 0;
+    let mut char_offset = 0;
 
     for statement in normalize_statements(text).ok()? {
-        let with_separator = text.get(position..statement.range.end)?;
+        // A part includes the comments before its statement, but not the separator before them.
+        let with_separator = text.get(byte_offset..statement.range.end)?;
         let part = with_separator.trim_start_matches([';', ' ', '\t', '\r', '\n']);
+        let separator_length = with_separator.len() - part.len();
+        let offset = char_offset + separator_length;
+
+        // The words of a normalized statement are separated by NUL.
         let words = statement.words.to_ascii_lowercase();
         let first_word = words.split('\0').next()?;
         let transaction = match first_word {
@@ -44,14 +49,14 @@ pub fn split_query_string(text: &str) -> Option<Vec<QueryPart>> {
             _ => TransactionCommand::None,
         };
 
+        // Savepoints, ROLLBACK TO and AND CHAIN are valid only in a transaction block.
         let stays_in_block = words.contains("\0to\0") || words.contains("\0and\0chain");
         let needs_block = matches!(first_word, "savepoint" | "release")
             || (transaction == TransactionCommand::End && stays_in_block);
 
-        offset += with_separator.len() - part.len();
         parts.push(QueryPart { text: part.to_owned(), offset, transaction, needs_block });
-        offset += part.chars().count();
-        position = statement.range.end;
+        char_offset = offset + part.chars().count();
+        byte_offset = statement.range.end;
     }
     Some(parts)
 }

@@ -62,34 +62,49 @@ pub(crate) fn normalized_words(text: &str) -> Option<Vec<String>> {
     Some(tokenize(text)?.into_iter().map(|token| token.word).collect())
 }
 
-/// Returns true if a statement uses a column, a function or a type for dates or times. Its triggers are
-/// not examined.
+/// Returns true if a statement uses a column, a function or a type for dates or times. Its
+/// triggers are not examined.
 #[must_use]
 pub fn may_use_date_or_time(text: &str, facts: &StatementFacts, catalog: &Catalog) -> bool {
-    let is_of_time = |name: &str| {
-        ["date", "time", "interval", "tsrange", "tstz", "now", "epoch"]
-            .iter()
-            .any(|part| name.contains(part))
-    };
-    let has_time_column = |used: &RelationUse| {
-        let columns = catalog.relation_by_oid(used.oid).into_iter().flat_map(|it| &it.columns);
-        let mut columns = columns.filter(|it| used.columns.contains(&it.name));
-        columns.any(|it| matches!(it.type_category, 'D' | 'T') || is_of_time(&it.type_name))
-    };
+    if facts.reads.iter().any(|read| uses_time_column(read, catalog)) {
+        return true;
+    }
 
     // A DELETE counts as a write to every column, but stores no value.
-    let stores = facts
+    let stores_values = facts
         .kinds
         .iter()
         .any(|kind| !matches!(kind, StatementKind::Delete | StatementKind::Select));
-    let is_named = |token: &SqlToken| {
-        token.kind != Token::Sconst && token.kind != Token::Update && is_of_time(&token.word)
-    };
+    if stores_values && facts.writes.iter().any(|write| uses_time_column(write, catalog)) {
+        return true;
+    }
 
-    facts.reads.iter().any(has_time_column)
-        || (stores && facts.writes.iter().any(has_time_column))
-        || tokenize(text).is_none_or(|tokens| tokens.iter().any(is_named))
-        || facts.functions.iter().any(|name| !name.starts_with("pg_catalog.") || is_of_time(name))
+    // Strings are not names, and the keyword UPDATE only happens to contain "date".
+    let Some(tokens) = tokenize(text) else { return true };
+    for token in &tokens {
+        let is_name = !matches!(token.kind, Token::Sconst | Token::Update);
+        if is_name && is_time_name(&token.word) {
+            return true;
+        }
+    }
+
+    // A function that is not built in may use any type.
+    facts.functions.iter().any(|name| !name.starts_with("pg_catalog.") || is_time_name(name))
+}
+
+/// Returns true if `name` may be that of a type or a function for dates or times.
+fn is_time_name(name: &str) -> bool {
+    let time_words = ["date", "time", "interval", "tsrange", "tstz", "now", "epoch"];
+    time_words.iter().any(|word| name.contains(word))
+}
+
+/// Returns true if one of the used columns has a type for dates, times or intervals.
+fn uses_time_column(used: &RelationUse, catalog: &Catalog) -> bool {
+    let Some(relation) = catalog.relation_by_oid(used.oid) else { return false };
+    let mut columns = relation.columns.iter().filter(|column| used.columns.contains(&column.name));
+    // `pg_type.typcategory` is D for dates and times, and T for intervals.
+    columns
+        .any(|column| matches!(column.type_category, 'D' | 'T') || is_time_name(&column.type_name))
 }
 
 /// Returns the words of the value at the start of `rest`, with its sign and the cast that a driver may
@@ -117,44 +132,55 @@ fn leading_value_tokens<'t>(rest: &'t [SqlToken], after: &[SqlToken]) -> Option<
 pub fn matches_template(template: &str, statement: &str) -> bool {
     let Some(template) = tokenize(template) else { return false };
     let Some(statement) = tokenize(statement) else { return false };
-    let mut template_rest = template.as_slice();
-    let mut statement_rest = statement.as_slice();
+
+    // The two token lists are consumed from the front, in step.
+    let mut template_tokens = template.as_slice();
+    let mut statement_tokens = statement.as_slice();
     let mut parameter_values: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
 
-    while let Some((expected, after_expected)) = template_rest.split_first() {
-        template_rest = after_expected;
-        let Some(number) = expected.parameter_number() else {
-            let Some((actual, after_actual)) = statement_rest.split_first() else { return false };
+    while let Some((expected, after_expected)) = template_tokens.split_first() {
+        template_tokens = after_expected;
+
+        // A token other than a parameter must occur unchanged in the statement.
+        let Some(parameter) = expected.parameter_number() else {
+            let Some((actual, after_actual)) = statement_tokens.split_first() else { return false };
             if actual.kind != expected.kind || actual.word != expected.word {
                 return false;
             }
-            statement_rest = after_actual;
+            statement_tokens = after_actual;
             continue;
         };
 
-        let Some(value) = leading_value_tokens(statement_rest, template_rest) else { return false };
+        // A parameter stands for exactly one value, which may have a sign and a cast.
+        let Some(value) = leading_value_tokens(statement_tokens, template_tokens) else {
+            return false;
+        };
         let words: Vec<&str> = value.iter().map(|token| token.word.as_str()).collect();
+
         // Each use of a parameter must have the same value.
-        let first_use = parameter_values.entry(number).or_insert_with(|| words.clone());
+        let first_use = parameter_values.entry(parameter).or_insert_with(|| words.clone());
         if *first_use != words {
             return false;
         }
-        let Some(after_value) = statement_rest.get(words.len()..) else { return false };
-        statement_rest = after_value;
+
+        let Some(after_value) = statement_tokens.get(words.len()..) else { return false };
+        statement_tokens = after_value;
     }
 
-    statement_rest.is_empty()
+    statement_tokens.is_empty()
 }
 
-/// Returns for each token whether it is in a list in which an integer means a column's position.
+/// Returns for each token whether it is in a list in which an integer means a column's position:
+/// the list of ORDER BY, GROUP BY or DISTINCT ON.
 fn flag_column_ordinal_contexts(tokens: &[SqlToken]) -> Vec<bool> {
     const LIST_END_WORDS: [&str; 8] =
         ["limit", "offset", "fetch", "for", "having", "returning", "from", "select"];
 
     let mut depth = 0_i32;
+    // The depth of parentheses at which the current list started, or `None` outside a list.
     let mut list_depth = None;
     let mut is_distinct_on = false;
-    let mut previous = "";
+    let mut previous_word = "";
     let mut flags = Vec::new();
     for token in tokens {
         let word = token.word.as_str();
@@ -164,22 +190,27 @@ fn flag_column_ordinal_contexts(tokens: &[SqlToken]) -> Vec<bool> {
             _ => {}
         }
 
-        // The FROM of IS DISTINCT FROM ends nothing.
-        let is_end_word = LIST_END_WORDS.contains(&word) && previous != "distinct";
+        // A list ends at the next clause of its own query. The FROM of IS DISTINCT FROM starts no
+        // clause. The list of DISTINCT ON also ends at its closing parenthesis.
+        let is_end_word = LIST_END_WORDS.contains(&word) && previous_word != "distinct";
         let ends_list = is_end_word || (is_distinct_on && word == ")");
-        if let Some(start_depth) = list_depth
-            && (depth < start_depth || (depth == start_depth && ends_list))
-        {
-            list_depth = None;
+        if let Some(start_depth) = list_depth {
+            let has_left_query = depth < start_depth;
+            let is_at_list_end = depth == start_depth && ends_list;
+            if has_left_query || is_at_list_end {
+                list_depth = None;
+            }
         }
 
+        // A list inside another one counts as part of the outer list.
         let starts_list =
-            matches!((previous, word), ("order" | "group", "by") | ("distinct", "on"));
+            matches!((previous_word, word), ("order" | "group", "by") | ("distinct", "on"));
         if list_depth.is_none() && starts_list {
             list_depth = Some(depth);
             is_distinct_on = word == "on";
         }
-        previous = word;
+
+        previous_word = word;
         flags.push(list_depth.is_some());
     }
 
@@ -260,42 +291,51 @@ pub fn template_key(statement: &str) -> Option<String> {
     (is_plain && words.iter().all(|word| word != ";")).then(|| words.join("\0"))
 }
 
-/// Returns the narrowest template for statements with the same [`template_key`], and a name for each
-/// parameter. A value that is the same in all of them stays a literal.
+/// Returns the narrowest template for statements with the same [`template_key`], and a name for
+/// each parameter. A value that is the same in all of them stays a literal.
 #[must_use]
 pub fn suggest_template(statements: &[&str]) -> Option<(String, Vec<String>)> {
-    let tokenized: Vec<Vec<SqlToken>> =
-        statements.iter().map(|statement| tokenize(statement)).collect::<Option<_>>()?;
-    let first = tokenized.first()?;
+    let mut token_lists = Vec::new();
+    for statement in statements {
+        token_lists.push(tokenize(statement)?);
+    }
 
+    // The template is the first statement, with a parameter in place of each token that varies.
+    let first_statement = statements.first()?;
+    let first_tokens = token_lists.first()?;
     let mut names = Vec::new();
-    // A parameter is named after the last column before it.
-    let mut column = "value";
     let mut edits = Vec::new();
-    for (index, token) in first.iter().enumerate() {
-        let is_name = token.word.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
-        let is_compared =
-            first.get(index + 1).is_some_and(|next| next.word.starts_with(['=', '<', '>']));
-        if is_name && (token.kind == Token::Ident || is_compared) {
+    let mut column = "value";
+    for (index, token) in first_tokens.iter().enumerate() {
+        // A parameter is named after the last column before it.
+        if looks_like_column(token, first_tokens.get(index + 1)) {
             column = &token.word;
         }
 
-        let varies = tokenized
+        let is_same_in_all = token_lists
             .iter()
-            .any(|tokens| tokens.get(index).is_none_or(|other| other.word != token.word));
-        if varies || token.kind == Token::Param {
-            let number = names.len() + 1;
-            let is_taken = names.iter().any(|name| name == column);
-            let name = if is_taken { format!("{column}_{number}") } else { column.to_owned() };
-            names.push(name);
-            edits.push((token.range.clone(), format!("${number}")));
+            .all(|tokens| tokens.get(index).is_some_and(|other| other.word == token.word));
+        if is_same_in_all && token.kind != Token::Param {
+            continue;
         }
+
+        let number = names.len() + 1;
+        let is_taken = names.iter().any(|name| name == column);
+        let name = if is_taken { format!("{column}_{number}") } else { column.to_owned() };
+        names.push(name);
+        edits.push((token.range.clone(), format!("${number}")));
     }
 
-    let first_statement = statements.first()?;
     let sql = apply_edits(first_statement, edits.into_iter())?;
     check_template(&sql, names.len()).ok()?;
     Some((sql, names))
+}
+
+/// Returns true if `token` is a plain identifier, or a keyword that `next` compares with a value.
+fn looks_like_column(token: &SqlToken, next: Option<&SqlToken>) -> bool {
+    let is_plain_word = token.word.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
+    let is_compared = next.is_some_and(|next| next.word.starts_with(['=', '<', '>']));
+    is_plain_word && (token.kind == Token::Ident || is_compared)
 }
 
 #[cfg(test)]

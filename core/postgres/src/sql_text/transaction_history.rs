@@ -13,14 +13,16 @@ struct OpenTransaction {
     savepoints: Vec<(String, usize)>,
 }
 
-/// Returns a remark for each query whose explicit transaction did not commit, by its position. `queries` are in order.
+/// Returns a remark for each query whose explicit transaction did not commit, by its position.
+/// `queries` are in order.
 #[must_use]
 pub fn annotate_uncommitted_queries<'r>(
     queries: impl Iterator<Item = RecordedQuery<'r>>,
 ) -> BTreeMap<usize, &'static str> {
-    let mut open = BTreeMap::<&str, OpenTransaction>::new();
-    let mut undone = Vec::new();
-    let mut unsure = Vec::new();
+    // The open transaction of each session.
+    let mut transactions = BTreeMap::<&str, OpenTransaction>::new();
+    let mut rolled_back = Vec::new();
+    let mut uncertain = Vec::new();
 
     for (position, query) in queries.enumerate() {
         let statements = lowercase_statements(query.text);
@@ -28,41 +30,45 @@ pub fn annotate_uncommitted_queries<'r>(
 
         // The record does not say whether the error came before or after a COMMIT in the middle.
         if has_failed && commits_before_last_statement(&statements) {
-            if let Some(transaction) = open.remove(query.session) {
+            if let Some(transaction) = transactions.remove(query.session) {
                 for earlier in transaction.queries {
-                    unsure.push((earlier, "may have committed"));
+                    uncertain.push((earlier, "may have committed"));
                 }
             }
-            unsure.push((position, "failed, part may have committed"));
+            uncertain.push((position, "failed, part may have committed"));
             continue;
         }
 
+        // Replay the query's statements on the transaction of its session.
         for statement in statements {
             let words: Vec<&str> = statement.split_terminator('\0').collect();
             if matches!(words[..], ["begin" | "start", ..]) {
-                open.entry(query.session).or_default();
+                transactions.entry(query.session).or_default();
                 continue;
             }
 
-            let Some(transaction) = open.get_mut(query.session) else { continue };
+            // A statement outside an explicit transaction gets no remark.
+            let Some(transaction) = transactions.get_mut(query.session) else { continue };
             match words[..] {
                 ["savepoint", name] => {
                     transaction.savepoints.push((name.to_owned(), transaction.queries.len()));
                 }
                 ["release", .., name] if !has_failed => release_savepoint(transaction, name),
                 ["rollback", .., "to" | "savepoint", name] => {
-                    roll_back_to_savepoint(transaction, name, &mut undone);
+                    roll_back_to_savepoint(transaction, name, &mut rolled_back);
                 }
                 [verb @ ("commit" | "end" | "rollback" | "abort"), ..] => {
+                    // The server answers the COMMIT of an aborted transaction with ROLLBACK.
                     let commits = matches!(verb, "commit" | "end")
                         && !has_failed
                         && query.command_tag != "ROLLBACK";
                     let ended = std::mem::take(transaction);
                     if !commits {
-                        undone.extend(ended.queries);
+                        rolled_back.extend(ended.queries);
                     }
+                    // AND CHAIN starts a new transaction at once.
                     if !words.ends_with(&["and", "chain"]) {
-                        open.remove(query.session);
+                        transactions.remove(query.session);
                     }
                 }
                 _ if has_failed => {}
@@ -71,14 +77,15 @@ pub fn annotate_uncommitted_queries<'r>(
         }
     }
 
+    // If a query has several remarks, the one that is inserted last is kept.
     let mut remarks = BTreeMap::new();
-    for position in undone {
+    for position in rolled_back {
         remarks.insert(position, "rolled back");
     }
-    for position in open.into_values().flat_map(|transaction| transaction.queries) {
+    for position in transactions.into_values().flat_map(|transaction| transaction.queries) {
         remarks.insert(position, "no commit seen");
     }
-    remarks.extend(unsure);
+    remarks.extend(uncertain);
     remarks
 }
 

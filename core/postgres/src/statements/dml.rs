@@ -26,58 +26,60 @@ impl Analyzer<'_> {
         self.record_write(found, columns, only);
     }
 
+    /// Analyses the RETURNING clause, if any, of a write to `target`.
     fn analyze_returning(&mut self, clause: Option<&mut pb::ReturningClause>, target: &RangeEntry) {
         let Some(clause) = clause else { return };
         self.collector.facts.rows.has_returning = true;
 
-        let mut names = vec!["old".to_owned(), "new".to_owned()];
+        // RETURNING can name the target as `old`, as `new`, or by an alias from its WITH options.
+        let mut aliases = vec!["old".to_owned(), "new".to_owned()];
         for option in &clause.options {
             if let Some(NodeEnum::ReturningOption(option)) = &option.node {
-                names.push(option.value.clone());
+                aliases.push(option.value.clone());
             }
         }
-        for alias in names {
-            // A rule's OLD and NEW come first.
+        for alias in aliases {
+            // A name that is already in scope, such as a rule's OLD or NEW, takes precedence.
             if self.resolver.nearest_entry(None, &alias).is_none() {
                 let entry = RangeEntry { alias, unqualified: false, ..target.clone() };
                 self.resolver.push_entry(entry);
             }
         }
 
+        // A column can be masked only if the list names it.
         if self.rewriter.masks.is_some() {
             self.resolver.expand_returning_stars(clause, target);
         }
-        let before = std::mem::replace(&mut self.clause.in_returning, true);
+
+        let was_in_returning = std::mem::replace(&mut self.clause.in_returning, true);
         clause.exprs.children(self);
-        self.clause.in_returning = before;
+        self.clause.in_returning = was_in_returning;
     }
 
+    /// Analyses an INSERT, including its ON CONFLICT and RETURNING clauses.
     pub(crate) fn analyze_insert(&mut self, insert: &mut pb::InsertStmt) {
         let Self { resolver, script, collector, clause, .. } = self;
         collector.add_kind(StatementKind::Insert, clause);
         collector.record_insert_extent(insert, resolver, script, clause);
-        let kept = persisted_reads::insert_copies_data(insert.select_stmt.as_deref_mut());
-        collector.record_persisted_rows(kept, clause);
+        let copies_data = persisted_reads::insert_copies_data(insert.select_stmt.as_deref_mut());
+        collector.record_persisted_rows(copies_data, clause);
 
         self.with_query_level(|walk| {
+            // The source of the rows is analysed before the target is in scope.
             walk.analyze_ctes(insert.with_clause.as_mut());
             insert.select_stmt.children(walk);
 
             let Some(relation) = insert.relation.as_ref() else { return };
             walk.collector.facts.rows.upserts |= insert.on_conflict_clause.is_some();
-            let (found, entry) = walk.collector.resolve_target(
-                relation,
-                &mut walk.resolver,
-                &walk.script,
-                &walk.clause,
-            );
+            let Analyzer { resolver, script, collector, clause, .. } = walk;
+            let (target, entry) = collector.resolve_target(relation, resolver, script, clause);
 
+            // Without a column list, the values fill the table's columns in order, and the
+            // remaining columns get their defaults.
             let mut columns = assigned_columns(&insert.cols);
             if columns.is_empty() {
-                // Columns without a value at the end of the list get their defaults.
                 walk.code.record_column_defaults_use();
-                columns = all_columns(found.as_ref());
-                // Columns without a value take their default.
+                columns = all_columns(target.as_ref());
                 columns.truncate(max_values_per_row(insert.select_stmt.as_deref()));
             }
             for column in &mut insert.cols {
@@ -86,25 +88,28 @@ impl Analyzer<'_> {
 
             walk.resolver.push_entry(entry.clone());
             if let Some(conflict) = insert.on_conflict_clause.as_mut() {
-                walk.collector.proposed.record_conflict_clause(conflict, found.as_ref());
-                let updates = is_do_update(conflict);
-                walk.analyze_conflict_target(conflict.infer.as_deref_mut(), &entry, updates);
+                walk.collector.proposed.record_conflict_clause(conflict, target.as_ref());
+                let updates_rows = is_do_update(conflict);
+                walk.analyze_conflict_target(conflict.infer.as_deref_mut(), &entry, updates_rows);
+
+                // DO UPDATE sees the proposed row as `excluded`, and writes further columns.
                 let excluded = RangeEntry::derived("excluded");
                 walk.resolver.push_entry(RangeEntry { unqualified: false, ..excluded });
                 columns.extend(assigned_columns(&conflict.target_list));
 
-                let kept = persisted_reads::upsert_copies_data(&mut conflict.target_list);
-                walk.collector.record_persisted_rows(kept, &walk.clause);
+                let copies_data = persisted_reads::upsert_copies_data(&mut conflict.target_list);
+                walk.collector.record_persisted_rows(copies_data, &walk.clause);
 
-                if let Some(found) = &found
+                // Where a mask is a constant, the proposed value replaces `excluded.column`.
+                if let Some(target) = &target
                     && let Some(row) = omission::single_values_row(insert.select_stmt.as_deref())
                 {
-                    let masked = walk.write_target_masks(found);
+                    let masks = walk.write_target_masks(target);
                     omission::inline_excluded_values(
                         &mut walk.rewriter,
                         &mut conflict.target_list,
-                        found,
-                        &masked,
+                        target,
+                        &masks,
                         &columns,
                         row,
                         &walk.resolver,
@@ -113,7 +118,7 @@ impl Analyzer<'_> {
 
                 walk.analyze_set_list(
                     &mut conflict.target_list,
-                    found.as_ref(),
+                    target.as_ref(),
                     &entry,
                     &mut insert.with_clause,
                 );
@@ -125,10 +130,12 @@ impl Analyzer<'_> {
                 }
             }
 
-            walk.record_target_write(found.as_ref(), &entry, &columns);
-            if let Some(found) = &found {
-                let masked = walk.write_target_masks(found);
-                walk.rewriter.guard_against_inserting_masks(insert, found, &masked);
+            walk.record_target_write(target.as_ref(), &entry, &columns);
+
+            // A row that consists of masks must not be stored as real data.
+            if let Some(target) = &target {
+                let masks = walk.write_target_masks(target);
+                walk.rewriter.guard_against_inserting_masks(insert, target, &masks);
             }
             walk.analyze_returning(insert.returning_clause.as_mut(), &entry);
         });
@@ -143,18 +150,19 @@ impl Analyzer<'_> {
         updates: bool,
     ) {
         let Some(infer) = infer else { return };
-        if !infer.conname.is_empty() && updates {
-            // Which columns the constraint covers is not known here.
+
+        // The columns of a named constraint are not known here, so DO UPDATE reads all columns.
+        let names_constraint = !infer.conname.is_empty();
+        if updates && names_constraint {
             self.record_entry_read(entry, None);
         }
 
+        // DO UPDATE reveals which row has a value, which is a read of the column. DO NOTHING
+        // reveals only that some row has it, which is counted instead.
         for element in &infer.index_elems {
-            if let Some(NodeEnum::IndexElem(element)) = &element.node
-                && !element.name.is_empty()
-                && updates
-            {
-                // Learning which row has a value is a read of the column. Learning only that some
-                // row has it is counted.
+            let Some(NodeEnum::IndexElem(element)) = &element.node else { continue };
+            let is_column = !element.name.is_empty();
+            if updates && is_column {
                 self.record_entry_read(entry, Some(&element.name));
             }
         }
@@ -162,36 +170,37 @@ impl Analyzer<'_> {
         infer.children(self);
     }
 
+    /// Analyses an UPDATE: its target, its extent, and the reads of its clauses.
     pub(crate) fn analyze_update(&mut self, update: &mut pb::UpdateStmt) {
         self.collector.add_kind(StatementKind::Update, &self.clause);
         self.with_query_level(|walk| {
             walk.analyze_ctes(update.with_clause.as_mut());
             let Some(relation) = update.relation.as_ref() else { return };
-            let (found, entry) = walk.collector.resolve_target(
-                relation,
-                &mut walk.resolver,
-                &walk.script,
-                &walk.clause,
-            );
+            let Analyzer { resolver, script, collector, clause, .. } = walk;
+            let (target, entry) = collector.resolve_target(relation, resolver, script, clause);
 
+            // The WHERE clause determines how many rows the statement can affect.
             let condition = update.where_clause.as_deref();
-            let is_temporary = walk.script.is_temporary_target(relation, &walk.resolver);
-            walk.collector.record_update_or_delete_extent(
+            let is_temporary = script.is_temporary_target(relation, resolver);
+            collector.record_update_or_delete_extent(
                 condition,
-                found.as_ref(),
+                target.as_ref(),
                 &entry,
                 is_temporary,
-                &walk.resolver,
-                &walk.clause,
+                resolver,
+                clause,
             );
 
-            let set = assigned_columns(&update.target_list);
-            walk.record_target_write(found.as_ref(), &entry, &set);
+            let written_columns = assigned_columns(&update.target_list);
+            walk.record_target_write(target.as_ref(), &entry, &written_columns);
 
-            let alone = update.from_clause.is_empty();
-            let kept = persisted_reads::set_list_copies_data(&mut update.target_list, alone);
-            walk.collector.record_persisted_rows(kept, &walk.clause);
+            // An assignment that copies from another column stores the data that it reads.
+            let is_only_relation = update.from_clause.is_empty();
+            let copies_data =
+                persisted_reads::set_list_copies_data(&mut update.target_list, is_only_relation);
+            walk.collector.record_persisted_rows(copies_data, &walk.clause);
 
+            // The remaining clauses are analysed with the target in scope.
             walk.resolver.push_entry(entry.clone());
             walk.analyze_from_or_using_list(
                 &mut update.from_clause,
@@ -199,7 +208,7 @@ impl Analyzer<'_> {
             );
             walk.analyze_set_list(
                 &mut update.target_list,
-                found.as_ref(),
+                target.as_ref(),
                 &entry,
                 &mut update.with_clause,
             );
@@ -208,33 +217,34 @@ impl Analyzer<'_> {
         });
     }
 
+    /// Analyses a DELETE: its target, its extent, and the reads of its clauses.
     pub(crate) fn analyze_delete(&mut self, delete: &mut pb::DeleteStmt) {
         self.collector.add_kind(StatementKind::Delete, &self.clause);
         self.with_query_level(|walk| {
             walk.analyze_ctes(delete.with_clause.as_mut());
             let Some(relation) = delete.relation.as_ref() else { return };
-            let (found, entry) = walk.collector.resolve_target(
-                relation,
-                &mut walk.resolver,
-                &walk.script,
-                &walk.clause,
-            );
+            let Analyzer { resolver, script, collector, clause, .. } = walk;
+            let (target, entry) = collector.resolve_target(relation, resolver, script, clause);
 
+            // The WHERE clause determines how many rows the statement can affect.
             let condition = delete.where_clause.as_deref();
-            let is_temporary = walk.script.is_temporary_target(relation, &walk.resolver);
-            walk.collector.record_update_or_delete_extent(
+            let is_temporary = script.is_temporary_target(relation, resolver);
+            collector.record_update_or_delete_extent(
                 condition,
-                found.as_ref(),
+                target.as_ref(),
                 &entry,
                 is_temporary,
-                &walk.resolver,
-                &walk.clause,
+                resolver,
+                clause,
             );
 
-            let before = std::mem::replace(&mut walk.clause.deletes_rows, true);
-            walk.record_target_write(found.as_ref(), &entry, &all_columns(found.as_ref()));
-            walk.clause.deletes_rows = before;
+            // Deleting a row counts as a write to every column.
+            let columns = all_columns(target.as_ref());
+            let outer_deletes_rows = std::mem::replace(&mut walk.clause.deletes_rows, true);
+            walk.record_target_write(target.as_ref(), &entry, &columns);
+            walk.clause.deletes_rows = outer_deletes_rows;
 
+            // The remaining clauses are analysed with the target in scope.
             walk.resolver.push_entry(entry.clone());
             walk.analyze_from_or_using_list(
                 &mut delete.using_clause,
@@ -259,10 +269,12 @@ impl Analyzer<'_> {
         restore_filters(condition, matched);
     }
 
+    /// Analyses a MERGE: its target, its source, and the action of each WHEN clause.
     pub(crate) fn analyze_merge(&mut self, merge: &mut pb::MergeStmt) {
         self.collector.add_kind(StatementKind::Merge, &self.clause);
         // MERGE always copies rows from a source.
-        self.collector.record_persisted_rows(true, &self.clause);
+        let copies_data = true;
+        self.collector.record_persisted_rows(copies_data, &self.clause);
 
         self.with_query_level(|walk| {
             walk.analyze_ctes(merge.with_clause.as_mut());
@@ -270,6 +282,7 @@ impl Analyzer<'_> {
             let Analyzer { resolver, script, collector, clause, .. } = walk;
             let (target, entry) = collector.resolve_target(relation, resolver, script, clause);
 
+            // The conditions determine how many rows the statement can affect.
             let is_temporary = script.is_temporary_target(relation, resolver);
             collector.record_merge_extent(
                 merge,
@@ -282,8 +295,11 @@ impl Analyzer<'_> {
 
             // The target's rows are read for matching, whatever the actions are.
             if let Some(target) = &target {
-                collector.record_read(target, &[], !relation.inh, resolver, clause);
+                let excludes_children = !relation.inh;
+                collector.record_read(target, &[], excludes_children, resolver, clause);
             }
+
+            // The join condition sees both the target and the source.
             resolver.push_entry(entry.clone());
             if let Some(source) = merge.source_relation.as_mut() {
                 walk.analyze_from_item(source);
@@ -295,6 +311,8 @@ impl Analyzer<'_> {
             let was_partly_visible = walk.resolver.set_partly_visible(true);
             for when in &mut merge.merge_when_clauses {
                 let Some(NodeEnum::MergeWhenClause(when)) = when.node.as_mut() else { continue };
+
+                // An action without a column list, such as DELETE, counts as writing every column.
                 let mut columns = assigned_columns(&when.target_list);
                 if columns.is_empty() {
                     columns = all_columns(target.as_ref());
@@ -325,7 +343,8 @@ impl Analyzer<'_> {
 }
 
 impl FactCollector {
-    /// Resolves the target of a write to a range entry, without recording a read or a write.
+    /// Resolves the target of a write, without recording a read or a write. Returns the relation,
+    /// if the catalog snapshot has it, and its range entry.
     pub(crate) fn resolve_target(
         &mut self,
         relation: &pb::RangeVar,
@@ -337,14 +356,17 @@ impl FactCollector {
         let name = if alias.is_empty() { &relation.relname } else { alias };
 
         match self.resolve_relation(relation, resolver, script, clause) {
-            ResolvedRelation::Relation(found) => {
-                let mut entry = RangeEntry::relation(resolver.catalog, found, alias, !relation.inh);
+            ResolvedRelation::Relation(target) => {
+                let excludes_children = !relation.inh;
+                let mut entry =
+                    RangeEntry::relation(resolver.catalog, target, alias, excludes_children);
                 entry.target = true;
-                (Some(found.clone()), entry)
+                (Some(target.clone()), entry)
             }
+            // The snapshot omits this system relation, so a write to it cannot be analysed.
             ResolvedRelation::System(schema) => {
-                let what = format!("{schema}.{}", relation.relname);
-                self.mark_opaque(OpaqueReason::UnknownRelation(what));
+                let qualified_name = format!("{schema}.{}", relation.relname);
+                self.mark_opaque(OpaqueReason::UnknownRelation(qualified_name));
                 (None, RangeEntry::derived(name))
             }
             ResolvedRelation::Temporary | ResolvedRelation::Unknown => {
@@ -359,34 +381,39 @@ impl NameResolver<'_> {
     /// explicit output names, so that masking does not rename them.
     fn expand_returning_stars(&self, clause: &mut pb::ReturningClause, target: &RangeEntry) {
         let RangeSource::Relation { columns: Some(columns), .. } = &target.source else { return };
+
+        // A bare `*` means only the target if no other relation is in scope.
         let is_only_entry = self.levels.last().is_some_and(|level| {
             level.entries.iter().filter(|entry| entry.unqualified).count() == 1
         });
 
+        // The list is rebuilt one output at a time.
         let outputs = std::mem::take(&mut clause.exprs);
         for mut node in outputs {
             let Some(NodeEnum::ResTarget(output)) = node.node.as_mut() else {
                 clause.exprs.push(node);
                 continue;
             };
-            let fields = match output.val.as_deref().and_then(|value| value.node.as_ref()) {
+            let name_parts = match output.val.as_deref().and_then(|value| value.node.as_ref()) {
                 Some(NodeEnum::ColumnRef(column)) => parse::strings(&column.fields),
                 _ => Vec::new(),
             };
 
-            let is_target_star = match fields.as_slice() {
+            // A star for the target is replaced by the target's columns.
+            let is_target_star = match name_parts.as_slice() {
                 [.., table, name] => name == "*" && *table == target.alias,
                 [name] => name == "*" && is_only_entry,
                 [] => false,
             };
             if is_target_star {
-                clause
-                    .exprs
-                    .extend(columns.iter().map(|column| returning_column_node(target, column)));
+                for column in columns {
+                    clause.exprs.push(returning_column_node(target, column));
+                }
                 continue;
             }
 
-            if let Some(name) = fields.last()
+            // A column without an alias gets its own name as the alias.
+            if let Some(name) = name_parts.last()
                 && name != "*"
                 && output.name.is_empty()
             {

@@ -100,9 +100,11 @@ struct GuardrailPass<'a> {
 }
 
 impl GuardrailPass<'_> {
+    /// Records the guardrail facts of one statement.
     fn visit_statement(&mut self, node: Option<&Node>) {
-        let Some(node) = node.and_then(|n| n.node.as_ref()) else { return };
+        let Some(node) = node.and_then(|node| node.node.as_ref()) else { return };
         match node {
+            // The command tag reports the row count of these writes, but not that of TRUNCATE.
             NodeEnum::InsertStmt(_)
             | NodeEnum::UpdateStmt(_)
             | NodeEnum::DeleteStmt(_)
@@ -110,14 +112,15 @@ impl GuardrailPass<'_> {
             NodeEnum::TruncateStmt(_) => self.facts.uncounted_changes = true,
             NodeEnum::PrepareStmt(prepare) => self.visit_statement(prepare.query.as_deref()),
             NodeEnum::ExplainStmt(explain) => {
-                // The tag of EXPLAIN ANALYZE counts nothing.
-                let before = self.counted_writes;
+                // The command tag of EXPLAIN ANALYZE has no row count.
+                let earlier_writes = self.counted_writes;
                 self.visit_statement(explain.query.as_deref());
-                self.counted_writes = before;
-                let inner = explain.query.as_deref().and_then(|query| query.node.as_ref());
-                // The prepared statement may be a write.
-                self.facts.uncounted_changes |= matches!(inner, Some(NodeEnum::ExecuteStmt(_)))
-                    && utility::is_explain_analyze(explain);
+                self.counted_writes = earlier_writes;
+
+                // EXPLAIN ANALYZE EXECUTE runs a prepared statement, which may be a write.
+                let explained = explain.query.as_deref().and_then(|query| query.node.as_ref());
+                let is_execute = matches!(explained, Some(NodeEnum::ExecuteStmt(_)));
+                self.facts.uncounted_changes |= is_execute && utility::is_explain_analyze(explain);
             }
             NodeEnum::DeclareCursorStmt(cursor) => {
                 let hold = cursor.options & CURSOR_OPT_HOLD != 0;
@@ -128,13 +131,15 @@ impl GuardrailPass<'_> {
                 self.facts.cursors.insert(CursorUse::Fetch(fetch.portalname.clone()));
             }
             NodeEnum::ClosePortalStmt(close) => {
-                let name = Some(close.portalname.clone()).filter(|name| !name.is_empty());
+                let closes_all = close.portalname.is_empty();
+                let name = if closes_all { None } else { Some(close.portalname.clone()) };
                 self.facts.cursors.insert(CursorUse::Close(name));
             }
             _ if blocks_writes_to_table(node) => {
                 self.facts.session.insert(SessionEffect::TableLocks);
                 self.visit_ddl(node);
             }
+            // SET and BEGIN can leave read-only mode.
             NodeEnum::VariableSetStmt(set) => self.check_set_statement(set),
             NodeEnum::TransactionStmt(transaction) => {
                 self.check_transaction_modes(&transaction.options)
@@ -175,94 +180,128 @@ impl GuardrailPass<'_> {
         self.facts.session.insert(SessionEffect::ReadWrite);
     }
 
+    /// Records the schema and the kind of each object that a DDL statement creates, changes or
+    /// drops. Other statements are ignored.
     fn visit_ddl(&mut self, node: &NodeEnum) {
         use NodeEnum as N;
         use pb::ObjectType as T;
         match node {
-            N::CreateStmt(s) => self.record_new_relation(s.relation.as_ref(), T::ObjectTable),
-            N::CreateForeignTableStmt(s) => {
-                let relation = s.base_stmt.as_ref().and_then(|base| base.relation.as_ref());
+            // Statements that create a relation.
+            N::CreateStmt(stmt) => self.record_new_relation(stmt.relation.as_ref(), T::ObjectTable),
+            N::CreateForeignTableStmt(stmt) => {
+                let relation = stmt.base_stmt.as_ref().and_then(|base| base.relation.as_ref());
                 self.record_new_relation(relation, T::ObjectForeignTable);
             }
-            N::CreateTableAsStmt(s) => {
-                self.record_new_relation(s.into.as_ref().and_then(|i| i.rel.as_ref()), s.objtype());
+            N::CreateTableAsStmt(stmt) => {
+                let relation = stmt.into.as_ref().and_then(|into| into.rel.as_ref());
+                self.record_new_relation(relation, stmt.objtype());
             }
-            N::SelectStmt(s) => {
-                if let Some(into) = &s.into_clause {
+            N::SelectStmt(stmt) => {
+                if let Some(into) = &stmt.into_clause {
                     self.record_new_relation(into.rel.as_ref(), T::ObjectTable);
                 }
             }
-            N::ViewStmt(s) => self.record_new_relation(s.view.as_ref(), T::ObjectView),
-            N::CreateSeqStmt(s) => self.record_new_relation(s.sequence.as_ref(), T::ObjectSequence),
-            N::CompositeTypeStmt(s) => self.record_new_relation(s.typevar.as_ref(), T::ObjectType),
-            N::IndexStmt(s) => self.record_relation_ddl(s.relation.as_ref(), T::ObjectIndex),
-            N::AlterTableStmt(s) => self.record_relation_ddl(s.relation.as_ref(), s.objtype()),
-            N::AlterSeqStmt(s) => self.record_relation_ddl(s.sequence.as_ref(), T::ObjectSequence),
-            N::CreateTrigStmt(s) => self.record_relation_ddl(s.relation.as_ref(), T::ObjectTrigger),
-            N::RuleStmt(s) => self.record_relation_ddl(s.relation.as_ref(), T::ObjectRule),
-            N::CreatePolicyStmt(s) => self.record_relation_ddl(s.table.as_ref(), T::ObjectPolicy),
-            N::AlterPolicyStmt(s) => self.record_relation_ddl(s.table.as_ref(), T::ObjectPolicy),
-            N::RefreshMatViewStmt(s) => {
-                self.record_relation_ddl(s.relation.as_ref(), T::ObjectMatview)
+            N::ViewStmt(stmt) => self.record_new_relation(stmt.view.as_ref(), T::ObjectView),
+            N::CreateSeqStmt(stmt) => {
+                self.record_new_relation(stmt.sequence.as_ref(), T::ObjectSequence)
             }
-            N::CreateFunctionStmt(s) => {
-                let kind = if s.is_procedure { T::ObjectProcedure } else { T::ObjectFunction };
-                self.record_new_object(&s.funcname, kind);
+            N::CompositeTypeStmt(stmt) => {
+                self.record_new_relation(stmt.typevar.as_ref(), T::ObjectType)
             }
-            N::CreateDomainStmt(s) => self.record_new_object(&s.domainname, T::ObjectDomain),
-            N::CreateEnumStmt(s) => self.record_new_object(&s.type_name, T::ObjectType),
-            N::CreateRangeStmt(s) => self.record_new_object(&s.type_name, T::ObjectType),
-            N::DefineStmt(s) => self.record_new_object(&s.defnames, s.kind()),
-            N::CreateStatsStmt(s) => self.record_new_object(&s.defnames, T::ObjectStatisticExt),
-            N::CreateSchemaStmt(s) => {
-                self.record_ddl_target(Some(s.schemaname.clone()), T::ObjectSchema)
+
+            // Statements that change an existing relation, or add an object to one.
+            N::IndexStmt(stmt) => self.record_relation_ddl(stmt.relation.as_ref(), T::ObjectIndex),
+            N::AlterTableStmt(stmt) => {
+                self.record_relation_ddl(stmt.relation.as_ref(), stmt.objtype())
             }
-            N::DropStmt(s) => {
-                for object in &s.objects {
-                    self.record_object_ddl(Some(object), s.remove_type());
+            N::AlterSeqStmt(stmt) => {
+                self.record_relation_ddl(stmt.sequence.as_ref(), T::ObjectSequence)
+            }
+            N::CreateTrigStmt(stmt) => {
+                self.record_relation_ddl(stmt.relation.as_ref(), T::ObjectTrigger)
+            }
+            N::RuleStmt(stmt) => self.record_relation_ddl(stmt.relation.as_ref(), T::ObjectRule),
+            N::CreatePolicyStmt(stmt) => {
+                self.record_relation_ddl(stmt.table.as_ref(), T::ObjectPolicy)
+            }
+            N::AlterPolicyStmt(stmt) => {
+                self.record_relation_ddl(stmt.table.as_ref(), T::ObjectPolicy)
+            }
+            N::RefreshMatViewStmt(stmt) => {
+                self.record_relation_ddl(stmt.relation.as_ref(), T::ObjectMatview)
+            }
+
+            // Statements that create another kind of object.
+            N::CreateFunctionStmt(stmt) => {
+                let kind = if stmt.is_procedure { T::ObjectProcedure } else { T::ObjectFunction };
+                self.record_new_object(&stmt.funcname, kind);
+            }
+            N::CreateDomainStmt(stmt) => self.record_new_object(&stmt.domainname, T::ObjectDomain),
+            N::CreateEnumStmt(stmt) => self.record_new_object(&stmt.type_name, T::ObjectType),
+            N::CreateRangeStmt(stmt) => self.record_new_object(&stmt.type_name, T::ObjectType),
+            N::DefineStmt(stmt) => self.record_new_object(&stmt.defnames, stmt.kind()),
+            N::CreateStatsStmt(stmt) => {
+                self.record_new_object(&stmt.defnames, T::ObjectStatisticExt)
+            }
+            N::CreateSchemaStmt(stmt) => {
+                self.record_ddl_target(Some(stmt.schemaname.clone()), T::ObjectSchema)
+            }
+
+            N::DropStmt(stmt) => {
+                for object in &stmt.objects {
+                    self.record_object_ddl(Some(object), stmt.remove_type());
                 }
             }
             _ => self.visit_alter(node),
         }
     }
 
+    /// Records the schema and the kind of the object that a statement renames, moves, annotates or
+    /// alters. Other statements are ignored.
     fn visit_alter(&mut self, node: &NodeEnum) {
         use NodeEnum as N;
         use pb::ObjectType as T;
         match node {
-            N::RenameStmt(s) => match &s.relation {
-                Some(relation) => self.record_relation_ddl(Some(relation), s.rename_type()),
-                None if s.rename_type() == T::ObjectSchema => {
-                    self.record_ddl_target(Some(s.subname.clone()), T::ObjectSchema);
-                    self.record_ddl_target(Some(s.newname.clone()), T::ObjectSchema);
+            // The next three statements name either a relation or another kind of object.
+            N::RenameStmt(stmt) => match &stmt.relation {
+                Some(relation) => self.record_relation_ddl(Some(relation), stmt.rename_type()),
+                // Renaming a schema affects both its old name and its new one.
+                None if stmt.rename_type() == T::ObjectSchema => {
+                    self.record_ddl_target(Some(stmt.subname.clone()), T::ObjectSchema);
+                    self.record_ddl_target(Some(stmt.newname.clone()), T::ObjectSchema);
                 }
-                None => self.record_object_ddl(s.object.as_deref(), s.rename_type()),
+                None => self.record_object_ddl(stmt.object.as_deref(), stmt.rename_type()),
             },
-            N::AlterObjectSchemaStmt(s) => {
-                match &s.relation {
-                    Some(relation) => self.record_relation_ddl(Some(relation), s.object_type()),
-                    None => self.record_object_ddl(s.object.as_deref(), s.object_type()),
+            N::AlterObjectSchemaStmt(stmt) => {
+                match &stmt.relation {
+                    Some(relation) => self.record_relation_ddl(Some(relation), stmt.object_type()),
+                    None => self.record_object_ddl(stmt.object.as_deref(), stmt.object_type()),
                 }
-                self.record_ddl_target(Some(s.newschema.clone()), s.object_type());
+                // The schema that the object moves to is affected too.
+                self.record_ddl_target(Some(stmt.newschema.clone()), stmt.object_type());
             }
-            N::AlterOwnerStmt(s) => match &s.relation {
-                Some(relation) => self.record_relation_ddl(Some(relation), s.object_type()),
-                None => self.record_object_ddl(s.object.as_deref(), s.object_type()),
+            N::AlterOwnerStmt(stmt) => match &stmt.relation {
+                Some(relation) => self.record_relation_ddl(Some(relation), stmt.object_type()),
+                None => self.record_object_ddl(stmt.object.as_deref(), stmt.object_type()),
             },
-            N::CommentStmt(s) => self.record_object_ddl(s.object.as_deref(), s.objtype()),
-            N::SecLabelStmt(s) => self.record_object_ddl(s.object.as_deref(), s.objtype()),
-            N::AlterFunctionStmt(s) => {
-                let name = s.func.as_ref().map(|f| f.objname.as_slice()).unwrap_or_default();
-                self.record_ddl_by_name(&parse::strings(name), T::ObjectFunction);
+
+            N::CommentStmt(stmt) => self.record_object_ddl(stmt.object.as_deref(), stmt.objtype()),
+            N::SecLabelStmt(stmt) => self.record_object_ddl(stmt.object.as_deref(), stmt.objtype()),
+            N::AlterFunctionStmt(stmt) => {
+                let name = match &stmt.func {
+                    Some(function) => parse::strings(&function.objname),
+                    None => Vec::new(),
+                };
+                self.record_ddl_by_name(&name, T::ObjectFunction);
             }
-            N::AlterEnumStmt(s) => {
-                self.record_ddl_by_name(&parse::strings(&s.type_name), T::ObjectType)
+            N::AlterEnumStmt(stmt) => {
+                self.record_ddl_by_name(&parse::strings(&stmt.type_name), T::ObjectType)
             }
-            N::AlterTypeStmt(s) => {
-                self.record_ddl_by_name(&parse::strings(&s.type_name), T::ObjectType)
+            N::AlterTypeStmt(stmt) => {
+                self.record_ddl_by_name(&parse::strings(&stmt.type_name), T::ObjectType)
             }
-            N::AlterDomainStmt(s) => {
-                self.record_ddl_by_name(&parse::strings(&s.type_name), T::ObjectDomain)
+            N::AlterDomainStmt(stmt) => {
+                self.record_ddl_by_name(&parse::strings(&stmt.type_name), T::ObjectDomain)
             }
             _ => {}
         }
@@ -307,28 +346,33 @@ impl GuardrailPass<'_> {
     /// Records DDL on an object, named in any of the forms that the grammar uses.
     fn record_object_ddl(&mut self, object: Option<&Node>, kind: pb::ObjectType) {
         use pb::ObjectType as T;
-        let mut parts = match object.and_then(|o| o.node.as_ref()) {
+        let mut name_parts = match object.and_then(|object| object.node.as_ref()) {
             Some(NodeEnum::List(list)) => parse::strings(&list.items),
             Some(NodeEnum::String(name)) => vec![name.sval.clone()],
-            Some(NodeEnum::ObjectWithArgs(o)) => parse::strings(&o.objname),
-            Some(NodeEnum::TypeName(t)) => parse::strings(&t.names),
+            Some(NodeEnum::ObjectWithArgs(routine)) => parse::strings(&routine.objname),
+            Some(NodeEnum::TypeName(type_name)) => parse::strings(&type_name.names),
             _ => Vec::new(),
         };
 
         match kind {
-            T::ObjectSchema => return self.record_ddl_target(parts.pop(), kind),
-            // Named by the relation that they belong to.
+            // A schema's name needs no lookup.
+            T::ObjectSchema => {
+                let schema = name_parts.pop();
+                self.record_ddl_target(schema, kind);
+                return;
+            }
+            // These objects are in the schema of their relation, so their own name is removed.
             T::ObjectColumn
             | T::ObjectTabconstraint
             | T::ObjectTrigger
             | T::ObjectRule
             | T::ObjectPolicy => {
-                parts.pop();
+                name_parts.pop();
             }
             _ => {}
         }
 
-        self.record_ddl_by_name(&parts, kind);
+        self.record_ddl_by_name(&name_parts, kind);
     }
 
     fn record_ddl_by_name(&mut self, parts: &[String], kind: pb::ObjectType) {

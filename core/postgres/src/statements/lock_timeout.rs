@@ -55,6 +55,11 @@ pub fn cap_lock_timeout(sql: &str, max: DurationMs) -> Result<Option<String>, Op
     })
 }
 
+/// Returns true for a call of `set_config`, with or without a schema.
+fn is_set_config(call: &pb::FuncCall) -> bool {
+    parse::strings(&call.funcname).last().is_some_and(|name| name == "set_config")
+}
+
 struct LockTimeoutCap {
     max: DurationMs,
     change_count: usize,
@@ -82,13 +87,20 @@ impl LockTimeoutCap {
         }
     }
 
-    /// The name and the value can be parameters, so the server compares them. It also converts the value's unit.
+    /// Rewrites a `set_config` call so that it cannot raise `lock_timeout` above the maximum.
+    /// `has_nested_change` is true if a call among its arguments was already rewritten.
+    ///
+    /// The name and the value can be parameters. In that case the server compares them, and also
+    /// converts the value's unit.
     fn cap_set_config_call(&mut self, call: &mut pb::FuncCall, has_nested_change: bool) {
-        let [name, value, _] = call.args.as_mut_slice() else { return };
+        let [name, value, _is_local] = call.args.as_mut_slice() else { return };
+
+        // Constant arguments are checked here, without help from the server.
         match (constant_setting_name(name), &mut value.node) {
-            (Some(name), _) if name != LOCK_TIMEOUT => return,
-            (Some(_), Some(NodeEnum::AConst(value))) if !value.isnull => {
-                return self.cap_constant(value);
+            (Some(setting), _) if setting != LOCK_TIMEOUT => return,
+            (Some(_), Some(NodeEnum::AConst(constant))) if !constant.isnull => {
+                self.cap_constant(constant);
+                return;
             }
             _ => {}
         }
@@ -99,6 +111,8 @@ impl LockTimeoutCap {
             return;
         }
 
+        // The new value is the client's own for any other setting, and for a timeout within the
+        // maximum. The placeholder $1000000 stands for the name, and $1000001 for the value.
         let max = self.max.0;
         let expression = format!(
             "CASE WHEN pg_catalog.lower(($1000000)::pg_catalog.text COLLATE pg_catalog.\"C\") OPERATOR(pg_catalog.<>) '{LOCK_TIMEOUT}' \
@@ -116,6 +130,8 @@ impl LockTimeoutCap {
 impl Visitor for LockTimeoutCap {
     fn node(&mut self, node: &mut Node) {
         let Some(inner) = &mut node.node else { return };
+
+        // The children are rewritten first, so that nested changes can be detected below.
         let changes_before = self.change_count;
         match &mut *inner {
             NodeEnum::SelectStmt(select) => self.select(select),
@@ -131,18 +147,18 @@ impl Visitor for LockTimeoutCap {
             NodeEnum::DeleteStmt(delete) => delete.children(self),
             NodeEnum::MergeStmt(merge) => merge.children(self),
             NodeEnum::CreateTableAsStmt(create) => create.query.children(self),
-            // This visits nothing in any other statement.
+            // This visits the operands of an expression, but nothing in any other statement.
             other => drop(visit_node_children(other, self)),
         }
 
+        // The node itself is capped if it can set the timeout.
         match inner {
             NodeEnum::VariableSetStmt(set) if set.name.eq_ignore_ascii_case(LOCK_TIMEOUT) => {
                 self.cap_set_statement(set);
             }
-            NodeEnum::FuncCall(call)
-                if parse::strings(&call.funcname).last().is_some_and(|it| it == "set_config") =>
-            {
-                self.cap_set_config_call(call, self.change_count > changes_before);
+            NodeEnum::FuncCall(call) if is_set_config(call) => {
+                let has_nested_change = self.change_count > changes_before;
+                self.cap_set_config_call(call, has_nested_change);
             }
             _ => {}
         }

@@ -44,7 +44,7 @@ impl Analyzer<'_> {
         set(self, false);
     }
 
-    /// Analyses one query.
+    /// Analyses one query in a query level of its own, and applies masks to it if there are any.
     pub(crate) fn analyze_select(&mut self, select: &mut pb::SelectStmt) {
         if !select.locking_clause.is_empty() {
             self.collector.add_session_effect(SessionEffect::RowLocks);
@@ -54,23 +54,33 @@ impl Analyzer<'_> {
             walk.analyze_ctes(select.with_clause.as_mut());
             let outer_has_small_limit = walk.clause.has_small_limit;
             walk.clause.has_small_limit = has_small_limit(select);
+
+            // SELECT INTO stores its result in a new table.
             if let Some(into) = select.into_clause.as_mut() {
-                walk.collector.record_persisted_rows(true, &walk.clause);
-                walk.record_into_clause(into, false);
+                let copies_data = true;
+                let if_not_exists = false;
+                walk.collector.record_persisted_rows(copies_data, &walk.clause);
+                walk.record_into_clause(into, if_not_exists);
             }
-            if select.larg.is_some() || !select.values_lists.is_empty() {
+
+            // A set operation or a VALUES list coerces each column to a common type.
+            let is_set_operation = select.larg.is_some();
+            if is_set_operation || !select.values_lists.is_empty() {
                 walk.code.record_coercion();
             }
 
             // The arms of a set operation are queries of their own.
             select.larg.children(walk);
             select.rarg.children(walk);
+
+            // FROM comes before the other clauses, because it brings the relations into scope.
             let outer_system_columns = walk.rewriter.request_system_columns(select);
             for item in &mut select.from_clause {
                 walk.analyze_from_item(item);
             }
             walk.rewriter.system_columns = outer_system_columns;
 
+            // The query is adapted to the subselects that have replaced masked relations.
             let Analyzer { rewriter, resolver, collector, .. } = walk;
             rewriter.expand_stars(select, resolver, collector);
             rewriter.add_key_dependent_group_columns(select, resolver, collector);
@@ -82,14 +92,14 @@ impl Analyzer<'_> {
             select.having_clause.children(walk);
             select.window_clause.children(walk);
 
-            // In a long chain of set operations, finding the names for every arm would be
-            // quadratic.
+            // DISTINCT ON, GROUP BY and ORDER BY can refer to output names. The names are found
+            // only for them, because that would be quadratic in a long chain of set operations.
             let needs_names = !select.distinct_clause.is_empty()
                 || !select.group_clause.is_empty()
                 || !select.sort_clause.is_empty();
-            let names =
+            let name_list =
                 if needs_names { output_names::known_output_names(select) } else { Vec::new() };
-            let names = names.into_iter().collect();
+            let names = name_list.into_iter().collect();
             walk.analyze_sort_items(&mut select.distinct_clause, &names);
             walk.analyze_group_items(&mut select.group_clause, &names);
             walk.analyze_sort_items(&mut select.sort_clause, &names);
@@ -103,6 +113,8 @@ impl Analyzer<'_> {
     /// Analyses the CTEs of a statement. They stay in scope until its level ends.
     pub(crate) fn analyze_ctes(&mut self, clause: Option<&mut pb::WithClause>) {
         let Some(clause) = clause else { return };
+
+        // Under WITH RECURSIVE, every CTE is already in scope in all of their queries.
         if clause.recursive {
             for cte in &clause.ctes {
                 if let Some(NodeEnum::CommonTableExpr(cte)) = &cte.node {
@@ -119,12 +131,15 @@ impl Analyzer<'_> {
 
             let columns = cte_columns(cte);
             if let Some(query) = cte.ctequery.as_mut() {
-                // The names in SEARCH and CYCLE are columns of the CTE itself.
                 self.node(query);
             }
+            // The names in SEARCH and CYCLE are columns of the CTE itself. Only the values in
+            // CYCLE need analysis.
             if let Some(cycle) = cte.cycle_clause.as_mut() {
                 cycle.children(self);
             }
+
+            // The CTE is in scope for the later CTEs and for the statement itself.
             self.resolver.ctes.push((cte.ctename.clone(), columns));
         }
     }
@@ -151,18 +166,23 @@ impl Analyzer<'_> {
         self.resolver.set_partly_visible(before);
     }
 
+    /// Analyses one item of a FROM clause according to its kind, and brings it into scope. A masked
+    /// relation is replaced by a subselect.
     fn dispatch_from_item(&mut self, node: &mut Node) {
         match node.node.as_mut() {
             Some(NodeEnum::RangeVar(relation)) => {
-                if let Some(masked) = self.analyze_from_relation(relation) {
-                    node.node = Some(masked);
+                if let Some(masking_subselect) = self.analyze_from_relation(relation) {
+                    node.node = Some(masking_subselect);
                 }
             }
             Some(NodeEnum::RangeSubselect(subselect)) => {
-                let lateral = subselect.lateral;
+                // Without LATERAL, a subquery cannot see the other items of the FROM clause.
+                let hides_siblings = !subselect.lateral;
                 let columns =
                     output_names::known_statement_output_names(subselect.subquery.as_deref());
-                self.with_query_level_hidden(!lateral, |walk| subselect.subquery.children(walk));
+                self.with_query_level_hidden(hides_siblings, |walk| {
+                    subselect.subquery.children(walk)
+                });
                 self.resolver.push_derived_entry(subselect.alias.as_ref(), "", columns);
             }
             Some(NodeEnum::RangeFunction(function)) => {
@@ -187,8 +207,12 @@ impl Analyzer<'_> {
                 self.record_call(&method, None);
                 sample.args.children(self);
                 sample.repeatable.children(self);
-                let sampled = sample.relation.as_deref().and_then(|r| r.node.as_ref());
-                if !matches!(sampled, Some(NodeEnum::RangeVar(_))) {
+
+                // TABLESAMPLE cannot apply to a subselect. If masking has replaced the table by
+                // one, the clause must move inside it.
+                let sampled = sample.relation.as_deref().and_then(|item| item.node.as_ref());
+                let is_replaced = !matches!(sampled, Some(NodeEnum::RangeVar(_)));
+                if is_replaced {
                     match mask::push_down_tablesample(sample) {
                         Some(subselect) => node.node = Some(subselect),
                         None => self.rewriter.refuse_rewrite(
@@ -215,13 +239,14 @@ impl Analyzer<'_> {
         }
     }
 
+    /// Analyses a JOIN: its two sides, its condition, and the aliases that it brings into scope.
     fn analyze_join(&mut self, join: &mut pb::JoinExpr) {
-        let entry_count = |walk: &Self| walk.resolver.levels.last().map_or(0, |l| l.entries.len());
-        let left_start = entry_count(self);
+        // Each side appends its entries to the current query level.
+        let left_start = current_entries(&self.resolver).len();
         if let Some(left) = join.larg.as_mut() {
             self.analyze_from_item(left);
         }
-        let right_start = entry_count(self);
+        let right_start = current_entries(&self.resolver).len();
         if let Some(right) = join.rarg.as_mut() {
             self.analyze_from_item(right);
         }
@@ -231,19 +256,19 @@ impl Analyzer<'_> {
             return;
         }
         resolver.clear_nullable_tableoids(join.jointype(), left_start, right_start);
-        let entries = resolver.levels.last().map(|l| l.entries.clone()).unwrap_or_default();
+        let entries = current_entries(resolver).to_vec();
         let left = entries.get(left_start..right_start).unwrap_or_default();
         let right = entries.get(right_start..).unwrap_or_default();
 
-        let width =
-            |side: &[Rc<RangeEntry>]| side.iter().map(|entry| entry.column_count()).sum::<usize>();
-        let natural_cost = if join.is_natural { width(left) * (1 + width(right) / 8) } else { 0 };
+        // Matching columns by name grows faster than the input, so it is charged to the budget.
+        let natural_cost = if join.is_natural { natural_join_cost(left, right) } else { 0 };
         let lookup_cost: usize = entries.iter().map(|entry| entry.lookup_cost()).sum();
         let using_cost = join.using_clause.len() * lookup_cost;
         if !resolver.charge_budget(natural_cost + using_cost, collector, rewriter) {
             return;
         }
 
+        // USING and NATURAL read their columns on both sides, and compare them with `=`.
         for column in parse::strings(&join.using_clause) {
             self.record_join_column(left, &column);
             self.record_join_column(right, &column);
@@ -252,7 +277,9 @@ impl Analyzer<'_> {
             self.record_unqualified_operator("=");
         }
         if join.is_natural {
-            if left.iter().chain(right).any(|entry| !entry.system_columns.is_empty()) {
+            let has_system_columns =
+                left.iter().chain(right).any(|entry| !entry.system_columns.is_empty());
+            if has_system_columns {
                 self.rewriter.refuse_rewrite("system columns cannot be combined with a NATURAL JOIN of a masked relation; use USING instead");
             }
             self.record_natural_join(left, right);
@@ -260,6 +287,8 @@ impl Analyzer<'_> {
         }
 
         join.quals.children(self);
+
+        // `USING (…) AS alias` gives a qualifier to the join columns alone.
         if let Some(alias) = &join.join_using_alias {
             let columns = parse::strings(&join.using_clause);
             let source = RangeSource::Known(columns);
@@ -310,16 +339,18 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Analyses a relation in a FROM clause, and returns its replacement, if any.
+    /// Analyses a relation in a FROM clause. Returns the masking subselect that replaces it, if
+    /// there is one.
     fn analyze_from_relation(&mut self, relation: &mut pb::RangeVar) -> Option<NodeEnum> {
         let Self { resolver, script, collector, rewriter, clause, .. } = self;
         let (alias, renames) = alias_and_columns(relation.alias.as_ref());
         let alias = alias.to_owned();
+
+        // An unqualified name refers to the innermost CTE of that name, if there is one.
         let cte_lookup_cost = resolver.ctes.len() / NAMES_PER_BUDGET_UNIT;
         if !resolver.charge_budget(cte_lookup_cost, collector, rewriter) {
             return None;
         }
-
         let cte = resolver.ctes.iter().rfind(|(name, _)| *name == relation.relname);
         if relation.schemaname.is_empty()
             && let Some((name, columns)) = cte.cloned()
@@ -332,29 +363,36 @@ impl Analyzer<'_> {
         let resolved = collector.resolve_relation(relation, resolver, script, clause);
         let mut replacement = None;
         let mut entry = match resolved {
-            ResolvedRelation::Relation(found) => {
-                let only = !relation.inh;
+            ResolvedRelation::Relation(table) => {
+                let excludes_children = !relation.inh;
+                // An expanded view becomes part of the client's SQL, so its names are qualified.
                 if resolver.is_inside_view() {
-                    relation.schemaname.clone_from(&found.schema);
+                    relation.schemaname.clone_from(&table.schema);
                 }
-                collector.record_read(found, &[], only, resolver, clause);
+                collector.record_read(table, &[], excludes_children, resolver, clause);
+
+                // The views that the statement itself names are noted for its references.
                 if let Some(references) = &mut collector.references
-                    && found.definition.is_some()
+                    && table.definition.is_some()
                     && !resolver.is_inside_view()
                 {
-                    references.views.insert(found.oid);
+                    references.views.insert(table.oid);
                 }
 
-                replacement = self.build_masking_subselect(found, relation);
+                // With masks, the relation may be replaced. Without them, only the reads of a
+                // view's definition are recorded.
+                replacement = self.build_masking_subselect(table, relation);
                 if self.rewriter.masks.is_none() {
-                    self.record_view_reads(found);
+                    self.record_view_reads(table);
                 }
 
-                let mut entry = RangeEntry::relation(self.resolver.catalog, found, &alias, only);
-                // A definition keeps its SQL, so the relation's masked columns are guarded like those of a target.
+                let mut entry =
+                    RangeEntry::relation(self.resolver.catalog, table, &alias, excludes_children);
+                // A definition keeps its SQL, so the relation's masked columns are guarded like
+                // those of a write's target.
                 entry.target = self.rewriter.masks.is_some()
                     && self.clause.retention.is_inside_definition()
-                    && found.kind != RelationKind::View;
+                    && table.kind != RelationKind::View;
                 entry
             }
             ResolvedRelation::System(schema) => {
@@ -367,6 +405,7 @@ impl Analyzer<'_> {
             }
         };
 
+        // The entry brings the relation, or its replacement, into scope.
         entry.renames = renames;
         entry.replaced = replacement.is_some();
         if let Some(replacement) = &replacement {
@@ -389,7 +428,7 @@ impl Analyzer<'_> {
     }
 
     /// Returns the subselect that masks `found` for the principal, or `None` if the relation is not
-    /// replaced.
+    /// replaced. `relation` is the FROM item that names it.
     fn build_masking_subselect(
         &mut self,
         found: &Relation,
@@ -401,7 +440,8 @@ impl Analyzer<'_> {
         let masked = mask::effective_column_masks(resolver.catalog, masks, found, only);
         let is_view = found.kind == RelationKind::View;
 
-        // A limited role cannot read every view, so it reads through their definitions.
+        // A view is read through its definition if it exposes masked columns. A limited role
+        // cannot read every view, so it always reads through their definitions.
         let must_follow_definition = found.definition.is_some()
             && !found.is_system()
             && ((masks.is_for_limited_role() && is_view)
@@ -410,15 +450,19 @@ impl Analyzer<'_> {
             return None;
         }
 
+        // DDL that stores this query cannot be masked. A table's masked columns are guarded
+        // where they are used. For a view, the DDL needs an approval or is refused.
         if clause.retention.is_inside_definition() {
             let is_guarded = !must_follow_definition && !is_view;
             if !is_guarded && !collector.record_ddl_over_masked_columns(found, clause) {
-                let why = "the definition would store its masked data";
-                rewriter.refuse_rewrite(format!("{}.{}: {why}", found.schema, found.name));
+                let reason = "the definition would store its masked data";
+                rewriter.refuse_rewrite(format!("{}.{}: {reason}", found.schema, found.name));
             }
             return None;
         }
 
+        // A materialized view stores its rows, so it cannot be read through its definition.
+        // It is either refused, or masked like a table.
         if must_follow_definition && !is_view && resolver.must_refuse_matview(found, masks, code) {
             rewriter
                 .refuse_rewrite(format!("{}.{} stores masked values", found.schema, found.name));
@@ -433,6 +477,7 @@ impl Analyzer<'_> {
             return None;
         }
 
+        // The subselect reads from the view's expanded definition, or else from the relation.
         let mut view_query = None;
         let must_expand = must_follow_definition && is_view;
         if must_expand && let Some(definition) = &found.definition {
@@ -443,6 +488,8 @@ impl Analyzer<'_> {
             view_query = Some(query);
         }
 
+        // The subselect computes only the masks that the statement reads, and selects only the
+        // columns that it may need. `None` selects all columns.
         let Self { resolver, rewriter, .. } = self;
         let system_columns = resolver.needed_system_columns(found, rewriter);
         let computed = masked
@@ -569,6 +616,22 @@ impl MaskRewriter<'_> {
             }
         }
     }
+}
+
+/// Returns the entries of the innermost query level.
+fn current_entries<'r>(resolver: &'r NameResolver<'_>) -> &'r [Rc<RangeEntry>] {
+    match resolver.levels.last() {
+        Some(level) => &level.entries,
+        None => &[],
+    }
+}
+
+/// Returns the cost, in units of the analysis budget, of matching the columns of a NATURAL JOIN.
+fn natural_join_cost(left: &[Rc<RangeEntry>], right: &[Rc<RangeEntry>]) -> usize {
+    const COMPARISONS_PER_BUDGET_UNIT: usize = 8;
+    let left_columns: usize = left.iter().map(|entry| entry.column_count()).sum();
+    let right_columns: usize = right.iter().map(|entry| entry.column_count()).sum();
+    left_columns * (1 + right_columns / COMPARISONS_PER_BUDGET_UNIT)
 }
 
 /// Returns the columns that a CTE is known to have.

@@ -171,6 +171,7 @@ impl FactCollector {
             return;
         };
 
+        // A constant name can be checked now.
         if let Some(constant_name) = constant_setting_name(name) {
             self.refuse_mask_key_read(&constant_name);
             return;
@@ -179,8 +180,11 @@ impl FactCollector {
         if resolver.is_pg_settings_name_column_ref(name) {
             return;
         }
-        // A view or a function body cannot be rewritten.
-        if clause.in_body || resolver.is_inside_view() || !is_parameter(name) {
+
+        // The check at execution time evaluates the name twice, which is safe only for a
+        // parameter. A view or a function body cannot be rewritten.
+        let is_stored_code = clause.in_body || resolver.is_inside_view();
+        if is_stored_code || !is_parameter(name) {
             self.mark_opaque(OpaqueReason::Session(not_constant.to_owned()));
             return;
         }
@@ -190,15 +194,17 @@ impl FactCollector {
             return;
         }
 
+        // The rewrite replaces the name of a mask key setting by `writ.hidden`. The placeholder
+        // $1000000 stands for the client's argument.
         rewriter.is_changed = true;
         let value = "($1000000)::pg_catalog.text";
         // PostgreSQL folds setting names this way. Other collations have other lower-case letters.
         let folded = format!("pg_catalog.lower({value} COLLATE pg_catalog.\"C\")");
-        let text = format!(
+        let guard_sql = format!(
             "CASE WHEN pg_catalog.starts_with({folded}, '{MASK_KEY_PREFIX}') \
              THEN 'writ.hidden' ELSE {value} END"
         );
-        let Some(guarded) = client_values::fill_placeholders(&text, &[&*name]) else {
+        let Some(guarded) = client_values::fill_placeholders(&guard_sql, &[&*name]) else {
             rewriter
                 .refuse_rewrite("cannot check the setting name that is passed to current_setting");
             return;

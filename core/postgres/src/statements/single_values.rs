@@ -108,14 +108,15 @@ impl Visitor for SetReturningFinder<'_> {
 pub(crate) fn yields_single_value(node: &NodeEnum, catalog: &Catalog) -> bool {
     use NodeEnum as N;
     match node {
-        // `(value).name` calls `name` if there is no such field, and a user-defined operator calls
-        // its function.
+        // Only subscripts are safe, because `(value).name` calls `name` if there is no such field.
         N::AIndirection(access) => {
-            access.indirection.iter().all(|i| matches!(i.node, Some(N::AIndices(_))))
+            access.indirection.iter().all(|step| matches!(step.node, Some(N::AIndices(_))))
         }
-        N::AExpr(compared) => {
-            let name = parse::strings(&compared.name).pop().unwrap_or_default();
-            catalog.operators_named(&name).next().is_none()
+        // A user-defined operator calls its function, which may return a set.
+N::AExpr(operation) => {
+            let operator = parse::strings(&operation.name).pop().unwrap_or_default();
+            let is_user_defined = catalog.operators_named(&operator).next().is_some();
+!is_user_defined
         }
         N::AConst(_)
         | N::AIndices(_)

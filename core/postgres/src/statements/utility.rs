@@ -68,11 +68,12 @@ fn is_plain_argument(argument: &Node) -> bool {
 }
 
 impl Analyzer<'_> {
-    /// Analyses one statement.
+    /// Records the kind of one statement, and passes it to the analysis for that kind.
     pub(crate) fn analyze_statement(&mut self, node: &mut Node) {
         let Some(inner) = node.node.as_mut() else { return };
         let Self { resolver, script, collector, rewriter, clause, .. } = self;
         match inner {
+            // Queries and changes of rows.
             NodeEnum::SelectStmt(select) => {
                 collector.add_kind(Kind::Select, clause);
                 self.analyze_select(select);
@@ -83,6 +84,8 @@ impl Analyzer<'_> {
             | NodeEnum::MergeStmt(_) => self.node(node),
             NodeEnum::CopyStmt(copy) => self.analyze_copy(copy),
             NodeEnum::ExplainStmt(explain) => self.analyze_explain(explain),
+
+            // Prepared statements and cursors.
             NodeEnum::PrepareStmt(prepare) => {
                 collector.add_kind(Kind::Prepare, clause);
                 collector.facts.prepares.insert(prepare.name.clone());
@@ -97,6 +100,8 @@ impl Analyzer<'_> {
             NodeEnum::ClosePortalStmt(_) | NodeEnum::FetchStmt(_) => {
                 collector.add_kind(Kind::Cursor, clause)
             }
+
+            // The state of the transaction and the session.
             NodeEnum::TransactionStmt(transaction) => {
                 collector.analyze_transaction(transaction, script, clause)
             }
@@ -115,8 +120,11 @@ impl Analyzer<'_> {
                 collector.record_relation_uses(&lock.relations, resolver, script, clause);
                 adapt_lock_mode_for_writer_role(resolver, lock, rewriter);
             }
+
+            // Procedural code is opaque, except for a DO block that has only simple DDL.
             NodeEnum::DoStmt(block) => {
-                if !self.analyze_do_block(block) {
+                let is_simple_ddl = self.analyze_do_block(block);
+                if !is_simple_ddl {
                     let Self { script, collector, clause, .. } = self;
                     collector.add_kind(Kind::Do, clause);
                     collector.record_opaque_code("DO", script, clause);
@@ -127,7 +135,9 @@ impl Analyzer<'_> {
                 collector.record_opaque_code("CALL", script, clause);
                 call.funccall.children(self);
             }
+
             NodeEnum::TruncateStmt(truncate) => self.analyze_truncate(truncate),
+            // Maintenance commands and DDL.
             _ => self.analyze_maintenance(node),
         }
     }
@@ -148,9 +158,12 @@ impl Analyzer<'_> {
         self.clause.is_plan_only = before;
     }
 
+    /// Analyses a TRUNCATE, including the tables that CASCADE empties.
     fn analyze_truncate(&mut self, truncate: &pb::TruncateStmt) {
         let Self { resolver, script, collector, clause, .. } = self;
         let cascades = truncate.behavior() == pb::DropBehavior::DropCascade;
+
+        // Without CASCADE, emptying the session's temporary tables is recorded as a DELETE.
         let counts_as_delete = !cascades
             && script.record_temp_truncate_as_delete(
                 &truncate.relations,
@@ -162,13 +175,15 @@ impl Analyzer<'_> {
             collector.add_kind(Kind::Truncate, clause);
         }
 
+        // Emptying a table counts as a write to every column.
         for node in &truncate.relations {
             let Some(NodeEnum::RangeVar(relation)) = &node.node else { continue };
             let Self { resolver, script, collector, clause, .. } = self;
             let resolved = collector.resolve_relation(relation, resolver, script, clause);
             let ResolvedRelation::Relation(table) = resolved else { continue };
 
-            self.record_write(table, &all_columns(Some(table)), !relation.inh);
+            let excludes_children = !relation.inh;
+            self.record_write(table, &all_columns(Some(table)), excludes_children);
             if cascades {
                 self.record_truncate_cascade(table.oid);
             }
@@ -196,6 +211,7 @@ impl Analyzer<'_> {
         }
     }
 
+    /// Analyses a COPY of a query or a relation, in either direction.
     fn analyze_copy(&mut self, copy: &mut pb::CopyStmt) {
         let kind = if copy.is_program {
             Kind::CopyProgram
@@ -208,8 +224,8 @@ impl Analyzer<'_> {
         };
         self.collector.add_kind(kind, &self.clause);
 
+        // In `COPY (query) TO`, a SELECT adds no statement kind of its own, but a write does.
         if let Some(query) = copy.query.as_deref_mut() {
-            // A query's own kind adds nothing; a change in it does.
             match &mut query.node {
                 Some(NodeEnum::SelectStmt(select)) => self.analyze_select(select),
                 _ => self.analyze_statement(query),
@@ -217,6 +233,7 @@ impl Analyzer<'_> {
             return;
         }
 
+        // Otherwise COPY names a relation, which is in scope in its WHERE clause.
         let Some(relation) = copy.relation.clone() else { return };
         let listed_columns = parse::strings(&copy.attlist);
         self.with_query_level(|walk| {
@@ -227,15 +244,19 @@ impl Analyzer<'_> {
         let Self { resolver, script, collector, clause, .. } = self;
         let resolved = collector.resolve_relation(&relation, resolver, script, clause);
         match resolved {
+            // COPY FROM writes the listed columns, or all of them.
             ResolvedRelation::Relation(table) if copy.is_from => {
                 let columns = if listed_columns.is_empty() {
                     all_columns(Some(table))
                 } else {
                     listed_columns
                 };
-                self.record_write(table, &columns, false);
+                let excludes_children = false;
+                self.record_write(table, &columns, excludes_children);
             }
             ResolvedRelation::Relation(table) => self.analyze_copy_out(copy, table, listed_columns),
+            // The snapshot omits the columns of this system relation. COPY TO therefore reads all
+            // of them, and cannot be masked.
             ResolvedRelation::System(schema) if !copy.is_from => {
                 let entry = RangeEntry::system(schema, &relation.relname, "");
                 self.record_entry_read(&entry, None);
@@ -245,6 +266,7 @@ impl Analyzer<'_> {
                     self.rewriter.refuse_rewrite(format!("COPY {schema}.{}", relation.relname));
                 }
             }
+            // COPY FROM into such a relation cannot be analysed.
             ResolvedRelation::System(schema) => {
                 let name = format!("{schema}.{}", relation.relname);
                 self.collector.mark_opaque(OpaqueReason::UnknownRelation(name));
@@ -253,33 +275,51 @@ impl Analyzer<'_> {
         }
     }
 
-    /// Analyses `COPY t TO`. If `t` is masked, rewrites the statement to copy from a query.
-    fn analyze_copy_out(&mut self, copy: &mut pb::CopyStmt, found: &Relation, named: Vec<String>) {
+    /// Analyses `COPY table TO`. If the table is masked, rewrites the statement to copy from a
+    /// query.
+    fn analyze_copy_out(
+        &mut self,
+        copy: &mut pb::CopyStmt,
+        table: &Relation,
+        listed_columns: Vec<String>,
+    ) {
         let Self { resolver, collector, rewriter, clause, .. } = self;
-        let columns = if named.is_empty() {
-            found.columns.iter().filter(|c| !c.generated).map(|c| c.name.clone()).collect()
+
+        // Without a column list, COPY outputs every column that is not generated.
+        let columns = if listed_columns.is_empty() {
+            let copied = table.columns.iter().filter(|column| !column.generated);
+            copied.map(|column| column.name.clone()).collect()
         } else {
-            named
+            listed_columns
         };
 
         // COPY of a table leaves its children out.
-        collector.record_read(found, &columns, true, resolver, clause);
+        let excludes_children = true;
+        collector.record_read(table, &columns, excludes_children, resolver, clause);
         if let Some(references) = &mut collector.references {
-            references.note_read(found, &columns, true, false);
+            let is_target = false;
+            references.note_read(table, &columns, excludes_children, is_target);
         }
 
-        let Some(masks) = rewriter.masks else { return self.record_view_reads(found) };
-        if mask::effective_column_masks(resolver.catalog, masks, found, true).is_empty()
-            && found.definition.is_none()
-        {
+        let Some(masks) = rewriter.masks else {
+            self.record_view_reads(table);
+            return;
+        };
+        // A view can expose masked columns without having masks of its own.
+        let column_masks =
+            mask::effective_column_masks(resolver.catalog, masks, table, excludes_children);
+        let may_need_masks = !column_masks.is_empty() || table.definition.is_some();
+        if !may_need_masks {
             return;
         }
 
-        let list: Vec<String> = columns.iter().map(|c| mask::quote_ident(c)).collect();
-        let schema = mask::quote_ident(&found.schema);
-        let name = mask::quote_ident(&found.name);
-        let text = format!("SELECT {} FROM ONLY {schema}.{name}", list.join(", "));
-        match parse::parse_query(&text) {
+        // The statement becomes `COPY (SELECT …) TO`, and the analysis of that query masks it.
+        let quoted_columns: Vec<String> =
+            columns.iter().map(|name| mask::quote_ident(name)).collect();
+        let schema = mask::quote_ident(&table.schema);
+        let name = mask::quote_ident(&table.name);
+        let sql = format!("SELECT {} FROM ONLY {schema}.{name}", quoted_columns.join(", "));
+        match parse::parse_query(&sql) {
             Ok(mut query) => {
                 self.analyze_select(&mut query);
                 copy.relation = None;
@@ -290,18 +330,22 @@ impl Analyzer<'_> {
         }
     }
 
+    /// Analyses a maintenance command or a command that affects the server. Any other statement is
+    /// passed on as DDL.
     fn analyze_maintenance(&mut self, node: &mut Node) {
         let Self { resolver, script, collector, code, clause, .. } = self;
         match node.node.as_mut() {
             Some(NodeEnum::VacuumStmt(vacuum)) => {
                 collector.add_kind(Kind::Maintenance, clause);
                 collector.record_relation_uses(&vacuum.rels, resolver, script, clause);
+                // Without a list of tables, the command applies to the whole database.
                 if vacuum.rels.is_empty() {
                     self.record_global_reindex();
                 }
             }
             Some(NodeEnum::ClusterStmt(cluster)) => {
                 collector.add_kind(Kind::Maintenance, clause);
+                // Without a table, CLUSTER reorders every table that was clustered before.
                 let Some(relation) = &cluster.relation else {
                     collector.record_reorder_of_any_table();
                     self.record_global_reindex();
@@ -316,6 +360,7 @@ impl Analyzer<'_> {
             Some(NodeEnum::ReindexStmt(reindex)) => {
                 collector.add_kind(Kind::Maintenance, clause);
                 code.record_ddl_event();
+                // REINDEX of an index, a schema or a database does not name the affected tables.
                 let is_for_table = reindex.kind() == pb::ReindexObjectType::ReindexObjectTable;
                 if is_for_table && let Some(relation) = reindex.relation.as_ref() {
                     collector.record_relation_use(relation, resolver, script, clause);
@@ -336,6 +381,7 @@ impl Analyzer<'_> {
         }
     }
 
+    /// Analyses REFRESH MATERIALIZED VIEW.
     fn analyze_refresh_matview(&mut self, refresh: &pb::RefreshMatViewStmt) {
         let Self { resolver, script, collector, code, clause, .. } = self;
         collector.add_kind(Kind::Maintenance, clause);
@@ -344,16 +390,20 @@ impl Analyzer<'_> {
             collector.add_kind(Kind::Truncate, clause);
         }
         code.record_ddl_event();
-        // CONCURRENTLY makes the session's temporary schema.
+        // CONCURRENTLY creates the session's temporary schema, which affects name resolution.
         collector.add_session_effect(SessionEffect::Names);
 
         let Some(relation) = &refresh.relation else { return };
         let resolved = collector.resolve_relation(relation, resolver, script, clause);
         let ResolvedRelation::Relation(view) = resolved else { return };
 
-        self.record_write(view, &all_columns(Some(view)), true);
+        // A refresh replaces all of the view's contents.
+        let excludes_children = true;
+        self.record_write(view, &all_columns(Some(view)), excludes_children);
+
         if self.rewriter.masks.is_none() {
-            // The query runs again; its rows stay in the server.
+            // The view's query runs again. Its rows stay in the server, but the size of the
+            // view shows whether its filters matched.
             self.record_view_reads(view);
             crate::masking::ordering_leaks::record_matview_filter_columns(
                 &mut self.collector,
@@ -400,6 +450,8 @@ impl FactCollector {
         self.add_session_effect(SessionEffect::TransactionEnd);
     }
 
+    /// Records the effects of a transaction control statement. Two-phase commit is marked as
+    /// opaque.
     fn analyze_transaction(
         &mut self,
         transaction: &pb::TransactionStmt,
@@ -408,20 +460,23 @@ impl FactCollector {
     ) {
         use pb::TransactionStmtKind as K;
         self.add_kind(Kind::Transaction, clause);
-        match transaction.kind() {
-            K::TransStmtBegin | K::TransStmtStart | K::TransStmtSavepoint | K::TransStmtRelease => {
-            }
-            // ROLLBACK TO undoes settings as well.
-            _ => self.record_transaction_end(script),
-        }
 
-        if matches!(transaction.kind(), K::TransStmtRollback | K::TransStmtRollbackTo) {
+        // ROLLBACK TO counts as the end of a transaction, because it undoes settings as well.
+        let kind = transaction.kind();
+        let continues_transaction = matches!(
+            kind,
+            K::TransStmtBegin | K::TransStmtStart | K::TransStmtSavepoint | K::TransStmtRelease
+        );
+        if !continues_transaction {
+            self.record_transaction_end(script);
+        }
+        if matches!(kind, K::TransStmtRollback | K::TransStmtRollbackTo) {
             self.add_session_effect(SessionEffect::Undo);
         }
 
-        let prepared =
+        let two_phase_kinds =
             [K::TransStmtPrepare, K::TransStmtCommitPrepared, K::TransStmtRollbackPrepared];
-        if prepared.contains(&transaction.kind()) {
+        if two_phase_kinds.contains(&kind) {
             // A prepared transaction keeps its locks without a session, and anyone who knows its
             // name can end it. Revocations and approvals cannot reach it.
             self.mark_opaque(OpaqueReason::Session(
@@ -431,6 +486,7 @@ impl FactCollector {
         }
     }
 
+    /// Records the effects of a SET or a RESET.
     fn analyze_set(
         &mut self,
         set: &pb::VariableSetStmt,
@@ -439,17 +495,21 @@ impl FactCollector {
         clause: &ClauseContext,
     ) {
         match set.kind() {
+            // RESET ALL also resets the search path.
             pb::VariableSetKind::VarResetAll => {
                 self.add_kind(Kind::Set, clause);
                 self.invalidate_name_resolution(script);
             }
+            // SET TRANSACTION or SET SESSION CHARACTERISTICS.
             pb::VariableSetKind::VarSetMulti => {
                 self.add_kind(Kind::Set, clause);
                 self.record_session_defaults(set);
             }
+            // SET ROLE to the current role changes nothing, so it counts as an ordinary SET.
             _ if set.name == "role" && resolver.is_set_role_to_current_role(set, script) => {
                 self.add_kind(Kind::Set, clause)
             }
+            // Any other statement changes one setting.
             _ => {
                 self.record_setting_change(&set.name.to_ascii_lowercase(), script, clause);
                 if let [value] = set.args.as_slice() {

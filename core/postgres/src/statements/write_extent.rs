@@ -49,18 +49,19 @@ impl FactCollector {
     pub(crate) fn record_merge_extent(
         &mut self,
         merge: &pb::MergeStmt,
-        found: Option<&Relation>,
+        table: Option<&Relation>,
         entry: &RangeEntry,
         is_temporary: bool,
         resolver: &NameResolver<'_>,
         clause: &ClauseContext,
     ) {
         use pb::{CmdType, MergeMatchKind};
-        let target = WriteTarget { alias: &entry.alias, relation: found };
+        let target = WriteTarget { alias: &entry.alias, relation: table };
         let excludes_rows = |condition: &Node| tautologies::can_exclude_rows(condition, target);
         let join_condition = merge.join_condition.as_deref();
         let is_join_filtered = join_condition.is_some_and(excludes_rows);
 
+        // Only the WHEN clauses that update or delete affect existing rows.
         let mut changes_rows = false;
         let mut changes_only_matches = true;
         let mut is_filtered = true;
@@ -71,11 +72,16 @@ impl FactCollector {
             }
             changes_rows = true;
             changes_only_matches &= when.match_kind() == MergeMatchKind::MergeWhenMatched;
-            is_filtered &= is_join_filtered || when.condition.as_deref().is_some_and(excludes_rows);
+
+            // The write is filtered only if each of these clauses has a condition that can
+            // exclude rows: the join condition, or its own.
+            let condition = when.condition.as_deref();
+            is_filtered &= is_join_filtered || condition.is_some_and(excludes_rows);
         }
 
+        // A join on the key bounds the write, unless a clause also changes unmatched rows.
         let changes_few_rows =
-            changes_only_matches && resolver.selects_few_rows(join_condition, found, entry);
+            changes_only_matches && resolver.selects_few_rows(join_condition, table, entry);
         let extent = if !changes_rows || changes_few_rows || is_temporary {
             WriteExtent::Bounded
         } else if is_filtered {
@@ -105,23 +111,25 @@ impl FactCollector {
         clause: &ClauseContext,
     ) {
         let conflict = insert.on_conflict_clause.as_deref();
-        let updates_rows =
-            conflict.is_some_and(|c| c.action() == pb::OnConflictAction::OnconflictUpdate);
+        let updates_rows = conflict
+            .is_some_and(|conflict| conflict.action() == pb::OnConflictAction::OnconflictUpdate);
         let target = insert.relation.as_ref();
         let is_temporary =
             target.is_some_and(|relation| script.is_temporary_target(relation, resolver));
 
+        // The number of proposed rows is known only if the statement lists them.
         let source = insert.select_stmt.as_deref().map(|source| &source.node);
         let listed_rows = match source {
-            // DEFAULT VALUES.
+            // DEFAULT VALUES inserts one row.
             None => Some(1),
             Some(Some(NodeEnum::SelectStmt(select))) => resolver.values_row_count(select),
             Some(_) => None,
         };
 
+        // The rows are added to the query string's total, which is unknown if any part of it is.
         if !clause.is_plan_only {
-            // The bulk insert of ORMs. One error gives one answer however long the arrays are,
-            // so charge it like the longest list.
+            // ORMs insert in bulk with `unnest` of arrays. One error gives one answer however
+            // long the arrays are, so such an INSERT is charged like the longest VALUES list.
             let is_from_arrays = match source {
                 Some(Some(NodeEnum::SelectStmt(select))) => {
                     resolver.is_unnest_of_consts_or_params(select)
@@ -139,6 +147,7 @@ impl FactCollector {
             };
         }
 
+        // Only an upsert of an unknown number of rows into a permanent table is unbounded.
         let is_bounded = !updates_rows || is_temporary || listed_rows.is_some();
         let extent = if is_bounded { WriteExtent::Bounded } else { WriteExtent::Filtered };
         self.record_extent(extent, clause);
@@ -277,8 +286,11 @@ impl BoundedWriteCheck<'_> {
     /// parameters.
     fn column_restriction(&self, column: &Node, values: &[Node]) -> Option<ColumnRestriction> {
         let Some(NodeEnum::ColumnRef(reference)) = &column.node else { return None };
-        let fields: Option<Vec<&str>> = reference.fields.iter().map(parse::as_string).collect();
-        let name = match fields?[..] {
+
+        // A qualifier, if there is one, must name the target of the write.
+        let name_parts: Vec<&str> =
+            reference.fields.iter().map(parse::as_string).collect::<Option<_>>()?;
+        let name = match name_parts[..] {
             [name] => name,
             [table, name] if table == self.entry.alias => name,
             [schema, table, name] if schema == self.entry.schema && table == self.entry.alias => {
@@ -288,19 +300,20 @@ impl BoundedWriteCheck<'_> {
         };
 
         match self.entry.look_up_column(name) {
-            ColumnLookup::System(name) if name == "ctid" => values
-                .iter()
-                .all(is_const_or_param)
-                .then_some(ColumnRestriction::Place(values.len())),
-            ColumnLookup::Column(real) => {
-                let column = self.relation.column(&real)?;
-                let exact = |value: &Node| {
-                    equality_filters::is_builtin_equality_operand(&column.type_name, value)
-                };
-                values
-                    .iter()
-                    .all(exact)
-                    .then_some(ColumnRestriction::Column(column.number, values.len()))
+            // `ctid` selects a row by its physical location.
+            ColumnLookup::System(system_column) if system_column == "ctid" => {
+                let are_constants = values.iter().all(is_const_or_param);
+                are_constants.then_some(ColumnRestriction::Place(values.len()))
+            }
+            // An ordinary column counts only if each value is compared by the built-in equality.
+            ColumnLookup::Column(real_name) => {
+                let column = self.relation.column(&real_name)?;
+                for value in values {
+                    if !equality_filters::is_builtin_equality_operand(&column.type_name, value) {
+                        return None;
+                    }
+                }
+                Some(ColumnRestriction::Column(column.number, values.len()))
             }
             _ => None,
         }

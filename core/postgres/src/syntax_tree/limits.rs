@@ -70,18 +70,22 @@ pub(crate) fn check_and_estimate_depth(text: &str) -> Result<usize, OpaqueReason
     Ok(scan.longest)
 }
 
-/// Returns `text` without its INSERT statements, whatever its size. A query string is rarely large for another reason.
+/// Returns `text` without its INSERT statements, whatever its size. A query string is rarely large
+/// for another reason.
 pub(crate) fn strip_insert_statements(text: &str) -> String {
     let mut scanner = LimitScanner::new(text);
-    let mut kept = String::new();
+    let mut kept_text = String::new();
     let mut statement_start = 0;
     let mut first_word: Option<&str> = None;
 
     while let Some(byte) = scanner.peek(0) {
         let token_start = scanner.at;
-        let scanned = scanner.scan_token();
-        // Only a comment that is nested too deeply stops the scanner inside a token.
-        if scanned.is_err() && byte == b'/' {
+
+        // Exceeded limits are ignored here, unless the scanner has stopped inside a token. Only a
+        // comment that is nested too deeply does that.
+        let exceeds_limit = scanner.scan_token().is_err();
+        let may_be_comment = byte == b'/';
+        if exceeds_limit && may_be_comment {
             return text.to_owned();
         }
 
@@ -89,19 +93,21 @@ pub(crate) fn strip_insert_statements(text: &str) -> String {
             first_word = text.get(token_start..scanner.at);
         }
 
+        // A statement ends at a semicolon outside parentheses, or at the end of the text.
         let ends_statement = byte == b';' && scanner.outer_groups.is_empty();
-        if ends_statement || scanner.peek(0).is_none() {
+        let ends_text = scanner.peek(0).is_none();
+        if ends_statement || ends_text {
             let is_insert = first_word.is_some_and(|word| word.eq_ignore_ascii_case("insert"));
             if !is_insert {
                 let statement_end = scanner.at.min(text.len());
-                kept.push_str(text.get(statement_start..statement_end).unwrap_or_default());
+                kept_text.push_str(text.get(statement_start..statement_end).unwrap_or_default());
             }
             statement_start = scanner.at;
             first_word = None;
         }
     }
 
-    kept
+    kept_text
 }
 
 fn is_word_byte(byte: u8) -> bool {
@@ -150,18 +156,26 @@ impl<'a> LimitScanner<'a> {
         self.group.set_operators += usize::from(["union", "intersect", "except"].iter().any(is));
     }
 
+    /// Advances past one token, and counts it toward the depth estimate. Fails if a limit is
+    /// exceeded.
     fn scan_token(&mut self) -> Result<(), OpaqueReason> {
         let (Some(byte), next) = (self.peek(0), self.peek(1)) else { return Ok(()) };
         match byte {
+            // Comments.
             b'-' if next == Some(b'-') => self.skip_while(|b| b != b'\n' && b != b'\r'),
             b'/' if next == Some(b'*') => return self.skip_block_comment(),
-            b'\'' => self.skip_quoted(b'\'', false),
-            b'"' => self.skip_quoted(b'"', false),
+            // Strings and quoted identifiers. A backslash is an escape only in `E'…'`.
+            b'\'' | b'"' => {
+                let has_escapes = false;
+                self.skip_quoted(byte, has_escapes);
+            }
             b'e' | b'E' if next == Some(b'\'') => {
+                let has_escapes = true;
                 self.at += 1;
-                self.skip_quoted(b'\'', true);
+                self.skip_quoted(b'\'', has_escapes);
             }
             b'$' => self.skip_dollar_quote(),
+            // A parenthesis or a bracket starts a new group inside the current one.
             b'(' | b'[' => {
                 self.at += 1;
                 self.outer_groups.push(std::mem::take(&mut self.group));
@@ -178,6 +192,7 @@ impl<'a> LimitScanner<'a> {
             b',' | b';' => return self.scan_separator(byte),
             _ if is_word_byte(byte) => self.scan_word(),
             _ if is_operator_byte(byte) => self.scan_operator()?,
+            // White space and other characters do not count as tokens.
             _ => {
                 self.at += 1;
                 return Ok(());
@@ -233,12 +248,14 @@ impl<'a> LimitScanner<'a> {
         }
     }
 
+    /// Advances past the block comment that starts here, including the comments nested in it. Fails
+    /// if they are nested too deeply.
     fn skip_block_comment(&mut self) -> Result<(), OpaqueReason> {
         let mut depth = 0_usize;
         while let Some(byte) = self.peek(0) {
             match (byte, self.peek(1)) {
                 (b'/', Some(b'*')) => {
-                    self.at += 2;
+                    self.at += "/*".len();
                     depth += 1;
                     if depth > COMMENT_NESTING_MAX {
                         return limit_error(format!(
@@ -247,7 +264,7 @@ impl<'a> LimitScanner<'a> {
                     }
                 }
                 (b'*', Some(b'/')) => {
-                    self.at += 2;
+                    self.at += "*/".len();
                     depth -= 1;
                     if depth == 0 {
                         return Ok(());
@@ -256,6 +273,8 @@ impl<'a> LimitScanner<'a> {
                 _ => self.at += 1,
             }
         }
+
+        // An unterminated comment extends to the end of the text.
         Ok(())
     }
 

@@ -214,7 +214,10 @@ macro_rules! descend {
     };
 }
 
+/// Clears the source locations in every clause of a query. Calls `each` with every node, before
+/// that node is changed.
 fn visit_select_fields(select: &mut pb::SelectStmt, each: &mut dyn FnMut(&NodeEnum)) {
+    // Every field is listed, so that a field that a new parser version adds breaks the build.
     let pb::SelectStmt {
         distinct_clause,
         into_clause,

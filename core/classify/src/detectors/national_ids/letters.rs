@@ -51,36 +51,42 @@ fn extract_digits(text: &str) -> Option<DigitSequence> {
     DigitSequence::parse(&only)
 }
 
+/// Returns true if `text` is an Italian tax code with a valid check letter.
 fn is_codice_fiscale(text: &str) -> bool {
     /// The checksum value of a character at an odd position, indexed from `0` or `A`.
-    const ODD: [u32; 26] = [
+    const ODD_VALUES: [u32; 26] = [
         1, 0, 5, 7, 9, 13, 15, 17, 19, 21, 2, 4, 18, 20, 11, 3, 6, 8, 12, 14, 16, 10, 22, 25, 24,
         23,
     ];
+    /// The number of characters before the check letter.
+    const BODY_LENGTH: usize = 15;
+    /// The value of `A` in base 36.
+    const LETTER_A: u32 = 10;
 
-    let text = text.to_ascii_uppercase();
-    if !CODICE_FISCALE.matches(&text) {
+    let code = text.to_ascii_uppercase();
+    if !CODICE_FISCALE.matches(&code) {
         return false;
     }
 
-    let sum: u32 = text
-        .chars()
-        .take(15)
-        .enumerate()
-        .map(|(place, c)| {
-            let from_start = if c.is_ascii_digit() {
-                base36_value(c)
-            } else {
-                base36_value(c).saturating_sub(10)
-            };
-            match place % 2 {
-                0 => ODD.get(from_start as usize).copied().unwrap_or(0),
-                _ => from_start,
-            }
-        })
-        .sum();
+    let mut sum: u32 = 0;
+    for (index, character) in code.chars().take(BODY_LENGTH).enumerate() {
+        // Digits count from `0`, and letters from `A`.
+        let mut ordinal = base36_value(character);
+        if !character.is_ascii_digit() {
+            ordinal = ordinal.saturating_sub(LETTER_A);
+        }
 
-    text.chars().last().map(base36_value) == Some(10 + sum % 26)
+        // Positions are numbered from one.
+        let is_odd_position = index.is_multiple_of(2);
+        if is_odd_position {
+            sum += ODD_VALUES.get(ordinal as usize).copied().unwrap_or(0);
+        } else {
+            sum += ordinal;
+        }
+    }
+
+    let check_letter = code.chars().last().map(base36_value);
+    check_letter == Some(LETTER_A + sum % 26)
 }
 
 fn is_finnish_hetu(text: &str) -> bool {

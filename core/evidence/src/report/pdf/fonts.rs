@@ -21,6 +21,8 @@ static GLYPH_WIDTHS: LazyLock<BTreeMap<String, Vec<u32>>> = LazyLock::new(|| {
 const MONOSPACE_GLYPH_WIDTH: u32 = 600;
 /// The width assumed for other glyphs. No accented letter is wider, so lines never overflow.
 const FALLBACK_GLYPH_WIDTH: u32 = 1_000;
+/// The font size, in the unit of glyph widths.
+const GLYPH_UNITS_PER_EM: u32 = 1_000;
 
 impl Font {
     pub(super) const ALL: [Self; 3] = [Self::Regular, Self::Bold, Self::Fixed];
@@ -110,38 +112,55 @@ impl Letter {
     }
 }
 
-/// Wraps text to a width. A word is split only if it is wider than a line.
+/// Wraps text to a width, and returns the lines. A word is split only if it is wider than a line.
+///
+/// `plain_pen` draws the text that has no style of its own.
 pub(super) fn wrap_text(
-    line: &RichText,
-    plain: TextPen,
-    size: u32,
+    text: &RichText,
+    plain_pen: TextPen,
+    font_size: u32,
     width: u32,
 ) -> Vec<Vec<Letter>> {
-    let letters = line.iter().flat_map(|piece| {
-        let pen = pen_for_style(piece.style, plain);
-        encode_win_ansi(&piece.text).into_iter().map(move |code| Letter { pen, code })
-    });
-    let letters: Vec<Letter> = letters.collect();
+    let letters = encode_letters(text, plain_pen);
 
-    let seen = |letter: &Letter| if letter.is_blank() { 0 } else { letter.glyph_width() };
-    let mut lines = Vec::<Vec<Letter>>::new();
-    let mut x = 0;
-    let room = width * 1_000 / size;
+    // Glyph widths are relative to the font size, so convert the width to their unit.
+    let line_width = width * GLYPH_UNITS_PER_EM / font_size;
+    let mut lines: Vec<Vec<Letter>> = Vec::new();
+    let mut used_width = 0;
     for word in letters.split_inclusive(Letter::is_blank) {
-        for (at, letter) in word.iter().enumerate() {
-            let needs = if at == 0 { word.iter().map(seen).sum() } else { seen(letter) };
+        let word_width: u32 = word.iter().map(visible_width).sum();
+        for (index, letter) in word.iter().enumerate() {
+            // A word starts on the current line only if all of it fits there.
+            let needed_width = if index == 0 { word_width } else { visible_width(letter) };
             match lines.last_mut() {
-                Some(last) if x + needs <= room => last.push(*letter),
+                Some(line) if used_width + needed_width <= line_width => line.push(*letter),
                 _ => {
                     lines.push(vec![*letter]);
-                    x = 0;
+                    used_width = 0;
                 }
             }
-            x += letter.glyph_width();
+            used_width += letter.glyph_width();
         }
     }
 
     lines
+}
+
+/// Encodes text as letters, each with the pen for its style.
+fn encode_letters(text: &RichText, plain_pen: TextPen) -> Vec<Letter> {
+    let mut letters = Vec::new();
+    for span in text {
+        let pen = pen_for_style(span.style, plain_pen);
+        for code in encode_win_ansi(&span.text) {
+            letters.push(Letter { pen, code });
+        }
+    }
+    letters
+}
+
+/// Returns the width that a letter needs at the end of a line. A space needs none.
+fn visible_width(letter: &Letter) -> u32 {
+    if letter.is_blank() { 0 } else { letter.glyph_width() }
 }
 
 /// Returns the PDF operators that draw a line at the current position.

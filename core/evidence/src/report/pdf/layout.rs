@@ -136,20 +136,24 @@ pub(super) fn layout_footer(text: String) -> LayoutBox {
     LayoutBox::full_width(PLAIN_BOX, NOTE_TEXT, &plain_text(text))
 }
 
-/// Lays out the whole report.
+/// Lays out the whole report as a sequence of boxes, from top to bottom.
 pub(super) fn layout_report(report: &Report) -> Vec<LayoutBox> {
+    // Font sizes are in hundredths of a point.
     let warning_style = TypeStyle { size: 1_050, pen: TextPen::new(Font::Bold, WHITE) };
     let title_style = TypeStyle { size: 1_700, pen: TextPen::new(Font::Bold, TEXT_COLOR) };
     let heading_style = TypeStyle { size: 1_200, pen: TextPen::new(Font::Bold, TEXT_COLOR) };
     let lead_style = TypeStyle { size: 1_050, pen: BODY_TEXT.pen };
 
+    // A warning about the integrity of the audit log precedes everything else.
     let mut boxes = Vec::new();
     if let Some(warning) = &report.integrity_warning {
         let text = plain_text(warning);
         let width = CONTENT_WIDTH - 2 * INDENT;
-        boxes.push(LayoutBox::new(ALERT_BOX).with_column(INDENT, width, [(warning_style, &text)]));
+        let alert = LayoutBox::new(ALERT_BOX).with_column(INDENT, width, [(warning_style, &text)]);
+        boxes.push(alert);
     }
 
+    // The first page identifies the report and states its conclusion.
     boxes.push(LayoutBox::full_width(OPENING_BOX, title_style, &plain_text(&report.title)));
     boxes.push(LayoutBox::full_width(OPENING_BOX, lead_style, &plain_text(INTRODUCTION)));
     boxes.extend(report.identification.iter().map(layout_summary_field));
@@ -159,22 +163,25 @@ pub(super) fn layout_report(report: &Report) -> Vec<LayoutBox> {
     boxes.extend(report.results.iter().map(layout_summary_field));
 
     for (number, section) in (1..).zip(&report.sections) {
-        let frame = if number == 1 { PAGE_HEADING_BOX } else { HEADING_BOX };
+        // Only the first section starts a new page.
+        let box_style = if number == 1 { PAGE_HEADING_BOX } else { HEADING_BOX };
         let heading = plain_text(format!("{number}. {}", section.title));
-        boxes.push(LayoutBox::full_width(frame, heading_style, &heading));
-
-        for block in &section.blocks {
-            match block {
-                ContentBlock::Paragraph(line) => {
-                    boxes.push(LayoutBox::full_width(PARAGRAPH_BOX, BODY_TEXT, line));
-                }
-                ContentBlock::Commands(text) => boxes.push(layout_code_block(text)),
-                ContentBlock::Table(table) => boxes.extend(layout_table_rows(table)),
-            }
-        }
+        boxes.push(LayoutBox::full_width(box_style, heading_style, &heading));
+        boxes.extend(section.blocks.iter().flat_map(layout_block));
     }
 
     boxes
+}
+
+/// Lays out one block of a section.
+fn layout_block(block: &ContentBlock) -> Vec<LayoutBox> {
+    match block {
+        ContentBlock::Paragraph(text) => {
+            vec![LayoutBox::full_width(PARAGRAPH_BOX, BODY_TEXT, text)]
+        }
+        ContentBlock::Commands(text) => vec![layout_code_block(text)],
+        ContentBlock::Table(table) => layout_table_rows(table),
+    }
 }
 
 fn layout_summary_field((label, line): &SummaryField) -> LayoutBox {
@@ -200,33 +207,37 @@ fn layout_code_block(text: &str) -> LayoutBox {
     )
 }
 
+/// Lays out a table as one box for its header, if it has one, and one box for each row.
 fn layout_table_rows(table: &ReportTable) -> Vec<LayoutBox> {
+    // Convert the percentages to the left edge and the text width of each column.
     let mut columns = Vec::new();
-    let mut next_x = 0;
+    let mut next_left = 0;
     for &percent in table.width_percents {
         let width = CONTENT_WIDTH * u32::from(percent) / 100;
-        columns.push((next_x, width - COLUMN_GAP));
-        next_x += width;
+        columns.push((next_left, width - COLUMN_GAP));
+        next_left += width;
     }
 
-    let header_style =
-        TypeStyle { size: NOTE_TEXT.size, pen: TextPen::new(Font::Bold, MUTED_COLOR) };
+    let header_pen = TextPen::new(Font::Bold, MUTED_COLOR);
+    let header_style = TypeStyle { size: NOTE_TEXT.size, pen: header_pen };
     let mut header = LayoutBox::new(TABLE_HEADER_BOX);
-    for (&(x, width), name) in columns.iter().zip(table.header) {
-        header = header.with_column(x, width, [(header_style, &plain_text(*name))]);
+    for (&(left, width), &name) in columns.iter().zip(table.header) {
+        let text = plain_text(name);
+        header = header.with_column(left, width, [(header_style, &text)]);
     }
 
+    // Every row has a copy of the header, which is drawn if the row starts a page.
     let mut boxes = Vec::new();
-    let mut empty_row = LayoutBox::new(TABLE_ROW_BOX);
+    let mut row_template = LayoutBox::new(TABLE_ROW_BOX);
     if !table.header.is_empty() {
-        empty_row.repeated_header = Some(Box::new(header.clone()));
+        row_template.repeated_header = Some(Box::new(header.clone()));
         boxes.push(header);
     }
 
     for row in &table.rows {
-        let mut row_box = empty_row.clone();
-        for (&(x, width), cell) in columns.iter().zip(&row.cells) {
-            row_box = row_box.with_column(x, width, printable_cell_texts(cell));
+        let mut row_box = row_template.clone();
+        for (&(left, width), cell) in columns.iter().zip(&row.cells) {
+            row_box = row_box.with_column(left, width, printable_cell_texts(cell));
         }
         boxes.push(row_box);
     }

@@ -32,49 +32,58 @@ pub(super) fn render_pdf(report: &Report, setup: &ExportOptions) -> Vec<u8> {
     assemble_pdf(&pages::render_page_streams(&layout::layout_report(report), &of), report, setup)
 }
 
-fn assemble_pdf(pages: &[String], report: &Report, setup: &ExportOptions) -> Vec<u8> {
+/// Returns the PDF file. `pages` has the content stream of each page.
+fn assemble_pdf(pages: &[String], report: &Report, options: &ExportOptions) -> Vec<u8> {
     let mut pdf = Pdf::new();
-    let ids =
-        |at: i32| (Ref::new(FIRST_PAGE_OBJECT + 2 * at), Ref::new(FIRST_PAGE_OBJECT + 2 * at + 1));
-    let all = || (0..).zip(pages).map(|(at, _)| ids(at).0);
 
+    // The catalog is the root object. It refers to the page tree, which lists the pages.
     let mut catalog = pdf.catalog(CATALOG_REF);
     catalog.pages(PAGE_TREE_REF).lang(TextStr("en"));
     catalog.viewer_preferences().display_doc_title(true);
     catalog.finish();
 
-    let count = i32::try_from(pages.len()).unwrap_or(i32::MAX);
-    pdf.pages(PAGE_TREE_REF).kids(all()).count(count).media_box(Rect::new(
-        0.0,
-        0.0,
-        PAGE_WIDTH,
-        PAGE_HEIGHT,
-    ));
+    let page_count = i32::try_from(pages.len()).unwrap_or(i32::MAX);
+    let page_refs = (0..page_count).map(page_ref);
+    let page_bounds = Rect::new(0.0, 0.0, PAGE_WIDTH, PAGE_HEIGHT);
+    pdf.pages(PAGE_TREE_REF).kids(page_refs).count(page_count).media_box(page_bounds);
+
     pdf.document_info(INFO_REF)
         .title(TextStr(&report.title))
-        .producer(TextStr(&setup.writ_version));
+        .producer(TextStr(&options.writ_version));
 
-    for (at, font) in (FIRST_FONT_OBJECT..).zip(Font::ALL) {
-        let name = Name(font.base_font_name().as_bytes());
-        pdf.type1_font(Ref::new(at)).base_font(name).encoding_predefined(Name(b"WinAnsiEncoding"));
+    // The fonts are standard ones, so the file names them but does not embed them.
+    for (object_number, font) in (FIRST_FONT_OBJECT..).zip(Font::ALL) {
+        pdf.type1_font(Ref::new(object_number))
+            .base_font(Name(font.base_font_name().as_bytes()))
+            .encoding_predefined(Name(b"WinAnsiEncoding"));
     }
 
-    for (at, content) in (0..).zip(pages) {
-        let (id, its_content) = ids(at);
-        let mut page = pdf.page(id);
-        page.parent(PAGE_TREE_REF).contents(its_content);
-
-        let mut resources = page.resources();
-        let mut fonts = resources.fonts();
-        for (at, font) in (FIRST_FONT_OBJECT..).zip(Font::ALL) {
-            fonts.pair(Name(font.resource_name().as_bytes()), Ref::new(at));
-        }
-        fonts.finish();
-        resources.finish();
-
-        page.finish();
-        pdf.stream(its_content, content.as_bytes());
+    for (page_index, content) in (0..).zip(pages) {
+        write_page(&mut pdf, page_index, content);
     }
 
     pdf.finish()
+}
+
+/// Returns the reference to a page. The first page has index 0.
+fn page_ref(page_index: i32) -> Ref {
+    Ref::new(FIRST_PAGE_OBJECT + 2 * page_index)
+}
+
+/// Writes a page and its content stream, which is the next object.
+fn write_page(pdf: &mut Pdf, page_index: i32, content: &str) {
+    let content_ref = Ref::new(FIRST_PAGE_OBJECT + 2 * page_index + 1);
+    let mut page = pdf.page(page_ref(page_index));
+    page.parent(PAGE_TREE_REF).contents(content_ref);
+
+    let mut resources = page.resources();
+    let mut fonts = resources.fonts();
+    for (object_number, font) in (FIRST_FONT_OBJECT..).zip(Font::ALL) {
+        fonts.pair(Name(font.resource_name().as_bytes()), Ref::new(object_number));
+    }
+    fonts.finish();
+    resources.finish();
+
+    page.finish();
+    pdf.stream(content_ref, content.as_bytes());
 }

@@ -51,32 +51,38 @@ fn pdf_text_object_at(x: u32, y: u32, drawn: &str) -> String {
     format!("BT {} {y} Td\n{drawn}ET\n", LEFT_MARGIN + x)
 }
 
-/// Returns each page's content stream, with a footer that has `of` and the page number.
-pub(super) fn render_page_streams(strips: &[LayoutBox], of: &str) -> Vec<String> {
+/// Returns each page's content stream, with a footer that has `footer_title` and the page number.
+pub(super) fn render_page_streams(boxes: &[LayoutBox], footer_title: &str) -> Vec<String> {
+    // Draw the boxes from top to bottom. The offset runs continuously through all pages.
     let mut pages = PageStreams::default();
-    let mut top: u32 = 0;
-    for strip in strips {
-        let used_height = top % CONTENT_HEIGHT;
-        let fits_on_page =
-            used_height + strip.height + strip.style.keep_free_below <= CONTENT_HEIGHT;
-        if used_height == 0 || !fits_on_page {
-            top = top.next_multiple_of(CONTENT_HEIGHT);
-            if let Some(header) = &strip.repeated_header {
-                pages.draw_box(header, top);
-                top += header.height;
+    let mut offset: u32 = 0;
+    for layout_box in boxes {
+        let used_height = offset % CONTENT_HEIGHT;
+        let needed_height = layout_box.height + layout_box.style.keep_free_below;
+        let starts_page = used_height == 0 || used_height + needed_height > CONTENT_HEIGHT;
+        if starts_page {
+            offset = offset.next_multiple_of(CONTENT_HEIGHT);
+            // A table that continues on a new page repeats its header.
+            if let Some(header) = &layout_box.repeated_header {
+                pages.draw_box(header, offset);
+                offset += header.height;
             }
         }
-        pages.draw_box(strip, top);
-        top += strip.height;
+        pages.draw_box(layout_box, offset);
+        offset += layout_box.height;
     }
 
-    let page_count = pages.0.len();
+    // The footers come last, because they state the number of pages.
+    let PageStreams(contents) = pages;
+    let page_count = contents.len();
     let mut streams = Vec::new();
-    for (number, page) in (1_usize..).zip(pages.0) {
-        let mut stream = format!("0.01 0 0 0.01 0 0 cm\n{page}");
-        let footer = layout_footer(format!("{of} · page {number} of {page_count}"));
+    for (number, content) in (1_usize..).zip(contents) {
+        // The `cm` operator scales the coordinates, which are in hundredths of a point.
+        let mut stream = format!("0.01 0 0 0.01 0 0 cm\n{content}");
+        let footer = layout_footer(format!("{footer_title} · page {number} of {page_count}"));
         for text in &footer.texts {
-            stream += &pdf_text_object_at(text.x, FOOTER_TOP - text.y_offset, &text.operators);
+            let y = FOOTER_TOP - text.y_offset;
+            stream += &pdf_text_object_at(text.x, y, &text.operators);
         }
         streams.push(stream);
     }

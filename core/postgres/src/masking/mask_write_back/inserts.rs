@@ -30,42 +30,50 @@ impl MaskRewriter<'_> {
             return;
         }
 
+        // Without a column list, an INSERT fills the table's columns in order.
         let mut columns: Vec<String> = assigned_columns(&insert.cols);
         if columns.is_empty() {
             columns = relation.columns.iter().map(|column| column.name.clone()).collect();
         }
 
-        let keys = match insert.on_conflict_clause.as_deref() {
-            None => Some(Vec::new()),
-            Some(conflict) => conflict_keys(conflict),
-        };
-        let Some(keys) = keys else { return };
+        // An upsert is guarded only if its conflict keys are known. They show whether a row is new.
+        let mut keys = Vec::new();
+        if let Some(conflict) = insert.on_conflict_clause.as_deref() {
+            let Some(known_keys) = conflict_keys(conflict) else { return };
+            keys = known_keys;
+        }
+
         let source = insert.select_stmt.as_deref_mut().and_then(|source| source.node.as_mut());
         let Some(NodeEnum::SelectStmt(select)) = source else { return };
 
+        // Returns the index of one cell of the row, and the guarded expression that replaces it.
         let mut guard_row = |cells: &[Node]| {
-            let (at, text, values) =
+            let (index, sql, values) =
                 build_mask_row_insert_guard(relation, masked, &columns, &keys, cells)?;
-            let expression = fill_placeholders(&text, &values.iter().collect::<Vec<_>>())?;
+            let values: Vec<&Node> = values.iter().collect();
+            let guard = fill_placeholders(&sql, &values)?;
             self.is_changed = true;
-            Some((at, expression))
+            Some((index, guard))
         };
 
+        // In `SELECT … FROM (VALUES …)`, one guard in the select list covers every row.
         if let Some(cells) = select_list_over_values(select) {
-            let Some((at, expression)) = guard_row(&cells) else { return };
-            let output = select.target_list.get_mut(at).and_then(|output| output.node.as_mut());
-            if let Some(NodeEnum::ResTarget(target)) = output {
-                target.val = Some(Box::new(expression));
+            if let Some((index, guard)) = guard_row(&cells)
+                && let Some(output) = select.target_list.get_mut(index)
+                && let Some(NodeEnum::ResTarget(target)) = output.node.as_mut()
+            {
+                target.val = Some(Box::new(guard));
             }
             return;
         }
 
+        // In a plain VALUES list, each row needs its own guard.
         for row in &mut select.values_lists {
             let Some(NodeEnum::List(row)) = row.node.as_mut() else { continue };
-            if let Some((at, expression)) = guard_row(&row.items)
-                && let Some(cell) = row.items.get_mut(at)
+            if let Some((index, guard)) = guard_row(&row.items)
+                && let Some(cell) = row.items.get_mut(index)
             {
-                *cell = expression;
+                *cell = guard;
             }
         }
     }
@@ -110,7 +118,8 @@ fn may_equal_mask(text: &str, mask: &str) -> bool {
 }
 
 /// Builds the check for a row that may consist of masks. Returns the index of the cell to replace,
-/// the SQL that replaces it, and the values of its placeholders.
+/// the SQL that replaces it, and the values of its placeholders. `keys` are the conflict keys of an
+/// upsert.
 fn build_mask_row_insert_guard(
     relation: &Relation,
     masked: &BTreeMap<String, ColumnMask>,
@@ -118,7 +127,8 @@ fn build_mask_row_insert_guard(
     keys: &[String],
     cells: &[Node],
 ) -> Option<(usize, String, Vec<Node>)> {
-    let mut values = Vec::new();
+    // Build a test for each cell that may be a mask. The first such cell will carry the guard.
+    let mut placeholder_values = Vec::new();
     let mut mask_tests = Vec::new();
     let mut guarded_cell = None;
     for (index, (name, cell)) in columns.iter().zip(cells).enumerate() {
@@ -132,26 +142,20 @@ fn build_mask_row_insert_guard(
             relation,
             keeps_on_null: false,
         };
+
+        // Only a redaction that cannot be a real value is recognizable in a new row.
         if mask.kind != MaskKind::Redact || assignment.could_mask_be_real_value() {
             continue;
         }
-
         let Some(mask_text) = mask_expressions::redacted_text(column, mask) else { continue };
-        let may_be_mask = match strip_casts(cell) {
-            Some(NodeEnum::ParamRef(_) | NodeEnum::ColumnRef(_)) => true,
-            _ => constant_text(cell).is_some_and(|text| may_equal_mask(&text, &mask_text)),
-        };
-        if !may_be_mask {
+        if !may_cell_be_mask(cell, &mask_text) {
             continue;
         }
 
-        let as_text = comparison_cast(&column.type_name);
-        let type_name = strip_type_modifier(&column.type_name);
-        let constant = format!("({}::{type_name}){as_text}", quote_literal(&mask_text));
-        let placeholder = format!("${}", placeholder_number(values.len()));
+        let placeholder = format!("${}", placeholder_number(placeholder_values.len()));
         let value = assignment.cast_to_column_type(&placeholder);
-        mask_tests.push(format!("(({value}){as_text} IS NOT DISTINCT FROM {constant})"));
-        values.push(cell.clone());
+        mask_tests.push(equals_mask_text_sql(&value, &mask_text, &column.type_name));
+        placeholder_values.push(cell.clone());
         if guarded_cell.is_none() {
             guarded_cell = Some((index, value));
         }
@@ -160,51 +164,76 @@ fn build_mask_row_insert_guard(
     let (index, value) = guarded_cell?;
     let mut conditions = vec![format!("({})", mask_tests.join(" OR "))];
 
-    // A subquery on a view would not be masked.
-    if relation.definition.is_none() {
-        // A constant mask does not read its column, so every row counts as real.
+    // The other conditions query the relation. A subquery on a view would not be masked.
+    let is_table = relation.definition.is_none();
+    if is_table {
+        // The table must have a row. A constant mask does not read its column, so any row counts.
         let target = aliased_target_sql(relation);
         conditions.push(format!("EXISTS (SELECT FROM {target}{})", always_true_where(relation)));
-        if !keys.is_empty() && !keys.iter().any(|key| masked.contains_key(key)) {
-            let is_new_row = is_new_row_sql(relation, keys, columns, cells, &mut values)?;
-            conditions.push(is_new_row);
+
+        // An upsert fails only for a new row, provided that its keys may be compared.
+        let has_masked_key = keys.iter().any(|key| masked.contains_key(key));
+        if !keys.is_empty() && !has_masked_key {
+            let is_new = is_new_row_sql(relation, keys, columns, cells, &mut placeholder_values)?;
+            conditions.push(is_new);
         }
     }
 
     let guard = raise_if_sql(&conditions.join(" AND "), MASK_INSERT_ERROR, &value);
-    Some((index, guard, values))
+    Some((index, guard, placeholder_values))
+}
+
+/// Returns true if `cell` is a parameter, a column, or a literal that may equal the mask.
+fn may_cell_be_mask(cell: &Node, mask_text: &str) -> bool {
+    match strip_casts(cell) {
+        Some(NodeEnum::ParamRef(_) | NodeEnum::ColumnRef(_)) => true,
+        _ => constant_text(cell).is_some_and(|text| may_equal_mask(&text, mask_text)),
+    }
+}
+
+/// Returns the condition that `value` equals the constant mask of a column of type `column_type`.
+fn equals_mask_text_sql(value: &str, mask_text: &str, column_type: &str) -> String {
+    let as_text = comparison_cast(column_type);
+    let type_name = strip_type_modifier(column_type);
+    let constant = format!("({}::{type_name}){as_text}", quote_literal(mask_text));
+    format!("(({value}){as_text} IS NOT DISTINCT FROM {constant})")
 }
 
 fn aliased_target_sql(relation: &Relation) -> String {
     format!("{}.{} AS writ_kept", quote_ident(&relation.schema), quote_ident(&relation.name))
 }
 
-/// Returns the condition that no row has the `keys` of an upsert's row, and adds the values of its placeholders to `values`.
+/// Returns the condition that no row has the `keys` of an upsert's row, or `None` if that row lacks
+/// a key. `cells` are the row's values for `columns`. The values of the condition's placeholders
+/// are appended to `placeholder_values`.
 fn is_new_row_sql(
     relation: &Relation,
     keys: &[String],
     columns: &[String],
     cells: &[Node],
-    values: &mut Vec<Node>,
+    placeholder_values: &mut Vec<Node>,
 ) -> Option<String> {
-    let mut new_values = Vec::new();
+    let mut proposed_keys = Vec::new();
     let mut equalities = Vec::new();
     for key in keys {
         let position = columns.iter().position(|column| column == key)?;
         let cell = cells.get(position)?;
         let column = relation.column(key)?;
 
+        let placeholder = placeholder_number(placeholder_values.len());
+        placeholder_values.push(cell.clone());
+
         let type_name = strip_type_modifier(&column.type_name);
         let name = quote_ident(key);
-        new_values.push(format!("(${})::{type_name} AS {name}", placeholder_number(values.len())));
+        proposed_keys.push(format!("(${placeholder})::{type_name} AS {name}"));
         equalities.push(format!("writ_kept.{name} = {NEW_VALUES_ALIAS}.{name}"));
-        values.push(cell.clone());
     }
 
-    // The client's expressions go into a subquery without LATERAL, which cannot see the table beside it (E7).
+    // The client's expressions go into a subquery without LATERAL, which cannot see the table
+    // beside it (E7).
     Some(format!(
         "NOT EXISTS (SELECT FROM (SELECT {}) AS {NEW_VALUES_ALIAS}, {} WHERE {})",
-        new_values.join(", "),
+        proposed_keys.join(", "),
         aliased_target_sql(relation),
         equalities.join(" AND ")
     ))

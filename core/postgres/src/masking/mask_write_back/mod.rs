@@ -225,8 +225,8 @@ pub(crate) fn writes_masked_columns(
 }
 
 impl MaskRewriter<'_> {
-    /// Rewrites a SET list so that a masked column keeps its value if its mask is written back. For a
-    /// constant mask, such a statement fails instead.
+    /// Rewrites a SET list so that a masked column keeps its value if its mask is written back. For
+    /// a constant mask, such a statement fails instead.
     fn guard_set_list_write_back(
         &mut self,
         targets: &mut [Node],
@@ -240,49 +240,57 @@ impl MaskRewriter<'_> {
             return;
         }
 
-        let backs = masked_assignments(targets, relation, entry, masked);
-        let values: Vec<Node> =
-            backs.iter().filter_map(|back| assigned_value_at(targets, back.index)).collect();
-        let values: Vec<&Node> = values.iter().collect();
+        // The guards refer to the client's values through placeholders, numbered by assignment.
+        let assignments = masked_assignments(targets, relation, entry, masked);
+        let mut owned_values = Vec::new();
+        for assignment in &assignments {
+            owned_values.extend(assigned_value_at(targets, assignment.index));
+        }
+        let values: Vec<&Node> = owned_values.iter().collect();
         let extent = SetListExtent::from_set_list(resolver.catalog, targets, relation);
-        let is_saved_row = extent == SetListExtent::WholeRow;
 
-        let mut rows: BTreeMap<usize, BTreeMap<i32, String>> = BTreeMap::new();
-        for (n, back) in backs.iter().enumerate() {
-            let Some(text) = guarded_value_sql(&backs, n, &entry.alias, extent) else {
+        // The guards of each `(a, b) = (SELECT …)`, by its first target and then by column number.
+        let mut row_guards: BTreeMap<usize, BTreeMap<i32, String>> = BTreeMap::new();
+        for (number, assignment) in assignments.iter().enumerate() {
+            let Some(guard) = guarded_value_sql(&assignments, number, &entry.alias, extent) else {
                 continue;
             };
-            match back.site {
+            match assignment.site {
                 EvaluationSite::Anywhere => {
-                    self.replace_assigned_value(targets, back.index, &text, &values)
+                    self.replace_assigned_value(targets, assignment.index, &guard, &values)
                 }
                 EvaluationSite::Once => {
-                    let value = back.cast_to_column_type(&format!("${}", placeholder_number(n)));
-                    let text = format!(
-                        "(SELECT {text} FROM (SELECT {value} AS c1 OFFSET 0) AS {NEW_VALUES_ALIAS})"
+                    // OFFSET 0 keeps the planner from inlining the value into each of its uses.
+                    let placeholder = format!("${}", placeholder_number(number));
+                    let value = assignment.cast_to_column_type(&placeholder);
+                    let subquery = format!(
+                        "(SELECT {guard} FROM (SELECT {value} AS c1 OFFSET 0) AS {NEW_VALUES_ALIAS})"
                     );
-                    self.replace_assigned_value(targets, back.index, &text, &values);
+                    self.replace_assigned_value(targets, assignment.index, &subquery, &values);
                 }
                 EvaluationSite::InRow(column) => {
-                    let before = usize::try_from(column).unwrap_or_default();
-                    let first = (back.index + 1).saturating_sub(before);
-                    rows.entry(first).or_default().insert(column, text);
+                    // Column numbers start at 1.
+                    let column_number = usize::try_from(column).unwrap_or_default();
+                    let first_target = (assignment.index + 1).saturating_sub(column_number);
+                    row_guards.entry(first_target).or_default().insert(column, guard);
                 }
             }
 
-            if let Some(value) = values.get(n)
-                && !mask_expressions::is_constant(back.mask)
+            // Report a value that may be a mask. Constant masks are reported by `omission`.
+            if !mask_expressions::is_constant(assignment.mask)
+                && let Some(value) = values.get(number)
+                && let Some(mut write_back) = assignment.as_possible_write_back(value)
             {
-                let written = back.as_possible_write_back(value);
-                self.write_backs.extend(written.map(|it| MaskWriteBack {
-                    is_ordinary_value: it.is_ordinary_value && !is_saved_row,
-                    ..it
-                }));
+                // When a whole row is saved, even an ordinary value such as 0 counts as a mask.
+                if extent == SetListExtent::WholeRow {
+                    write_back.is_ordinary_value = false;
+                }
+                self.write_backs.push(write_back);
             }
         }
 
-        for (first, texts) in rows {
-            self.guard_multi_column_assignment(targets, first, &texts, &values);
+        for (first_target, guards) in row_guards {
+            self.guard_multi_column_assignment(targets, first_target, &guards, &values);
         }
     }
 
@@ -336,45 +344,45 @@ impl MaskRewriter<'_> {
         relation: &Relation,
         resolver: &NameResolver<'_>,
     ) {
-        let Some(masks) = self.masks else { return };
-        let Some(level) = resolver.levels.last() else { return };
-        let masked_source = |entry: &RangeEntry, column: &str| {
-            let RangeSource::Relation { schema, name, only, .. } = &entry.source else {
-                return None;
-            };
-            let ColumnLookup::Column(real_name) = entry.look_up_column(column) else { return None };
-            let source = resolver.catalog.relation(schema, name)?;
-            let masked = mask::effective_column_masks(resolver.catalog, masks, source, *only);
-            masked.contains_key(&real_name).then(|| format!("{name}.{real_name}"))
-        };
-
         for target in targets {
             let Some(NodeEnum::ResTarget(target)) = &target.node else { continue };
-            let mut references = ColumnRefCollector::default();
-            if let Some(value) = target.val.as_deref() {
-                references.node(&mut value.clone());
+            let Some(value) = target.val.as_deref() else { continue };
+            if let Some(source) = self.find_copied_mask(value, resolver) {
+                self.refuse_rewrite(format!(
+                    "{}.{} would be overwritten with masks, because {source} is masked for you",
+                    relation.name, target.name
+                ));
+                return;
             }
+        }
+    }
 
-            for fields in references.0 {
-                let (table, column) = match fields.as_slice() {
-                    [column] => (None, column),
-                    [.., table, column] => (Some(table), column),
-                    [] => continue,
-                };
-                for entry in &level.entries {
-                    if entry.target || table.is_some_and(|table| entry.alias != *table) {
-                        continue;
-                    }
-                    if let Some(source) = masked_source(entry, column) {
-                        self.refuse_rewrite(format!(
-                        "{}.{} would be overwritten with masks, because {source} is masked for you",
-                        relation.name, target.name
-                    ));
-                        return;
-                    }
+    /// Returns the first masked column, as `relation.column`, that `value` may read from a relation
+    /// other than the write's target.
+    fn find_copied_mask(&self, value: &Node, resolver: &NameResolver<'_>) -> Option<String> {
+        let masks = self.masks?;
+        let level = resolver.levels.last()?;
+        let mut references = ColumnRefCollector::default();
+        references.node(&mut value.clone());
+
+        for fields in references.0 {
+            let (qualifier, column) = match fields.as_slice() {
+                [column] => (None, column),
+                [.., table, column] => (Some(table), column),
+                [] => continue,
+            };
+            for entry in &level.entries {
+                // An unqualified name may refer to any entry.
+                let may_be_meant = qualifier.is_none_or(|table| entry.alias == *table);
+                if entry.target || !may_be_meant {
+                    continue;
+                }
+                if let Some(source) = masked_column_name(resolver.catalog, masks, entry, column) {
+                    return Some(source);
                 }
             }
         }
+        None
     }
 }
 
@@ -423,7 +431,8 @@ fn assigned_value_at(targets: &[Node], at: usize) -> Option<Node> {
     }
 }
 
-/// Lists the assignments that may write a mask back. Replaces `COALESCE(value, column)` with `value`.
+/// Lists the assignments that may write a mask back. Replaces `COALESCE(value, column)` with
+/// `value` in `targets`.
 fn masked_assignments<'m>(
     targets: &mut [Node],
     relation: &'m Relation,
@@ -435,32 +444,57 @@ fn masked_assignments<'m>(
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
         let Some(mask) = masked.get(&target.name) else { continue };
         let Some(column) = relation.column(&target.name).cloned() else { continue };
-        if !target.indirection.is_empty() {
+        let assigns_part_of_column = !target.indirection.is_empty();
+        if assigns_part_of_column {
             continue;
         }
         let Some(value) = target.val.as_deref_mut() else { continue };
 
+        // The guard takes over the work of COALESCE: it keeps the column if the value is NULL.
         let coalesced = coalesced_value(value, &column.name, entry).cloned();
         let keeps_on_null = coalesced.is_some();
         if let Some(given) = coalesced {
             *value = given;
         }
 
-        let site = match &value.node {
-            Some(NodeEnum::SetToDefault(_)) => continue,
-            _ if is_target_column(value, &column.name, entry) => continue,
-            Some(NodeEnum::MultiAssignRef(part)) => EvaluationSite::InRow(part.colno),
-            _ if client_values::is_safe_to_evaluate_twice(value) => EvaluationSite::Anywhere,
-            // `now()` cannot be a mask that the client was shown.
-            _ if !client_values::contains_input_value(value) => continue,
-            _ => EvaluationSite::Once,
+        // DEFAULT and `SET name = name` store nothing that the client was shown.
+        let is_default = matches!(value.node, Some(NodeEnum::SetToDefault(_)));
+        if is_default || is_target_column(value, &column.name, entry) {
+            continue;
+        }
+
+        // The guard uses the value more than once, so decide where it can be evaluated.
+        let site = if let Some(NodeEnum::MultiAssignRef(part)) = &value.node {
+            EvaluationSite::InRow(part.colno)
+        } else if client_values::is_safe_to_evaluate_twice(value) {
+            EvaluationSite::Anywhere
+        } else if client_values::contains_input_value(value) {
+            EvaluationSite::Once
+        } else {
+            // A value without inputs, such as `now()`, cannot be a mask that the client was shown.
+            continue;
         };
+
         let assignment = MaskedAssignment { index, column, mask, site, relation, keeps_on_null };
         if !assignment.differs_from_mask(value) {
             assignments.push(assignment);
         }
     }
     assignments
+}
+
+/// Returns the real name of `column` of `entry`, as `relation.column`, if that column is masked.
+fn masked_column_name(
+    catalog: &Catalog,
+    masks: &writ_model::ColumnMasks,
+    entry: &RangeEntry,
+    column: &str,
+) -> Option<String> {
+    let RangeSource::Relation { schema, name, only, .. } = &entry.source else { return None };
+    let ColumnLookup::Column(real_name) = entry.look_up_column(column) else { return None };
+    let source = catalog.relation(schema, name)?;
+    let masked = mask::effective_column_masks(catalog, masks, source, *only);
+    masked.contains_key(&real_name).then(|| format!("{name}.{real_name}"))
 }
 
 /// The maximum number of other columns that are checked to decide whether an ordinary value is a
@@ -486,45 +520,67 @@ fn guarded_value_sql(
     Some(format!("CASE WHEN {value} IS NULL THEN {name} ELSE {otherwise} END"))
 }
 
-/// Returns the expression that checks value `n` for the mask, or `None` if it needs no check.
+/// Returns the expression that checks the value of `assignments[number]` for the mask, or `None` if
+/// it needs no check. `alias` names the row that is updated.
 fn write_back_guard_sql(
-    backs: &[MaskedAssignment<'_>],
-    n: usize,
+    assignments: &[MaskedAssignment<'_>],
+    number: usize,
     alias: &str,
     extent: SetListExtent,
 ) -> Option<String> {
-    let assignment = backs.get(n)?;
-    let assigned = assignment.value_sql(n, assignment)?;
-    let equals_mask = assignment.equals_mask_sql(&assigned, alias);
-    let value = assignment.cast_to_column_type(&assigned);
+    let assignment = assignments.get(number)?;
+    let uncast_value = assignment.value_sql(number, assignment)?;
+    let equals_mask = assignment.equals_mask_sql(&uncast_value, alias);
+    let value = assignment.cast_to_column_type(&uncast_value);
 
-    if assignment.could_mask_be_real_value() && extent == SetListExtent::OneColumn {
+    // A client that assigns an ordinary value, such as 0, to a single column means that value.
+    let is_ordinary_value = assignment.could_mask_be_real_value();
+    if is_ordinary_value && extent == SetListExtent::OneColumn {
         return None;
     }
+
+    // A constant mask must not name its column, so the statement fails instead of keeping it.
     if mask_expressions::is_constant(assignment.mask) {
         return Some(raise_if_sql(&equals_mask, MASK_OVERWRITE_ERROR, &value));
     }
 
+    // If a value that equals the mask can only be a write-back, the column keeps its value.
     let column = format!("{}.{}", quote_ident(alias), quote_ident(&assignment.column.name));
-    if !assignment.could_mask_be_real_value() || extent == SetListExtent::WholeRow {
+    if !is_ordinary_value || extent == SetListExtent::WholeRow {
         return Some(format!("CASE WHEN {equals_mask} THEN {column} ELSE {value} END"));
     }
 
-    // A mask that is not an ordinary value is the strongest evidence.
-    let mut others: Vec<_> = backs.iter().enumerate().filter(|(index, _)| *index != n).collect();
-    others.sort_by_key(|(_, other)| other.could_mask_be_real_value());
-    let mut evidence = Vec::new();
-    for (index, other) in others.into_iter().take(COMPARED_COLUMNS_MAX) {
-        if let Some(other_value) = other.value_sql(index, assignment) {
-            evidence.push(other.equals_mask_sql(&other_value, alias));
-        }
-    }
+    // Otherwise the intent is unknown. The column keeps its value if another column gets its mask
+    // too, and the statement fails if none does.
+    let mut evidence = other_mask_tests(assignments, number, assignment, alias);
     // NULL replaces NULL, so the intent does not matter.
     evidence.push(format!("{value} IS NULL"));
 
-    let evidence = evidence.join(" OR ");
+    let has_evidence = evidence.join(" OR ");
     let checked = raise_if_sql(&equals_mask, MASK_OVERWRITE_ERROR, &value);
-    Some(format!("CASE WHEN {equals_mask} AND ({evidence}) THEN {column} ELSE {checked} END"))
+    Some(format!("CASE WHEN {equals_mask} AND ({has_evidence}) THEN {column} ELSE {checked} END"))
+}
+
+/// Returns conditions that test whether the assignments other than `guarded`, which has the index
+/// `number`, write their masks back.
+fn other_mask_tests(
+    assignments: &[MaskedAssignment<'_>],
+    number: usize,
+    guarded: &MaskedAssignment<'_>,
+    alias: &str,
+) -> Vec<String> {
+    let mut others: Vec<_> =
+        assignments.iter().enumerate().filter(|(index, _)| *index != number).collect();
+    // A mask that is not an ordinary value is the strongest evidence.
+    others.sort_by_key(|(_, other)| other.could_mask_be_real_value());
+
+    let mut tests = Vec::new();
+    for (index, other) in others.into_iter().take(COMPARED_COLUMNS_MAX) {
+        if let Some(other_value) = other.value_sql(index, guarded) {
+            tests.push(other.equals_mask_sql(&other_value, alias));
+        }
+    }
+    tests
 }
 
 /// Returns an expression that raises an error with `marker` if `condition` holds, and is `value` otherwise.
@@ -539,30 +595,38 @@ fn raise_if_sql(condition: &str, marker: &str, value: &str) -> String {
     )
 }
 
-/// Wraps the subquery of a multi-column assignment in the guards. Returns it with its column count.
+/// Wraps the subquery of `(a, b) = (SELECT …)` in the guards, and returns it with its column count.
+/// `guards` holds SQL by column number, and `values` fill the placeholders in that SQL.
 fn guarded_row_source(
     target: &Node,
     guards: &BTreeMap<i32, String>,
     values: &[&Node],
 ) -> Option<(Node, usize)> {
     let assignment = client_values::multi_assignment(target)?;
+
+    // The subquery's columns are named c1, c2 and so on. A column without a guard is passed on.
     let mut names = Vec::new();
     let mut outputs = Vec::new();
     for number in 1..=assignment.ncolumns {
         let name = format!("c{number}");
-        let guard = guards.get(&number).cloned();
-        outputs.push(guard.unwrap_or_else(|| format!("{NEW_VALUES_ALIAS}.{name}")));
+        let output = match guards.get(&number) {
+            Some(guard) => guard.clone(),
+            None => format!("{NEW_VALUES_ALIAS}.{name}"),
+        };
+        outputs.push(output);
         names.push(name);
     }
 
-    let text = format!(
+    // The wrapper is parsed with an empty subquery, which is then replaced by the client's.
+    let wrapper_sql = format!(
         "(SELECT {} FROM (SELECT) AS {NEW_VALUES_ALIAS} ({}))",
         outputs.join(", "),
         names.join(", ")
     );
-    let mut guarded = fill_placeholders(&text, values)?;
+    let mut wrapper = fill_placeholders(&wrapper_sql, values)?;
     let subquery = assignment.source.as_deref()?;
-    client_values::replace_from_clause_subquery(&mut guarded, subquery)?;
+    client_values::replace_from_clause_subquery(&mut wrapper, subquery)?;
+
     let column_count = usize::try_from(assignment.ncolumns).ok()?;
-    Some((guarded, column_count))
+    Some((wrapper, column_count))
 }

@@ -78,6 +78,7 @@ impl Candidate {
 }
 
 /// Omits the assignments that would leave a masked column unchanged, and guards the others.
+/// `targets` is the SET list of the write, and `with` is its WITH clause.
 pub(crate) fn omit_mask_assignments(
     rewriter: &mut MaskRewriter<'_>,
     targets: &mut Vec<Node>,
@@ -87,13 +88,15 @@ pub(crate) fn omit_mask_assignments(
     with: &mut Option<pb::WithClause>,
     resolver: &NameResolver<'_>,
 ) {
+    // Find the self-assignments, and the values that may be constant masks.
     let mut omitted = Vec::new();
     let mut candidates = Vec::new();
     for (index, target) in targets.iter_mut().enumerate() {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
         let Some(column) = relation.column(&target.name) else { continue };
         let Some(mask) = masked.get(&target.name) else { continue };
-        if !target.indirection.is_empty() {
+        let assigns_part_of_column = !target.indirection.is_empty();
+        if assigns_part_of_column {
             continue;
         }
         let Some(value) = target.val.as_deref_mut() else { continue };
@@ -114,14 +117,50 @@ pub(crate) fn omit_mask_assignments(
 
     rewriter.guard_set_list_write_back(targets, relation, entry, masked, resolver);
 
-    // An ordinary value such as 0 counts as a mask only beside another one, or if the whole row is saved.
     let extent = SetListExtent::from_set_list(resolver.catalog, targets, relation);
-    let mask_count =
-        candidates.iter().filter(|c| c.is_unchanged && !c.is_coalesce_update()).count();
+    let unused_parameters = decide_omissions(rewriter, candidates, extent, &mut omitted);
+    if omitted.is_empty() {
+        return;
+    }
+    rewriter.is_changed = true;
+    remove_assignments(targets, &omitted);
+
+    // If no assignment is left, another column is assigned to itself. The statement must still lock
+    // its rows, fire its triggers and report its count.
+    if targets.is_empty() {
+        let is_plain = |column: &&Column| !column.generated && !masked.contains_key(&column.name);
+        if let Some(column) = relation.columns.iter().rfind(is_plain) {
+            targets.extend(build_self_assignment(column, entry));
+        }
+    }
+
+    // PostgreSQL rejects an empty SET list, and a parameter that the statement does not mention.
+    let is_valid =
+        !targets.is_empty() && add_cte_for_unused_parameters(&unused_parameters, with).is_some();
+    if !is_valid {
+        rewriter.refuse_rewrite("the statement only assigns masks, so it would change nothing");
+    }
+}
+
+/// Adds the indexes of the candidates to omit to `omitted`, and reports the possible write-backs.
+/// Returns the parameters of the omitted assignments, each with a cast to its type.
+fn decide_omissions(
+    rewriter: &mut MaskRewriter<'_>,
+    candidates: Vec<Candidate>,
+    extent: SetListExtent,
+    omitted: &mut Vec<usize>,
+) -> Vec<String> {
+    // An ordinary value such as 0 counts as a mask only beside another one, or if the whole row is
+    // saved.
+    let is_mask =
+        |candidate: &&Candidate| candidate.is_unchanged && !candidate.is_coalesce_update();
+    let mask_count = candidates.iter().filter(is_mask).count();
     let omits_ordinary_values = mask_count > 1 || extent == SetListExtent::WholeRow;
+
     let mut unused_parameters = Vec::new();
     for Candidate { index, column, mut write_back, is_unchanged } in candidates {
-        if is_unchanged && (!write_back.is_ordinary_value || omits_ordinary_values) {
+        let counts_as_mask = !write_back.is_ordinary_value || omits_ordinary_values;
+        if is_unchanged && counts_as_mask {
             write_back.is_ordinary_value = false;
             omitted.push(index);
             if let Some(number) = write_back.parameter.take() {
@@ -130,30 +169,16 @@ pub(crate) fn omit_mask_assignments(
             }
             rewriter.write_backs.push(write_back);
         } else if write_back.parameter.is_some() {
+            // The edge examines the parameter's value at Bind.
             rewriter.write_backs.push(write_back);
         }
     }
-
-    if omitted.is_empty() {
-        return;
-    }
-
-    rewriter.is_changed = true;
-    remove_assignments(targets, &omitted);
-    if targets.is_empty() {
-        // The statement must still lock its rows, fire its triggers and report its count.
-        let is_plain = |column: &&Column| !column.generated && !masked.contains_key(&column.name);
-        if let Some(column) = relation.columns.iter().rfind(is_plain) {
-            targets.extend(build_self_assignment(column, entry));
-        }
-    }
-
-    if targets.is_empty() || add_cte_for_unused_parameters(&unused_parameters, with).is_none() {
-        rewriter.refuse_rewrite("the statement only assigns masks, so it would change nothing");
-    }
+    unused_parameters
 }
 
-/// Examines the assignment of a literal or a parameter. Removes the column from `COALESCE(value, column)`.
+/// Examines the assignment of `value` to a column with a constant mask. `index` is its position in
+/// the SET list. Returns `None` unless the value is a literal or a parameter, possibly inside
+/// `COALESCE(value, column)`.
 fn prepare_omission_candidate(
     rewriter: &mut MaskRewriter<'_>,
     index: usize,
@@ -163,6 +188,7 @@ fn prepare_omission_candidate(
     entry: &RangeEntry,
     resolver: &NameResolver<'_>,
 ) -> Option<Candidate> {
+    // The rewrite must not name the column, so the mask takes its place in COALESCE.
     let coalesced = coalesced_value(value, &column.name, entry).cloned();
     let keeps_on_null = coalesced.is_some();
     if let Some(given) = coalesced {
@@ -177,34 +203,18 @@ fn prepare_omission_candidate(
         rewriter.is_changed = true;
     }
 
+    // Find the literal or parameter that the client gave.
     let is_plain = matches!(strip_casts(value), Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_)));
     let given = match &value.node {
         Some(NodeEnum::CoalesceExpr(coalesce)) if keeps_on_null => coalesce.args.first()?,
         _ if is_plain => &*value,
         _ => return None,
     };
-    let mask_text = if mask.kind == MaskKind::Null {
-        None
-    } else {
-        mask_expressions::redacted_text(column, mask)
-    };
-    let parameter = match strip_casts(given) {
-        Some(NodeEnum::ParamRef(parameter)) => Some(u32::try_from(parameter.number).ok()?),
-        _ => None,
-    };
-    let write_back = MaskWriteBack {
-        column: column.name.clone(),
-        parameter,
-        is_ordinary_value: mask_text.as_deref().is_none_or(mask_expressions::could_be_real_value),
-        mask: mask_text,
-        omission: Some(OmissionRule {
-            is_text: mask_expressions::is_text(&column.type_name),
-            keeps_on_null,
-        }),
-    };
+    let write_back = omittable_write_back(given, column, mask, keeps_on_null)?;
 
+    // A literal is compared with the mask here. For a parameter, the hints give the result.
     let is_null = matches!(strip_casts(given), Some(NodeEnum::AConst(constant)) if constant.isnull);
-    let is_unchanged = match parameter {
+    let is_unchanged = match write_back.parameter {
         Some(number) => match &resolver.names.hints.parameters {
             ParameterValues::KeepColumns(kept) => kept.contains(&(number, column.name.clone())),
             _ => false,
@@ -213,6 +223,35 @@ fn prepare_omission_candidate(
         None => constant_text(given).is_some_and(|text| write_back.may_omit_value(Some(&text))),
     };
     Some(Candidate { index, column: column.clone(), write_back, is_unchanged })
+}
+
+/// Describes the assignment of the literal or parameter `given` to a column with a constant mask.
+/// `keeps_on_null` is true if the client wrote `COALESCE(given, column)`.
+fn omittable_write_back(
+    given: &Node,
+    column: &Column,
+    mask: &ColumnMask,
+    keeps_on_null: bool,
+) -> Option<MaskWriteBack> {
+    let mask_text = match mask.kind {
+        MaskKind::Null => None,
+        _ => mask_expressions::redacted_text(column, mask),
+    };
+    let parameter = match strip_casts(given) {
+        Some(NodeEnum::ParamRef(parameter)) => Some(u32::try_from(parameter.number).ok()?),
+        _ => None,
+    };
+
+    // A mask without text is NULL, which is an ordinary value.
+    let is_ordinary_value = mask_text.as_deref().is_none_or(mask_expressions::could_be_real_value);
+    let is_text = mask_expressions::is_text(&column.type_name);
+    Some(MaskWriteBack {
+        column: column.name.clone(),
+        parameter,
+        is_ordinary_value,
+        mask: mask_text,
+        omission: Some(OmissionRule { is_text, keeps_on_null }),
+    })
 }
 
 /// Returns `COALESCE(given, mask)`, unless the mask is also an ordinary value. A NULL that the edge does not see,
@@ -263,8 +302,8 @@ pub(crate) fn single_values_row(query: Option<&Node>) -> Option<&[Node]> {
     }
 }
 
-/// Replaces `excluded.column` in the SET list of an upsert with the proposed value, if the column's mask is
-/// a constant. `columns` are those of the INSERT, and `row` holds its values.
+/// Replaces `excluded.column` in the SET list of an upsert with the proposed value, if the column's
+/// mask is a constant. `columns` are those of the INSERT, and `row` holds its values.
 pub(crate) fn inline_excluded_values(
     rewriter: &mut MaskRewriter<'_>,
     targets: &mut [Node],
@@ -275,6 +314,7 @@ pub(crate) fn inline_excluded_values(
     resolver: &NameResolver<'_>,
 ) {
     for target in targets {
+        // Only `SET column = excluded.column` qualifies.
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
         let Some(value) = target.val.as_deref() else { continue };
         let Some(NodeEnum::ColumnRef(reference)) = &value.node else { continue };
@@ -282,14 +322,16 @@ pub(crate) fn inline_excluded_values(
             continue;
         }
 
+        // Only a literal or a parameter can be recognized as a mask.
         let Some(position) = columns.iter().position(|name| *name == target.name) else { continue };
         let Some(proposed) = row.get(position) else { continue };
-        let is_plain =
-            matches!(strip_casts(proposed), Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_)));
-        if is_plain
-            && masked.get(&target.name).is_some_and(mask_expressions::is_constant)
-            && !trigger_may_change_column(resolver, relation, &target.name)
-        {
+        if !matches!(strip_casts(proposed), Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_))) {
+            continue;
+        }
+
+        // `excluded` holds the row after triggers have run, which may differ from the proposed one.
+        let has_constant_mask = masked.get(&target.name).is_some_and(mask_expressions::is_constant);
+        if has_constant_mask && !trigger_may_change_column(resolver, relation, &target.name) {
             target.val = Some(Box::new(proposed.clone()));
             rewriter.is_changed = true;
         }
