@@ -143,30 +143,36 @@ impl QueryRunner {
         Ok((RelayCall { updates, jobs }, job))
     }
 
+    /// Runs a job from the console as the user whose token it carries. Returns the job's last
+    /// update.
     async fn run_job(
         &self,
         call: &mut RelayCall,
         job: v1::QueryJob,
     ) -> Result<Update, StatementError> {
         let v1::QueryJob { token, database, client_address, work } = job;
+
+        // The edge verifies the user's token itself.
         let acceptor = &self.connector.acceptor;
         let config = acceptor.login.databases.config().ok_or_else(no_config_refusal)?;
         let verified = acceptor.authenticator.verify_token(&config, &token).map_err(|error| {
             StatementError::rejected(sqlstate::AUTHENTICATION.0, error.to_string(), String::new())
         })?;
+
         let not_understood =
             || StatementError::unavailable("this edge does not understand the query; upgrade it");
         let address = client_address.parse().map_err(|_| not_understood())?;
         // The console uses TLS everywhere but on loopback, and so does the relay.
-        let user =
+        let caller =
             TokenCaller { token: Secret::new(token), verified, address, is_tls: true, database };
 
         let work = work.and_then(|wrapper| wrapper.work).ok_or_else(not_understood)?;
         match work {
             Work::Statement(statement) => {
-                let is_script = self.is_script(&user, &statement).await?;
+                // SQL with several statements runs as a script, in one transaction.
+                let is_script = self.is_script(&caller, &statement).await?;
                 if !is_script {
-                    let result = self.run_statement(call, user, statement).await?;
+                    let result = self.run_statement(call, caller, statement).await?;
                     return Ok(Update::Result(result));
                 }
 
@@ -175,11 +181,11 @@ impl QueryRunner {
                     is_transaction: true,
                     approval: String::new(),
                 };
-                Ok(self.relay_script(call, user, script).await)
+                Ok(self.relay_script(call, caller, script).await)
             }
-            Work::Script(script) => Ok(self.relay_script(call, user, script).await),
+            Work::Script(script) => Ok(self.relay_script(call, caller, script).await),
             Work::Schema(search) => {
-                self.describe_schema(&user, search.text).await.map(Update::Schema)
+                self.describe_schema(&caller, search.text).await.map(Update::Schema)
             }
         }
     }
@@ -227,10 +233,12 @@ impl QueryRunner {
             stop: stop.clone(),
         };
 
+        // Pass on the script's progress until its last update arrives.
         let relay = async {
             loop {
                 let update = tokio::select! {
                     update = incoming.recv() => update,
+                    // Any further message on the call, or its end, stops the script.
                     _ = call.jobs.message(), if !stop.is_cancelled() => {
                         stop.cancel();
                         continue;
@@ -240,7 +248,8 @@ impl QueryRunner {
                     Some(progress @ (Update::Session(_) | Update::Step(_))) => {
                         call.send(progress).await
                     }
-                    Some(last) => return last,
+                    Some(last_update) => return last_update,
+                    // The job has ended without a result.
                     None => return Update::Error(v1::QueryError::default()),
                 }
             }
@@ -251,6 +260,8 @@ impl QueryRunner {
         last_update
     }
 
+    /// Runs one statement in a new local session of `user`, and returns its result for the
+    /// console's grid or for an export.
     async fn run_statement(
         &self,
         call: &mut RelayCall,
@@ -266,7 +277,8 @@ impl QueryRunner {
         let session = (self.connector.acceptor.login.new_session_id)();
         call.send(Update::Session(session.to_string())).await;
 
-        let (report, masked_columns) = watch::channel(Vec::new());
+        // The session reports through this channel which columns of the result are masked.
+        let (masked_columns_sender, masked_columns) = watch::channel(Vec::new());
         let login = LocalLogin {
             user: user.verified.principal().name().to_owned(),
             token: user.token,
@@ -278,15 +290,15 @@ impl QueryRunner {
                 session,
                 script: None,
             },
-            // The last row shows that there are more.
+            // One extra row shows whether the result goes beyond the limit.
             rows_max: Some(limits.rows + 1),
             statement_time_max: None,
-            masked_columns: Some(report),
+            masked_columns: Some(masked_columns_sender),
         };
 
-        let client = self.connector.connect(&user.database, login).await;
+        let connected = self.connector.connect(&user.database, login).await;
         let mut client =
-            client.map_err(|error| StatementError { kind: FailureKind::Rejected, ..error })?;
+            connected.map_err(|error| StatementError { kind: FailureKind::Rejected, ..error })?;
         let result = run_until_stopped(&mut *client, call, &sql, is_export, limits).await?;
 
         let is_partial = result.has_more_rows
@@ -332,7 +344,8 @@ impl QueryRunner {
     }
 }
 
-/// Runs a statement, and cancels it when its user asks, its time is up, or no further row of a read would be shown.
+/// Runs a statement, and cancels it when its user asks, its time is up, or no further row of a read
+/// would be shown.
 async fn run_until_stopped(
     client: &mut dyn LocalClient,
     call: &mut RelayCall,
@@ -340,11 +353,17 @@ async fn run_until_stopped(
     is_export: bool,
     limits: ResultLimits,
 ) -> Result<v1::QueryResult, StatementError> {
+    const NO_ROW_LIMIT: i32 = 0;
+
     let keyword = first_keyword(sql);
     let is_read = is_export || matches!(&*keyword, "SELECT" | "TABLE" | "VALUES");
-    // A change that stopped at a limit would not report how many rows it changed.
-    let rows_max =
-        if is_read || keyword == "WITH" { i32::try_from(limits.rows + 1).unwrap_or(0) } else { 0 };
+    // A change gets no row limit, because it would then not report how many rows it changed. One
+    // extra row shows whether the result goes beyond the limit.
+    let rows_max = if is_read || keyword == "WITH" {
+        i32::try_from(limits.rows + 1).unwrap_or(NO_ROW_LIMIT)
+    } else {
+        NO_ROW_LIMIT
+    };
 
     let (progress, progress_seen) = watch::channel(Progress::default());
     let mut collector = ResultCollector::new(limits, progress);
@@ -361,6 +380,7 @@ async fn run_until_stopped(
         }
     };
 
+    // This future never completes. It repeats the cancel request until the statement has ended.
     let cancelling = async {
         stop_reason = Some(call.wait_for_stop(progress_seen, is_read).await);
         loop {
@@ -380,7 +400,9 @@ async fn run_until_stopped(
         Err(error) => error,
     };
 
-    let is_cancelled = error.sqlstate == "57014" && error.kind == FailureKind::Rejected;
+    // If the edge's own cancel request caused the error, report what led to the request.
+    let is_cancelled =
+        error.sqlstate == sqlstate::CANCELLED.0 && error.kind == FailureKind::Rejected;
     match stop_reason {
         Some(StopReason::ResultFull) if is_cancelled => Ok(collector.result),
         Some(StopReason::TimeLimit) if is_cancelled => Err(StatementError {

@@ -80,6 +80,8 @@ impl DrainController {
     /// Applies a drain or resume order from the control plane.
     pub fn apply_drain_or_resume(self: &Arc<Self>, command: v1::Drain) {
         let v1::Drain { draining, ends_in_ms, ordered_by, reason } = command;
+
+        // A new order cancels the deadline of the previous one.
         if let Some(timer) = self.deadline.lock().take() {
             timer.abort();
         }
@@ -93,6 +95,8 @@ impl DrainController {
         self.state.send_modify(|state| state.directive = order);
         if draining {
             tracing::info!(ends_in_ms, "this edge is drained");
+
+            // Ask the sessions to end, and kill those that remain at the deadline.
             self.sessions.broadcast(|| SessionEvent::Drain);
             let sessions = Arc::clone(&self.sessions);
             let timer = tokio::spawn(async move {
@@ -102,6 +106,7 @@ impl DrainController {
             *self.deadline.lock() = Some(timer);
         } else if was_draining {
             tracing::info!("this edge is accepting sessions again");
+            // During a shutdown, the sessions must go on draining.
             if !self.state.borrow().shutting_down {
                 self.sessions.broadcast(|| SessionEvent::Resume);
             }

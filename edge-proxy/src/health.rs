@@ -67,30 +67,30 @@ impl EdgeHealth {
 
 impl HealthSource for EdgeHealth {
     fn gauges(&self) -> Vec<(&'static str, &'static str, u64)> {
-        let stats = self.spool.stats();
-        let epoch = self.databases.config().map_or(0, |c| c.epoch.0);
+        let spool = self.spool.stats();
+        let epoch = self.databases.config().map_or(0, |config| config.epoch.0);
         let now = (self.clock)();
-        let behind = now.since(self.databases.last_control_plane_contact(now)).0;
+        let last_contact = self.databases.last_control_plane_contact(now);
+        let behind_ms = now.since(last_contact).0;
+        let is_draining = self.drain.new_session_refusal_reason().is_some();
+        let buffer_bytes = self.limits.buffer_budget().used_bytes() as u64;
 
+        // Each gauge has a name, a description and a value.
         vec![
             ("epoch", "The configuration's epoch", epoch),
-            ("behind_milliseconds", "Time since the last contact with the control plane", behind),
-            ("spool_bytes", "Bytes in the spool", stats.bytes_used),
-            ("spool_bytes_max", "Maximum size of the spool", stats.bytes_max),
             (
-                "draining",
-                "1 if the edge refuses new sessions",
-                u64::from(self.drain.new_session_refusal_reason().is_some()),
+                "behind_milliseconds",
+                "Time since the last contact with the control plane",
+                behind_ms,
             ),
-            (
-                "buffer_bytes",
-                "Bytes in sessions' buffers",
-                self.limits.buffer_budget().used_bytes() as u64,
-            ),
+            ("spool_bytes", "Bytes in the spool", spool.bytes_used),
+            ("spool_bytes_max", "Maximum size of the spool", spool.bytes_max),
+            ("draining", "1 if the edge refuses new sessions", u64::from(is_draining)),
+            ("buffer_bytes", "Bytes in sessions' buffers", buffer_bytes),
             (
                 "records_unshipped",
                 "Records not yet acknowledged by the lake",
-                stats.records_unshipped,
+                spool.records_unshipped,
             ),
         ]
     }

@@ -24,6 +24,8 @@ pub const BUFFER_BYTES_MAX: usize = 1024 * 1024 * 1024;
 pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of tracked principals at which those without sessions are evicted.
 const TRACKED_PRINCIPALS_MAX: usize = 10_000;
+/// The SQLSTATE of a session that is refused because of a session limit.
+const TOO_MANY_CONNECTIONS: SqlState = SqlState("53300");
 /// Unit in which a session's buffers are counted, in bytes. Sizes are rounded down, so short
 /// statements count as zero.
 pub(crate) const BUFFER_ACCOUNTING_UNIT_BYTES: usize = 64 * 1024;
@@ -160,7 +162,8 @@ impl ResourceLimiter {
             return Err((LimitKind::Buffers, self.buffers.exhausted_refusal()));
         }
 
-        let (max, per_second) = match principal.kind() {
+        // Agents have their own limits. For both limits, 0 means unlimited.
+        let (max, statements_per_second) = match principal.kind() {
             PrincipalKind::Agent => {
                 (self.config.sessions_per_agent_max, self.config.statements_per_second_of_agents)
             }
@@ -170,12 +173,14 @@ impl ResourceLimiter {
             }
         };
 
+        // Find or create the principal's counters. A full map first forgets idle principals.
         let mut principals = self.principals.lock();
         if principals.len() >= TRACKED_PRINCIPALS_MAX {
-            principals.retain(|_, account| account.sessions.load(Ordering::Relaxed) > 0);
+            principals.retain(|_, counters| counters.sessions.load(Ordering::Relaxed) > 0);
         }
-        let account = principals.entry(principal.clone()).or_insert_with(|| {
-            let rate = (per_second > 0).then(|| Arc::new(TokenBucket::new(per_second)));
+        let counters = principals.entry(principal.clone()).or_insert_with(|| {
+            let is_rate_limited = statements_per_second > 0;
+            let rate = is_rate_limited.then(|| Arc::new(TokenBucket::new(statements_per_second)));
             Arc::new(PrincipalCounters {
                 sessions: AtomicUsize::new(0),
                 by_database: Mutex::default(),
@@ -184,38 +189,42 @@ impl ResourceLimiter {
         });
 
         // The count only increases while the map is locked, so this check cannot race.
-        if max > 0 && account.sessions.load(Ordering::Relaxed) >= max {
+        if max > 0 && counters.sessions.load(Ordering::Relaxed) >= max {
             let refused = ClientRefusal::new(
-                SqlState("53300"),
+                TOO_MANY_CONNECTIONS,
                 format!("{principal} has reached its limit of {max} sessions on this edge"),
                 "close unused sessions, or use a connection pool in the application",
             );
             return Err((LimitKind::PrincipalSessions, refused));
         }
 
-        account.sessions.fetch_add(1, Ordering::Relaxed);
-        Ok(SessionSlot(Arc::clone(account), None))
+        counters.sessions.fetch_add(1, Ordering::Relaxed);
+        Ok(SessionSlot(Arc::clone(counters), None))
     }
 
-    /// Counts a session against its database, which can have `available` sessions. Unless a limit is configured, one principal
-    /// gets three quarters of them, so that a DBA can still connect when an application leaks connections.
+    /// Counts a session against its database, which can have `available` sessions. Unless a limit
+    /// is configured, one principal gets three quarters of them, so that a DBA can still connect
+    /// when an application leaks connections.
     pub fn reserve_database_session_slot(
         &self,
-        seat: &mut SessionSlot,
+        slot: &mut SessionSlot,
         principal: &PrincipalId,
         database: &DatabaseName,
         available: usize,
     ) -> Result<(), (LimitKind, ClientRefusal)> {
+        // `acquire_session_slot` has already enforced a configured limit.
         if self.config.sessions_per_principal_max.is_some() {
             return Ok(());
         }
 
-        let max = (available - available.div_ceil(4)).max(1);
-        let mut by_database = seat.0.by_database.lock();
+        let reserved_for_others = available.div_ceil(4);
+        let max = (available - reserved_for_others).max(1);
+        let SessionSlot(counters, counted_database) = slot;
+        let mut by_database = counters.by_database.lock();
         let sessions = by_database.entry(database.clone()).or_default();
         if *sessions >= max {
             let refused = ClientRefusal::new(
-                SqlState("53300"),
+                TOO_MANY_CONNECTIONS,
                 format!(
                     "{principal} has {max} of the {available} sessions that {database} allows, the limit for one principal"
                 ),
@@ -224,8 +233,9 @@ impl ResourceLimiter {
             return Err((LimitKind::PrincipalSessions, refused));
         }
 
+        // The slot remembers the database, so that dropping it lowers this count again.
         *sessions += 1;
-        seat.1 = Some(database.clone());
+        *counted_database = Some(database.clone());
         Ok(())
     }
 

@@ -201,29 +201,33 @@ impl DisclosureCollector {
         }
     }
 
-    /// Writes the disclosures that are not recorded yet.
+    /// Writes one record for each watched column that has disclosures which are not recorded yet.
     pub(crate) fn write_records(
         &mut self,
         recorder: &mut StatementRecorder,
         journal: &mut dyn Journal,
         now: Timestamp,
     ) {
-        let Some((number, plan)) = &self.statement else { return };
+        let Some((statement_number, plan)) = &self.statement else { return };
         for (progress, column) in self.columns.iter_mut().zip(&plan.columns) {
             let digests = &mut progress.digests;
             let possible = progress.possible.take();
-            if digests.is_empty() && possible.is_none() {
+            let has_disclosure = !digests.is_empty() || possible.is_some();
+            if !has_disclosure {
                 continue;
             }
 
-            // Sorting also hides which values of different columns belong to one row.
+            // Each value is recorded once. Sorting also hides which values of different columns
+            // belong to one row.
             digests.sort_unstable();
             digests.dedup();
-            let (statement, session) = recorder.record_keys(*number);
+
+            let (statement, session) = recorder.record_keys(*statement_number);
             let source = &column.source;
             let disclosure = DisclosureRef { statement, session, source, digests, possible };
             journal.write_disclosure(now, &disclosure);
 
+            // An idle session keeps only a small buffer.
             digests.clear();
             digests.shrink_to(IDLE_DIGESTS_MAX);
         }

@@ -104,7 +104,8 @@ pub struct DisclosureScope {
 }
 
 impl DisclosureScope {
-    /// Returns `None` if the principal is not indexed, or if the database has no indexed column.
+    /// Finds the indexed columns of a database, as `actor` sees them under `masks`. Returns `None`
+    /// if the principal is not indexed, or if the database has no indexed column.
     #[must_use]
     pub fn new(
         config: &EdgeConfig,
@@ -118,9 +119,10 @@ impl DisclosureScope {
             return None;
         }
 
+        // The records name the groups of the principal and of its whole delegation chain.
         let principals = std::iter::once(&actor.principal).chain(&actor.chain);
         let groups: BTreeSet<String> =
-            principals.flat_map(|it| &it.groups).map(ToString::to_string).collect();
+            principals.flat_map(|principal| &principal.groups).map(ToString::to_string).collect();
         let mut scope = Self {
             key: Arc::new(DigestKey::new(index.key.expose())),
             groups: groups.into_iter().collect(),
@@ -128,25 +130,29 @@ impl DisclosureScope {
             unmasked: BTreeMap::new(),
         };
 
+        // Collect the indexed tags, and those of their columns that the principal sees unmasked.
         for ColumnSensitivity { column, tag } in sensitive {
             if !settings.covers_tag(tag) {
                 continue;
             }
             scope.tags.insert(tag.clone());
             if !is_masked(masks, &column.schema, &column.relation, &column.column) {
-                let schema = scope.unmasked.entry(column.schema.clone()).or_default();
-                let relation = schema.entry(column.relation.clone()).or_default();
-                relation.insert(column.column.clone(), tag.clone());
+                let relations = scope.unmasked.entry(column.schema.clone()).or_default();
+                let columns = relations.entry(column.relation.clone()).or_default();
+                columns.insert(column.column.clone(), tag.clone());
             }
         }
 
-        (!scope.tags.is_empty()).then_some(scope)
+        if scope.tags.is_empty() {
+            return None;
+        }
+        Some(scope)
     }
 
     /// Returns the plan for a statement, or `None` if it cannot reveal an indexed value.
     ///
-    /// `relatives_of` returns the relations that share rows with a relation, including itself. `flow_of` is called only for
-    /// watched columns that the statement reads.
+    /// `relatives_of` returns the relations that share rows with a relation, including itself.
+    /// `flow_of` is called only for watched columns that the statement reads.
     pub fn plan<'c>(
         &self,
         facts: &StatementFacts,
@@ -160,37 +166,31 @@ impl DisclosureScope {
             return None;
         }
 
+        // A statement can reveal columns that its facts do not list.
         let mut columns = self.unknown_columns(facts, masks);
+
+        // It can also reveal the unmasked, indexed columns of the relations that it uses.
         let mut tables = BTreeSet::new();
         if !self.unmasked.is_empty() {
             for used in facts.reads.iter().chain(&facts.writes) {
                 let Some(relation) = find_relation(catalog, used) else { continue };
-                // A view has no tags. Its tables are in the facts too.
-                if relation.definition.is_none() && !tables.insert(relation.oid) {
-                    continue;
+                // Each table is examined once. A view has no tags, and its tables are in the
+                // facts too.
+                let is_table = relation.definition.is_none();
+                if is_table {
+                    let is_new = tables.insert(relation.oid);
+                    if !is_new {
+                        continue;
+                    }
                 }
 
-                let is_this_relation = |other: &RelationUse| {
-                    other.schema == relation.schema && other.name == relation.name
-                };
                 let relatives = relatives_of(relation);
                 for column in &relation.columns {
-                    let Some(tag) = self.unmasked_tag(&relatives, &column.name, masks) else {
-                        continue;
-                    };
-                    let is_read = facts
-                        .reads
-                        .iter()
-                        .any(|read| is_this_relation(read) && read.columns.contains(&column.name));
-                    let flow = if is_read {
-                        flow_of(relation, column)
-                    } else if facts.writes.iter().any(is_this_relation) {
-                        // The error of a violated constraint quotes the whole row.
-                        ValueFlow::default()
-                    } else {
-                        continue;
-                    };
-                    columns.push(self.watch_column(relation, column, tag, flow));
+                    if let Some(tag) = self.unmasked_tag(&relatives, &column.name, masks)
+                        && let Some(flow) = column_flow(facts, relation, column, &mut flow_of)
+                    {
+                        columns.push(self.watch_column(relation, column, tag, flow));
+                    }
                 }
             }
         }
@@ -275,6 +275,25 @@ impl DisclosureScope {
         let groups = self.groups.clone();
         EncodedSource::from(&DisclosureSource { column, tag, groups })
     }
+}
+
+/// Returns the ways in which a statement uses a column, or `None` if it cannot reveal the column.
+fn column_flow(
+    facts: &StatementFacts,
+    relation: &Relation,
+    column: &Column,
+    flow_of: &mut impl FnMut(&Relation, &Column) -> ValueFlow,
+) -> Option<ValueFlow> {
+    let is_this_relation =
+        |used: &RelationUse| used.schema == relation.schema && used.name == relation.name;
+    if facts.reads.iter().any(|read| is_this_relation(read) && read.columns.contains(&column.name))
+    {
+        return Some(flow_of(relation, column));
+    }
+
+    // After a write, the error of a violated constraint quotes the whole row.
+    let is_written = facts.writes.iter().any(is_this_relation);
+    is_written.then(ValueFlow::default)
 }
 
 fn find_relation<'c>(catalog: &'c Catalog, used: &RelationUse) -> Option<&'c Relation> {

@@ -19,7 +19,8 @@ const RECORDED_TEXT_BYTES_MAX: usize = 1024 * 1024;
 /// Returns the tags of a column. Records use the last one.
 pub type ColumnTags<'a> = &'a dyn Fn(&ColumnRef) -> &'a [Tag];
 
-/// Returns the profile of a statement, without its text. `is_masked` is true if the client gets masks in place of values.
+/// Returns the profile of a statement, without its text. `is_masked` is true if the client gets
+/// masks in place of values.
 #[must_use]
 pub fn new_statement_profile(
     facts: &StatementFacts,
@@ -30,10 +31,13 @@ pub fn new_statement_profile(
     is_rewritten: bool,
 ) -> StatementProfile {
     let reads = relations_for_audit_record(&facts.reads, masks, tags_of);
+    let masked_columns = if is_masked { masked_columns(&reads) } else { Vec::new() };
+
+    // The decision, the rules and the reason are placeholders, which are replaced below.
     let mut profile = StatementProfile {
         text: TextValue::Redacted,
         kinds: facts.kinds.iter().copied().collect(),
-        masked_columns: if is_masked { masked_columns(&reads) } else { Vec::new() },
+        masked_columns,
         reads,
         writes: relations_for_audit_record(&facts.writes, masks, tags_of),
         functions: facts.functions.iter().cloned().collect(),
@@ -78,23 +82,22 @@ fn may_use_unlisted_columns(why: &OpaqueReason) -> bool {
     }
 }
 
-/// Returns the SQL to record. A statement that sets a password is redacted entirely. With `hides_values`, the record has
-/// the result of `without_literals`, or no SQL if that is `None`.
+/// Returns the SQL to record. A statement that sets a password is redacted entirely. With
+/// `hides_values`, the record has the result of `without_literals`, or no SQL if that is `None`.
 pub fn statement_text_for_record(
     text: &[u8],
     facts: &StatementFacts,
     hides_values: bool,
     without_literals: impl FnOnce() -> Option<String>,
 ) -> TextValue {
-    let sets_secret = facts
-        .kinds
-        .iter()
-        .any(|k| matches!(k, StatementKind::Role | StatementKind::Server | StatementKind::Unknown));
-    if sets_secret && secrets::has_secret_keyword(text) {
+    use StatementKind as K;
+    let may_set_secret =
+        facts.kinds.iter().any(|kind| matches!(kind, K::Role | K::Server | K::Unknown));
+    if may_set_secret && secrets::has_secret_keyword(text) {
         return TextValue::Redacted;
     }
 
-    let hides_values = hides_values || secrets::may_contain_secret(text);
+    // Very long SQL is identified only by its digest.
     if text.len() > RECORDED_TEXT_BYTES_MAX {
         return TextValue::Digest {
             sha256: Sha256::digest(text).into(),
@@ -102,14 +105,16 @@ pub fn statement_text_for_record(
         };
     }
 
-    if !hides_values {
-        return TextValue::Clear(String::from_utf8_lossy(text).into_owned());
+    // The literals are also removed if one of them may be a secret.
+    if hides_values || secrets::may_contain_secret(text) {
+        return without_literals().map_or(TextValue::Redacted, TextValue::Clear);
     }
-    without_literals().map_or(TextValue::Redacted, TextValue::Clear)
+    TextValue::Clear(String::from_utf8_lossy(text).into_owned())
 }
 
-/// Encodes the facts and the other inputs that rules read. Inputs that no rule reads are omitted, because they would
-/// differ for every execution. `redact` removes values from the detail of an opaque reason.
+/// Encodes the facts and the other inputs that rules read. Inputs that no rule reads are omitted,
+/// because they would differ for every execution. `redact` removes values from the detail of an
+/// opaque reason.
 pub fn encode_decision_inputs(
     facts: &StatementFacts,
     tags_of: ColumnTags<'_>,
@@ -117,18 +122,21 @@ pub fn encode_decision_inputs(
     context: &RequestContext,
     redact: impl Fn(&str) -> String,
 ) -> Arc<EncodedInputs> {
-    let mut recorded = RecordedFacts::new(facts, |relation: &RelationUse, column: &String| {
-        tags_of(&column_ref(relation, column)).to_vec()
-    });
+    let column_tags =
+        |relation: &RelationUse, column: &String| tags_of(&column_ref(relation, column)).to_vec();
+    let mut recorded = RecordedFacts::new(facts, column_tags);
+
+    // Facts are shared by statements with different values, so they must contain none.
     for part in &mut recorded.opaque {
-        // Facts are shared by statements with different values, so they must contain none.
         part.detail = redact(&part.detail);
     }
 
+    // The time and the usage are recorded only if a rule reads them.
+    let time = policies.depends_on_time().then_some(context.now);
     let usage = policies.needs_usage_counters().then_some(context.usage);
     Arc::new(EncodedInputs::new(&recorded, |facts| DecisionInputs {
         facts,
-        at: policies.depends_on_time().then_some(context.now),
+        at: time,
         rows_expected: context.rows_expected,
         rows_undone: context.rows_undone,
         rows_last_hour: usage.map(|usage| usage.rows),
@@ -144,25 +152,28 @@ pub fn relations_for_audit_record<'a>(
 ) -> Vec<record::RelationUse> {
     relations
         .into_iter()
-        .map(|relation| {
-            let masked = masks.masks_of_relation(&relation.schema, &relation.name);
-            let columns = relation
-                .columns
-                .iter()
-                .map(|column| ColumnUse {
-                    name: column.clone(),
-                    tag: tags_of(&column_ref(relation, column)).last().cloned(),
-                    masked: masked.is_some_and(|columns| columns.contains_key(column)),
-                })
-                .collect();
-
-            record::RelationUse {
-                schema: relation.schema.clone(),
-                relation: relation.name.clone(),
-                columns,
-            }
-        })
+        .map(|relation| relation_for_audit_record(relation, masks, tags_of))
         .collect()
+}
+
+/// Lists the columns of one relation with their tags and masks.
+fn relation_for_audit_record(
+    relation: &RelationUse,
+    masks: &ColumnMasks,
+    tags_of: ColumnTags<'_>,
+) -> record::RelationUse {
+    let relation_masks = masks.masks_of_relation(&relation.schema, &relation.name);
+    let columns = relation.columns.iter().map(|column| ColumnUse {
+        name: column.clone(),
+        tag: tags_of(&column_ref(relation, column)).last().cloned(),
+        masked: relation_masks.is_some_and(|masks| masks.contains_key(column)),
+    });
+
+    record::RelationUse {
+        schema: relation.schema.clone(),
+        relation: relation.name.clone(),
+        columns: columns.collect(),
+    }
 }
 
 fn column_ref(relation: &RelationUse, column: &str) -> ColumnRef {

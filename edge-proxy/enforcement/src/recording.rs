@@ -248,7 +248,8 @@ impl StatementRecorder {
         (self.id.format(number), &self.encoded)
     }
 
-    /// Writes an intent, and returns its sequence number.
+    /// Writes a statement's intent, which is its audit record from before it runs. Returns the
+    /// record's sequence number.
     #[inline]
     pub fn write_intent(
         &mut self,
@@ -259,11 +260,13 @@ impl StatementRecorder {
     ) -> Result<u64, JournalFull> {
         let binds = match &parts.values {
             None => BindValuesRef::None,
+            // Of values that are sensitive or too large, only the number is recorded.
             Some(values)
                 if decision.redact_binds || values.as_bytes().len() > RECORDED_BIND_BYTES_MAX =>
             {
                 BindValuesRef::Redacted(values.count())
             }
+            // The values are encoded into a buffer that every record reuses.
             Some(values) => {
                 self.values.clear();
                 let mut count = 0;
@@ -275,16 +278,17 @@ impl StatementRecorder {
             }
         };
 
+        let decision_label = match &decision.policy.verdict {
+            Verdict::Allow if parts.is_masked => "mask",
+            verdict => verdict.as_str(),
+        };
         let intent = IntentRef {
             statement: self.id.format(parts.number),
             session: &self.encoded,
             profile: &decision.profile,
             protocol: parts.protocol,
             effect: parts.effect,
-            decision_label: match &decision.policy.verdict {
-                Verdict::Allow if parts.is_masked => "mask",
-                verdict => verdict.as_str(),
-            },
+            decision_label,
             epoch: decision.policy.epoch,
             text: &decision.text,
             approval: parts.approval,
@@ -294,6 +298,7 @@ impl StatementRecorder {
         journal.write_intent(now, &intent)
     }
 
+    /// Writes the audit record of how a statement ended.
     #[inline]
     pub(crate) fn write_outcome<D>(
         &mut self,
@@ -302,23 +307,22 @@ impl StatementRecorder {
         journal: &mut dyn Journal,
         now: Timestamp,
     ) {
-        if run.is_recorded {
-            let statement = self.id.format(run.number);
-            let duration_us = elapsed_us(run.started, now);
-            journal.write_outcome(
-                now,
-                &OutcomeRef {
-                    statement,
-                    sqlstate: run.error_code(),
-                    rows: parts.rows,
-                    bytes_out: parts.bytes_out,
-                    duration_us,
-                    cancelled: parts.cancelled,
-                    command_tag: parts.command_tag,
-                    rows_changed: parts.rows_changed,
-                },
-            );
+        // Without an intent, no space is reserved for an outcome.
+        if !run.is_recorded {
+            return;
         }
+
+        let outcome = OutcomeRef {
+            statement: self.id.format(run.number),
+            sqlstate: run.error_code(),
+            rows: parts.rows,
+            bytes_out: parts.bytes_out,
+            duration_us: elapsed_us(run.started, now),
+            cancelled: parts.cancelled,
+            command_tag: parts.command_tag,
+            rows_changed: parts.rows_changed,
+        };
+        journal.write_outcome(now, &outcome);
     }
 
     /// Writes the outcome of a dry run. `rows` is the number of rows changed in all tables, if it was measured.

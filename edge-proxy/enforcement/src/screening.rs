@@ -41,13 +41,15 @@ pub fn masked_detector_tags(
     detect.tags().iter().enumerate().filter(|(_, tag)| is_masked(tag)).map(|(at, _)| at).collect()
 }
 
-/// Hides the values with one of `masked_tags` in a text or a JSON document. Returns true if there were any.
+/// Hides the values with one of `masked_tags` in a text or a JSON document. Returns true if there
+/// were any.
 pub fn redact_found_values(
     value: &mut [u8],
     is_json: bool,
     masked_tags: &BTreeSet<usize>,
     detect: &dyn ValueDetector,
 ) -> bool {
+    // No detector recognizes anything this short.
     if value.len() < VALUE_BYTES_MIN {
         return false;
     }
@@ -59,12 +61,13 @@ pub fn redact_found_values(
         }
     });
 
+    // Each match is overwritten in place, so the value keeps its length.
     for range in &masked_ranges {
-        let found = value.get_mut(range.clone()).unwrap_or_default();
+        let matched_bytes = value.get_mut(range.clone()).unwrap_or_default();
         if is_json {
-            redact_json_match(found);
+            redact_json_match(matched_bytes);
         } else {
-            for byte in found {
+            for byte in matched_bytes {
                 *byte = redact_byte(*byte, b'*');
             }
         }

@@ -109,18 +109,21 @@ impl MergedHolds {
     }
 }
 
-/// Checks a script. The error has the SQLSTATE `02000` if nothing in it needs an approval.
+/// Checks a script, and builds its approval request. `is_transaction` is true if the script is to
+/// run as one transaction. The error has the SQLSTATE `02000` if nothing in it needs an approval.
 pub fn plan_script<P: ScriptPlanner>(
     planner: &mut P,
     sql: &str,
     is_transaction: bool,
     now: Timestamp,
 ) -> Result<ScriptPlan, DiagnosticMessage> {
+    // Approvers must see the whole script.
     let approver_view = ApproverView { statement: sql.to_owned(), values: String::new() };
     if let Some(refusal) = approver_view.too_long_refusal() {
         return Err(refusal);
     }
 
+    // Each statement is decided without being run. None may be refused, and one must be held.
     let mut previews = preview_statements(planner, sql, now)?;
     if is_transaction {
         remove_begin_and_commit(&mut previews);
@@ -132,6 +135,7 @@ pub fn plan_script<P: ScriptPlanner>(
         return Err(DiagnosticMessage::error(sqlstate::NO_DATA, reason, hint));
     };
 
+    // The approval is bound to the definitions that the statements use.
     let mut statements = Vec::new();
     for preview in &previews {
         let sql = String::from_utf8_lossy(&preview.decision.text);
@@ -141,7 +145,6 @@ pub fn plan_script<P: ScriptPlanner>(
             definitions: planner.digest_definitions(&sql, now),
         });
     }
-
     let definitions: Vec<[u8; 32]> =
         statements.iter().map(|statement| statement.definitions).collect();
     let definitions_digest = DigestBuilder::new("writ script v1").field(&definitions).finish();
@@ -152,6 +155,7 @@ pub fn plan_script<P: ScriptPlanner>(
         definitions: BindingDigest(definitions_digest),
     };
 
+    // One request describes all of the statements together.
     let decisions: Vec<&P::Decision> = previews.iter().map(|preview| &*preview.decision).collect();
     let kinds = decisions.iter().flat_map(|decision| &decision.facts.kinds);
     let kind_names: BTreeSet<_> = kinds.map(|kind| kind.as_str()).collect();
@@ -168,31 +172,29 @@ pub fn plan_script<P: ScriptPlanner>(
     Ok(ScriptPlan { script, statements, request, epoch: holds.epoch })
 }
 
+/// Splits a script into statements, and decides each of them without running it. Fails if the
+/// script does not parse, or has too many statements.
 fn preview_statements<P: ScriptPlanner>(
     planner: &mut P,
     sql: &str,
     now: Timestamp,
 ) -> Result<Vec<StatementPreview<P::Decision>>, DiagnosticMessage> {
-    let texts =
-        planner.split_script(sql.trim_start_matches(BYTE_ORDER_MARK)).map_err(|reason| {
-            let hint = "send plain SQL, without the commands of a client such as psql";
-            DiagnosticMessage::error(
-                sqlstate::SYNTAX_ERROR,
-                format!("could not parse the script: {reason}"),
-                hint,
-            )
-        })?;
-    if texts.len() > STATEMENTS_MAX as usize {
-        let reason =
-            format!("the script has {} statements, and the limit is {STATEMENTS_MAX}", texts.len());
-        return Err(DiagnosticMessage::error(
-            sqlstate::TOO_LARGE,
-            reason,
-            "split it into several scripts",
-        ));
+    let script = sql.trim_start_matches(BYTE_ORDER_MARK);
+    let statements = planner.split_script(script).map_err(|reason| {
+        let message = format!("could not parse the script: {reason}");
+        let hint = "send plain SQL, without the commands of a client such as psql";
+        DiagnosticMessage::error(sqlstate::SYNTAX_ERROR, message, hint)
+    })?;
+
+    let count = statements.len();
+    if count > STATEMENTS_MAX as usize {
+        let message =
+            format!("the script has {count} statements, and the limit is {STATEMENTS_MAX}");
+        let hint = "split it into several scripts";
+        return Err(DiagnosticMessage::error(sqlstate::TOO_LARGE, message, hint));
     }
 
-    Ok(texts.iter().map(|text| planner.preview(text, now)).collect())
+    Ok(statements.iter().map(|statement| planner.preview(statement, now)).collect())
 }
 
 /// Returns SQL without the comments at its start.
@@ -234,6 +236,8 @@ fn remove_begin_and_commit<D: EngineDecision>(previews: &mut Vec<StatementPrevie
     }
 }
 
+/// Returns the merged holds of a script's statements. Fails at the first statement that policy
+/// would refuse, or that a script cannot contain.
 fn check_statements<P: ScriptPlanner>(
     planner: &P,
     previews: &[StatementPreview<P::Decision>],
@@ -249,7 +253,8 @@ fn check_statements<P: ScriptPlanner>(
             DiagnosticMessage::error(sqlstate::REFUSED, message, hint)
         };
 
-        // The statement may name an object that an earlier one creates.
+        // A denied statement may name an object that an earlier one creates. It is therefore
+        // decided again as if its objects existed.
         let decision = &preview.decision;
         let policy = if has_new_objects && decision.is_denied() {
             planner.decide_as_if_defined(decision, now)
@@ -270,6 +275,8 @@ fn check_statements<P: ScriptPlanner>(
                 return Err(refusal(&problem, &denial.next_step));
             }
         }
+
+        // Some statements cannot be part of a script, even if policy permits them.
         if let Some((problem, hint)) = find_obstacle(preview, is_transaction) {
             return Err(refusal(problem, hint));
         }
@@ -291,44 +298,47 @@ fn is_ddl(facts: &StatementFacts) -> bool {
     [K::Create, K::Alter, K::AlterNew, K::Drop].iter().any(|it| facts.kinds.contains(it))
 }
 
-/// Returns the problem and a hint if a script cannot contain a statement, although policy does not refuse it.
+/// Returns the problem and a hint if a script cannot contain a statement, although policy does not
+/// refuse it.
 fn find_obstacle<D: EngineDecision>(
     preview: &StatementPreview<D>,
     is_transaction: bool,
 ) -> Option<(&'static str, &'static str)> {
     use StatementKind as K;
     let facts = &*preview.decision.facts;
-    let has = |kinds: &[K]| kinds.iter().any(|it| facts.kinds.contains(it));
-    let changes_names = facts.session.contains(&SessionEffect::Names)
-        && (!facts.settings.is_empty() || !(is_ddl(facts) || has(&[K::Maintenance, K::Grant])));
+    let has_any_kind = |kinds: &[K]| kinds.iter().any(|kind| facts.kinds.contains(kind));
 
-    if has(&[K::Transaction]) || facts.settings.contains("autocommit") {
-        Some((
-            "controls the transaction",
-            "remove it; a script is one transaction, unless you request it with --no-transaction",
-        ))
-    } else if has(&[K::Cursor, K::Prepare, K::CopyIn, K::CopyOut]) {
-        Some((
-            "uses a cursor, a prepared statement or COPY",
-            "write it as plain SQL, or use `writ migrate`",
-        ))
-    } else if changes_names || has(&[K::SetRole, K::Discard]) {
-        Some((
-            "changes how later statements are read",
-            "remove it and qualify names with their schema, or use `writ migrate`",
-        ))
-    } else if facts.parameters > 0 && facts.ddl.code.is_empty() {
-        Some(("has parameters", "replace them with literal values"))
-    } else if preview.reads_masked && stores_what_it_reads(facts) {
-        Some((STORES_MASKS_PROBLEM, STORES_MASKS_HINT))
-    } else if is_transaction && preview.needs_autocommit {
-        Some((
-            "cannot be part of a transaction",
-            "request the script with `writ approvals request --no-transaction`",
-        ))
-    } else {
-        None
+    if has_any_kind(&[K::Transaction]) || facts.settings.contains("autocommit") {
+        let hint =
+            "remove it; a script is one transaction, unless you request it with --no-transaction";
+        return Some(("controls the transaction", hint));
     }
+    if has_any_kind(&[K::Cursor, K::Prepare, K::CopyIn, K::CopyOut]) {
+        let hint = "write it as plain SQL, or use `writ migrate`";
+        return Some(("uses a cursor, a prepared statement or COPY", hint));
+    }
+
+    // DDL, maintenance and GRANT may affect name resolution, provided that they change no setting.
+    let is_exempt =
+        facts.settings.is_empty() && (is_ddl(facts) || has_any_kind(&[K::Maintenance, K::Grant]));
+    let changes_names = facts.session.contains(&SessionEffect::Names) && !is_exempt;
+    if changes_names || has_any_kind(&[K::SetRole, K::Discard]) {
+        let hint = "remove it and qualify names with their schema, or use `writ migrate`";
+        return Some(("changes how later statements are read", hint));
+    }
+
+    // In stored code, such as a function body, parameters are not bind parameters.
+    if facts.parameters > 0 && facts.ddl.code.is_empty() {
+        return Some(("has parameters", "replace them with literal values"));
+    }
+    if preview.reads_masked && stores_what_it_reads(facts) {
+        return Some((STORES_MASKS_PROBLEM, STORES_MASKS_HINT));
+    }
+    if is_transaction && preview.needs_autocommit {
+        let hint = "request the script with `writ approvals request --no-transaction`";
+        return Some(("cannot be part of a transaction", hint));
+    }
+    None
 }
 
 /// Returns true if the values that a statement reads can reach a table, directly or through a variable that a later

@@ -19,30 +19,38 @@ pub struct TraceContext {
 /// malformed.
 #[must_use]
 pub fn from_sql_comment(text: &[u8]) -> Option<TraceContext> {
-    let text = text.trim_ascii_end();
-    let text = text.strip_suffix(b";").unwrap_or(text).trim_ascii_end();
-    let text = text.strip_suffix(b"*/")?;
+    let comment = trailing_comment(text)?;
 
-    let near = text.get(text.len().saturating_sub(COMMENT_BYTES_MAX)..)?;
-    let begins = near.windows(2).rposition(|two| two == b"/*")?;
-    let comment = std::str::from_utf8(near.get(begins + 2..)?).ok()?;
-
-    let mut found = None;
+    // The comment is a list of `key='value'` pairs, in which a quote must be escaped.
+    let mut context = None;
     for pair in comment.split(',') {
-        let (key, value) = pair.trim().split_once('=')?;
-        let value = value.strip_prefix('\'')?.strip_suffix('\'')?;
+        let (key, quoted_value) = pair.trim().split_once('=')?;
+        let value = quoted_value.strip_prefix('\'')?.strip_suffix('\'')?;
         if value.contains('\'') && !value.contains("\\'") {
             return None;
         }
+
         if key == "traceparent" {
-            if found.is_some() {
+            let is_duplicate = context.is_some();
+            if is_duplicate {
                 return None;
             }
-            found = Some(parse_traceparent(value)?);
+            context = Some(parse_traceparent(value)?);
         }
     }
 
-    found
+    context
+}
+
+/// Returns the contents of the block comment that ends `text`, apart from a final semicolon.
+fn trailing_comment(text: &[u8]) -> Option<&str> {
+    let trimmed = text.trim_ascii_end();
+    let statement = trimmed.strip_suffix(b";").unwrap_or(trimmed).trim_ascii_end();
+    let before_close = statement.strip_suffix(b"*/")?;
+
+    let tail = before_close.get(before_close.len().saturating_sub(COMMENT_BYTES_MAX)..)?;
+    let comment_start = tail.windows(2).rposition(|pair| pair == b"/*")? + "/*".len();
+    std::str::from_utf8(tail.get(comment_start..)?).ok()
 }
 
 /// Parses `00-TRACE-SPAN-FLAGS` in lower-case hex. Only version 00 is supported.

@@ -100,6 +100,7 @@ async fn run_cleanup_loop(tools: &Tools) {
     }
 }
 
+/// Returns the routes of the MCP endpoint and of its OAuth metadata.
 fn routes(tools: &Arc<Tools>, settings: ServerSettings) -> Router {
     // A bearer token, which a browser never sends by itself, and the check of `Origin` below defeat
     // DNS rebinding. Any host name may therefore lead here, as behind a load balancer.
@@ -114,20 +115,22 @@ fn routes(tools: &Arc<Tools>, settings: ServerSettings) -> Router {
         config,
     );
 
+    // The metadata tells an OAuth client where to get a token (RFC 9728).
     let metadata = json!({
         "resource": settings.url,
         "resource_name": "Writ",
         "authorization_servers": settings.console_url.as_slice(),
         "bearer_methods_supported": ["header"],
     });
-    let metadata = get(async move || Json(metadata));
+    let metadata_route = get(async move || Json(metadata));
 
+    // The layer applies only to the routes before it, so the metadata needs no token.
     let state = Arc::new((Arc::clone(&tools.gateway), settings));
     Router::new()
         .route_service(PATH, service)
         .route_layer(middleware::from_fn_with_state(state, authenticate))
-        .route(METADATA_PATH, metadata.clone())
-        .route(&format!("{METADATA_PATH}{PATH}"), metadata)
+        .route(METADATA_PATH, metadata_route.clone())
+        .route(&format!("{METADATA_PATH}{PATH}"), metadata_route)
 }
 
 /// Passes a request with a valid token on, together with its [`Caller`].
@@ -138,17 +141,16 @@ async fn authenticate(
     next: Next,
 ) -> Response {
     let (gateway, settings) = &*state;
-    if request.headers().get(header::ORIGIN).is_some_and(|origin| origin != settings.origin()) {
+
+    // The check of `Origin` defeats DNS rebinding. Clients other than browsers omit the header.
+    let origin = request.headers().get(header::ORIGIN);
+    if origin.is_some_and(|origin| origin != settings.origin()) {
         return (StatusCode::FORBIDDEN, "requests from other web sites are not accepted")
             .into_response();
     }
 
-    let authorization =
-        request.headers().get(header::AUTHORIZATION).and_then(|it| it.to_str().ok());
-    let token = authorization
-        .and_then(|it| it.split_once(' '))
-        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-    let Some((_, token)) = token else {
+    let token = bearer_token(request.headers());
+    let Some(token) = token else {
         // This is how an OAuth client begins, so it is not recorded.
         let refusal = Refusal::invalid_token("the request has no bearer token");
         return unauthorized_response(settings, request, "", &refusal).await;
@@ -174,6 +176,13 @@ async fn authenticate(
             unauthorized_response(settings, request, r#"error="invalid_token", "#, &refusal).await
         }
     }
+}
+
+/// Returns the token in the `Authorization` header, if its scheme is `Bearer`.
+fn bearer_token(headers: &axum::http::HeaderMap) -> Option<&str> {
+    let authorization = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, token) = authorization.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then_some(token)
 }
 
 /// Returns the response that tells a client where to get a token. `error` starts the challenge.

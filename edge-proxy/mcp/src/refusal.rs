@@ -35,18 +35,23 @@ impl Refusal {
     /// Creates the refusal for an error of a session or a database. `hint` may be empty.
     #[must_use]
     pub fn from_sqlstate(state: &str, message: impl AsRef<str>, hint: impl AsRef<str>) -> Self {
-        let (code, retry, usual_step) = match (state, state.get(..2).unwrap_or_default()) {
-            ("42501", _) => ("refused", false, "ask the person you act for"),
-            ("54000", _) => ("limit_reached", false, "ask for less"),
+        // The first two characters of a SQLSTATE are its class.
+        let class = state.get(..2).unwrap_or_default();
+        let (code, usual_step) = match (state, class) {
+            ("42501", _) => ("refused", "ask the person you act for"),
+            ("54000", _) => ("limit_reached", "ask for less"),
             ("57014", _) => {
-                ("cancelled", false, "make the statement faster, or ask the person you act for")
+                ("cancelled", "make the statement faster, or ask the person you act for")
             }
-            ("3D000", _) => ("unknown_database", false, ""),
-            (_, "28") => ("invalid_token", false, ""),
-            ("55P03", _) | (_, "40") => ("conflict", true, "send the same call again"),
-            (_, "08" | "53" | "57" | "58") => ("unavailable", true, "try again in a few seconds"),
-            _ => ("sql_error", false, "correct the SQL; describe shows the tables and columns"),
+            ("3D000", _) => ("unknown_database", ""),
+            (_, "28") => ("invalid_token", ""),
+            // A lock was not available, or the transaction was rolled back.
+            ("55P03", _) | (_, "40") => ("conflict", "send the same call again"),
+            // A failure of the connection, of resources or of the system, or an intervention.
+            (_, "08" | "53" | "57" | "58") => ("unavailable", "try again in a few seconds"),
+            _ => ("sql_error", "correct the SQL; describe shows the tables and columns"),
         };
+        let retry = matches!(code, "conflict" | "unavailable");
 
         // The session's hints for these two name commands that an agent does not have.
         let next_step = match (code, hint.as_ref()) {

@@ -53,10 +53,14 @@ fn mutating_tool_annotations(is_destructive: bool) -> ToolAnnotations {
 
 /// Returns the six tools, always in the same order.
 pub(crate) fn builtin_tools() -> Vec<Tool> {
-    let text = |description: &str| json!({ "type": "string", "description": description });
-    let database = text("Optional if there is only one");
-    let handle = text("From propose_change");
+    const DESTRUCTIVE: bool = true;
+    const NOT_DESTRUCTIVE: bool = false;
 
+    let string_schema = |description: &str| json!({ "type": "string", "description": description });
+    let database = string_schema("Optional if there is only one");
+    let handle = string_schema("From propose_change");
+
+    // `result` lists the properties of the output, each as `name:type`.
     let tool = |name, description, input: JsonObject, result: &str, annotations| {
         Tool::new(name, description, input)
             .with_raw_output_schema(output_schema(result))
@@ -74,7 +78,7 @@ pub(crate) fn builtin_tools() -> Vec<Tool> {
             "describe",
             "Finds tables, their columns and the SQL engine. A `masked` column returns placeholders, also in filters. After you read an `untrusted` column, your person may have to confirm your changes.",
             object_schema(
-                &json!({ "database": database, "search": text("Words in table or column names") }),
+                &json!({ "database": database, "search": string_schema("Words in table or column names") }),
                 &[],
             ),
             "engine:string tables:array truncated:boolean",
@@ -91,11 +95,11 @@ pub(crate) fn builtin_tools() -> Vec<Tool> {
             "propose_change",
             "Runs one statement that changes data or schema, at once if policy allows it, or else after people approve it. Status: done, not_run, waiting, running or unknown. Repeating a call within an hour returns the first one's result.",
             object_schema(
-                &json!({ "database": database, "sql": { "type": "string" }, "idempotency_key": text("A new value runs the same SQL again") }),
+                &json!({ "database": database, "sql": { "type": "string" }, "idempotency_key": string_schema("A new value runs the same SQL again") }),
                 &["sql"],
             ),
             CHANGE_RESULT_PROPERTIES,
-            mutating_tool_annotations(true),
+            mutating_tool_annotations(DESTRUCTIVE),
         ),
         tool(
             "wait",
@@ -112,22 +116,25 @@ pub(crate) fn builtin_tools() -> Vec<Tool> {
             "Withdraws or stops a proposed change. It cannot undo one that is done.",
             object_schema(&json!({ "handle": handle }), &["handle"]),
             "handle:string status:string",
-            mutating_tool_annotations(false),
+            mutating_tool_annotations(NOT_DESTRUCTIVE),
         ),
     ]
 }
 
 /// Returns the tool that runs an approved template.
 pub(crate) fn template_tool(template: &crate::gateway::TemplateTool) -> Tool {
+    const SQL_CHARS_MAX: usize = 1_000;
+
     let terms = &template.terms;
     let database = &template.database;
     let description = format!(
         "{} Runs an approved statement in database {database}, on up to {} rows, and answers like propose_change. SQL: {}",
         terms.description,
         terms.rows_max,
-        crate::refusal::truncate_text(&template.sql, 1_000),
+        crate::refusal::truncate_text(&template.sql, SQL_CHARS_MAX),
     );
 
+    // The input has one required property for each parameter, and an optional idempotency key.
     let mut properties = JsonObject::new();
     for (index, name) in terms.parameters.iter().enumerate() {
         let placeholder = format!("${}", index + 1);
@@ -142,7 +149,9 @@ pub(crate) fn template_tool(template: &crate::gateway::TemplateTool) -> Tool {
 
     let required: Vec<&str> = terms.parameters.iter().map(String::as_str).collect();
     let input_schema = object_schema(&properties.into(), &required);
+
+    let is_destructive = true;
     Tool::new(terms.name.clone(), description.trim().to_owned(), input_schema)
         .with_raw_output_schema(output_schema(CHANGE_RESULT_PROPERTIES))
-        .with_annotations(mutating_tool_annotations(true))
+        .with_annotations(mutating_tool_annotations(is_destructive))
 }

@@ -44,6 +44,7 @@ impl EdgeClient {
 
 #[async_trait::async_trait]
 impl ToolRunner for EdgeClient {
+    /// Forwards a tool call to the edge, and returns its result or its refusal.
     async fn run(&self, tool: &str, arguments: JsonObject, _: &Extensions) -> ToolOutput {
         let params = json!({ "name": tool, "arguments": arguments });
         let (status, mut reply) = match self.post_json_rpc("tools/call", params).await {
@@ -54,9 +55,12 @@ impl ToolRunner for EdgeClient {
             }
         };
 
+        // A result from the edge is passed on unchanged.
         if let Some(result) = reply.pointer_mut("/result/structuredContent") {
             return ToolOutput(result.take());
         }
+
+        // A refusal is either the data of a JSON-RPC error, or the error of an HTTP response.
         for path in ["/error/data", "/error"] {
             if let Some(error) = reply.pointer(path)
                 && let Ok(refusal) = serde_json::from_value::<Refusal>(error.clone())
@@ -65,6 +69,7 @@ impl ToolRunner for EdgeClient {
             }
         }
 
+        // Otherwise only the HTTP status shows what went wrong.
         let message = format!("{} answered with HTTP status {status}", self.url);
         if status.is_client_error() {
             let next_step = "send a smaller call, or ask the person you act for to check the URL";

@@ -142,11 +142,15 @@ impl Tools {
         tool: &str,
         arguments: &JsonObject,
     ) -> ToolOutput {
+        const TOOL_NAME_CHARS_MAX: usize = 40;
         let arguments = Arguments(arguments);
-        // A query counts towards the rate limit only if it is refused here.
+
+        // The edge limits the rate of statements itself, so a query is counted here only if it is
+        // refused.
         let call_count =
             if tool == "query" { None } else { Some(self.count_call_for_rate_limit(caller)) };
-        let result = if call_count.is_some_and(|count| count > CALLS_PER_SECOND_MAX) {
+        let exceeds_rate_limit = call_count.is_some_and(|count| count > CALLS_PER_SECOND_MAX);
+        let result = if exceeds_rate_limit {
             let message = format!("more than {CALLS_PER_SECOND_MAX} calls in one second");
             let next_step = "pause for a second; wait blocks until there is news, so do not poll";
             Err(Refusal::too_many_requests(&message, next_step))
@@ -158,15 +162,17 @@ impl Tools {
             Ok(output) => return output,
             Err(refusal) => refusal,
         };
+        // Only the refusals by the MCP server's own rules need a record here.
         if !refusal.is_by_mcp_rule() {
             return refusal.into();
         }
 
-        // A flood leaves a bounded number of records each second, the last of which names it.
+        // The number of records per second is bounded. The first call over the rate limit is still
+        // recorded, so that the log shows that the limit was exceeded.
         let call_count = call_count.unwrap_or_else(|| self.count_call_for_rate_limit(caller));
         if call_count <= CALLS_PER_SECOND_MAX + 1 {
             let delegation = &caller.delegation;
-            let tool = truncate_text(tool, 40);
+            let tool = truncate_text(tool, TOOL_NAME_CHARS_MAX);
             self.gateway.record_refusal(RefusedCall {
                 address: caller.address,
                 agent: Some(&caller.agent),
@@ -192,6 +198,8 @@ impl Tools {
         *count
     }
 
+    /// Runs the tool named `tool`. A name other than those of the built-in tools refers to an
+    /// approved template.
     async fn dispatch(
         &self,
         caller: &Caller,
@@ -221,10 +229,13 @@ impl Tools {
                 arguments.reject_unknown(&["handle"])?;
                 let handle = parse_handle()?;
                 self.changes.cancel(&handle);
+
+                // The result reports the state in which the change has ended.
                 let mut output = self
                     .wait_and_describe_change(caller, &handle, CALL_TIME_MAX, ChangeState::is_final)
                     .await;
-                // A change that did not run is the aim of this tool, not its failure.
+
+                // A change that did not run is the aim of this tool, so it is not an error.
                 if let Some(fields) = output.0.as_object_mut() {
                     fields.shift_remove("error");
                 }
@@ -234,35 +245,37 @@ impl Tools {
         }
     }
 
-    /// Proposes a template's statement. Its session decides it like any other.
+    /// Proposes the statement of the template `name`. Its session decides it like any other.
     async fn run_template(
         &self,
         caller: &Caller,
         name: &str,
         arguments: &Arguments<'_>,
     ) -> Result<ToolOutput, Refusal> {
-        let template = self.gateway.templates(caller).into_iter().find(|it| it.terms.name == name);
-        let template = template.ok_or_else(|| {
-            Refusal::by_mcp_rule(
+        let templates = self.gateway.templates(caller);
+        let Some(template) = templates.into_iter().find(|template| template.terms.name == name)
+        else {
+            return Err(Refusal::by_mcp_rule(
                 "unknown_tool",
                 sqlstate::NOT_SUPPORTED.0,
                 "there is no such tool",
                 "list the tools",
-            )
-        })?;
+            ));
+        };
 
-        let mut names: Vec<&str> = template.terms.parameters.iter().map(String::as_str).collect();
-        let values = names
-            .iter()
-            .map(|name| arguments.template_parameter_value(name))
-            .collect::<Result<Vec<_>, _>>()?;
-        names.push("idempotency_key");
-        arguments.reject_unknown(&names)?;
+        // Every parameter needs a value. The only other permitted argument is the idempotency key.
+        let mut argument_names = Vec::new();
+        let mut values = Vec::new();
+        for parameter in &template.terms.parameters {
+            values.push(arguments.template_parameter_value(parameter)?);
+            argument_names.push(parameter.as_str());
+        }
+        argument_names.push("idempotency_key");
+        arguments.reject_unknown(&argument_names)?;
 
-        let sql = self
-            .gateway
-            .fill_template(&template, &values)
-            .ok_or_else(|| Refusal::unavailable("the template is not valid"))?;
+        let Some(sql) = self.gateway.fill_template(&template, &values) else {
+            return Err(Refusal::unavailable("the template is not valid"));
+        };
         self.submit_change(caller, template.database, &sql, arguments).await
     }
 
@@ -302,6 +315,7 @@ impl Tools {
         }))
     }
 
+    /// Runs the `describe` tool, which lists the tables that match a search, with their columns.
     async fn describe_tables(
         &self,
         caller: &Caller,
@@ -313,19 +327,23 @@ impl Tools {
 
         let (mut tables, mut has_more) =
             self.gateway.tables(caller, &database, search, TABLES_MAX).await?;
-        // The best match is always shown, if only in part.
+
+        // The best match is always shown. It loses a tenth of its columns at a time until it fits.
         if let Some(best_match) = tables.first_mut() {
             while serialized_size_in_result(&*best_match) > LIST_CHARS_MAX {
-                best_match.columns.truncate(best_match.columns.len() * 9 / 10);
+                let kept_columns = best_match.columns.len() * 9 / 10;
+                best_match.columns.truncate(kept_columns);
                 has_more = true;
             }
         }
 
-        let (tables, is_cut) = truncate_to_fit(tables);
+        // Further tables are included as long as they fit.
+        let (shown_tables, is_cut) = truncate_to_fit(tables);
         let is_truncated = has_more || is_cut;
         let engine = self.gateway.engine(&database);
-        let output =
-            ToolOutput(json!({ "engine": engine, "tables": tables, "truncated": is_truncated }));
+        let output = ToolOutput(
+            json!({ "engine": engine, "tables": shown_tables, "truncated": is_truncated }),
+        );
         if !is_truncated {
             return Ok(output);
         }
@@ -333,6 +351,7 @@ impl Tools {
         Ok(output.with_fields(advice))
     }
 
+    /// Runs the `query` tool, which executes one read-only statement and returns its rows.
     async fn run_query(
         &self,
         caller: &Caller,
@@ -342,6 +361,7 @@ impl Tools {
         let sql = arguments.required_string("sql")?;
         let database = self.resolve_database(caller, arguments)?;
 
+        // An idle session is reused only if policy would see the same inputs for a new one.
         let key = SessionKey {
             delegation: caller.delegation.id.clone(),
             database,
@@ -357,12 +377,14 @@ impl Tools {
             }
         };
 
-        // The budget is not charged for the other rows.
+        // The database stops after the rows that a result can show, so the budget is not charged
+        // for the others.
         let rows_max = i32::try_from(QUERY_ROWS_MAX).unwrap_or(0);
-        let result = connection.run(sql, rows_max, &|_| {}).await;
+        let ignore_hold = |_: &str| {};
+        let result = connection.run(sql, rows_max, &ignore_hold).await;
 
-        // A session gives some notices only once, such as the one about a filter on a masked column.
-        // Every call needs them.
+        // A session gives some notices only once, such as the one about a filter on a masked
+        // column. Every call needs them, so a session that has given one is not reused.
         if !connection.had_notice() {
             let mut idle_sessions = self.idle_sessions.lock();
             let pool = idle_sessions.entry(key).or_default();
@@ -379,6 +401,7 @@ impl Tools {
                 return Err(refusal);
             }
         };
+
         let output = rows.to_output();
         if !rows.truncated {
             return Ok(output);

@@ -18,43 +18,47 @@ const DECIMAL_TYPES: [u8; 2] = [0, 246];
 const INTEGER_TYPES: [u8; 5] = [1, 2, 3, 8, 9];
 const STRING_TYPES: [u8; 8] = [15, 247, 249, 250, 251, 252, 253, 254];
 
-/// Returns the plan for a statement.
+/// Returns the columns to watch in a statement's reply, or `None` if the statement cannot reveal an
+/// indexed value.
 pub(crate) fn plan_disclosures(
     scope: &DisclosureScope,
     analysis: &StatementAnalysis,
     request: &MysqlRequest<'_>,
 ) -> Option<Arc<DisclosurePlan>> {
     let facts = &analysis.facts;
+    // The SQL of other sessions can contain any value.
     if analysis.shows_session_sql {
         return Some(scope.plan_for_server_data());
     }
 
+    // LAST_INSERT_ID and SETVAL can store their argument, so they count like a write.
+    let is_storing_function =
+        |name: &String| name.ends_with(".last_insert_id") || name.ends_with(".setval");
     let may_store = facts.may_write()
         || facts.rows.retention != ValueRetention::No
         || facts.affects_other_sessions()
-        || facts
-            .functions
-            .iter()
-            .any(|it| it.ends_with(".last_insert_id") || it.ends_with(".setval"));
-    // Other DDL names columns without copying their values.
+        || facts.functions.iter().any(is_storing_function);
+    // DDL that keeps no rows, and maintenance, name columns without copying their values.
     let is_definition = !facts.ddl.kinds.is_empty() && facts.rows.retention == ValueRetention::No;
+    let is_maintenance = facts.kinds.contains(&StatementKind::Maintenance);
 
     let flow_of = |_: &Relation, column: &Column| match &analysis.column_flows {
+        // In a simple statement, the analysis knows how each column is used.
         Some(flows) if !facts.affects_other_sessions() => {
             let is_computed = flows.computed.contains(&column.name);
             let direct_count = usize::from(flows.selected.contains(&column.name));
             ValueFlow { direct_count, is_computed, is_stored: may_store && is_computed }
         }
-        // Even a plan can show values: those of a row that a unique key selects.
+        // Otherwise any result may be computed from the column. Even EXPLAIN can show values: those
+        // of a row that a unique key selects.
         _ => ValueFlow {
             direct_count: 0,
             is_computed: true,
-            is_stored: may_store
-                && !is_definition
-                && !facts.kinds.contains(&StatementKind::Maintenance),
+            is_stored: may_store && !is_definition && !is_maintenance,
         },
     };
 
+    // A MySQL table shares its rows with no other relation.
     let catalog = &*request.database.catalog.shared;
     scope.plan(facts, catalog, request.masks, |relation| vec![relation], flow_of)
 }
@@ -90,6 +94,7 @@ impl DisclosureReader {
         collector: &mut DisclosureCollector,
     ) -> Option<()> {
         match part {
+            // A result starts with its column count, and one definition for each column follows.
             ReplyPart::ColumnCount => {
                 self.origins.clear();
                 self.types.clear();
@@ -97,8 +102,8 @@ impl DisclosureReader {
             ReplyPart::Column => {
                 let definition = ColumnDefinition::parse(payload)?;
                 self.origins.push(self.find_origin(&definition));
-                let code = definition.type_code;
-                self.types.push((code, ValueEncoding::of_type(code)?));
+                let type_code = definition.type_code;
+                self.types.push((type_code, ValueEncoding::of_type(type_code)?));
             }
             // This packet ends the definitions.
             ReplyPart::Metadata => collector.start_result(&self.origins),
@@ -108,7 +113,7 @@ impl DisclosureReader {
                     self.read_row(payload, collector)?;
                 }
             }
-            // `SHOW WARNINGS` can quote values.
+            // A warning can quote values, and the client can read it with `SHOW WARNINGS`.
             ReplyPart::End { .. } if reply::warning_count(payload)? > 0 => {
                 collector.add_server_message();
             }
@@ -138,29 +143,39 @@ impl DisclosureReader {
         }
     }
 
+    /// Passes the values of a row's watched columns to `collector`. Returns `None` if the row is
+    /// malformed.
     fn read_row(&self, row: &[u8], collector: &mut DisclosureCollector) -> Option<()> {
-        let encodings = self.types.iter().map(|it| it.1);
-        let values = reply::locate_values(row, self.form.is_binary, encodings)?;
-        for (position, (range, (code, encoding))) in values.into_iter().zip(&self.types).enumerate()
-        {
+        let encodings = self.types.iter().map(|(_, encoding)| *encoding);
+        let ranges = reply::locate_values(row, self.form.is_binary, encodings)?;
+        let columns = ranges.into_iter().zip(&self.types);
+
+        for (position, (range, (type_code, encoding))) in columns.enumerate() {
+            // A NULL has no range, and discloses no value.
             let Some(range) = range else { continue };
             if !collector.is_digested(position) {
                 continue;
             }
 
+            // A binary integer is converted to text. Identifiers are not negative.
             let value = row.get(range)?;
-            let is_integer = INTEGER_TYPES.contains(code);
+            let is_integer = INTEGER_TYPES.contains(type_code);
             let is_binary_integer = is_integer && self.form.is_binary;
-            // Identifiers are not negative.
-            let decoded = if is_binary_integer { encoding.to_text(value, true) } else { None };
-            let text = std::str::from_utf8(decoded.as_deref().unwrap_or(value)).ok();
-            let text = text.filter(|it| self.form.is_utf8 || it.is_ascii());
+            let is_unsigned = true;
+            let decoded =
+                if is_binary_integer { encoding.to_text(value, is_unsigned) } else { None };
+            let bytes = decoded.as_deref().unwrap_or(value);
 
-            if is_integer || DECIMAL_TYPES.contains(code) {
+            // In a character set other than UTF-8, only ASCII can be read.
+            let is_readable = self.form.is_utf8 || bytes.is_ascii();
+            let text = if is_readable { std::str::from_utf8(bytes).ok() } else { None };
+
+            if is_integer || DECIMAL_TYPES.contains(type_code) {
                 collector.add_number(position, text);
-            } else if STRING_TYPES.contains(code) {
+            } else if STRING_TYPES.contains(type_code) {
                 collector.add_value(position, text);
             } else {
+                // A value of any other type counts as unreadable.
                 collector.add_value(position, None);
             }
         }

@@ -28,33 +28,34 @@ pub fn approver_view(
     ApproverView { statement, values: render_bind_values(bind, redacts) }
 }
 
-/// Renders bind values in full for people to read.
+/// Renders bind values in full for people to read, as in `$1 = "a", $2 = NULL`. With `redacts`,
+/// only their number is shown.
 fn render_bind_values(bind: BindParameters<'_>, redacts: bool) -> String {
     if bind.tail.is_empty() {
         return String::new();
     }
 
-    let mut shown = Vec::new();
+    let mut assignments = Vec::new();
     let mut index = 0;
-    let count = frame::for_each_bind_value(bind.tail, |binary, value| {
-        let oid = bind.type_at(index);
-        index += 1;
-        let value = match value {
+    let count = frame::for_each_bind_value(bind.tail, |is_binary, value| {
+        let type_oid = bind.type_at(index);
+        let rendered = match value {
             None => "NULL".to_owned(),
-            Some(bytes) if binary => match binary::to_text(oid, bytes) {
+            Some(bytes) if is_binary => match binary::to_text(type_oid, bytes) {
                 Some(text) => format!("{text:?}"),
                 None => render_binary_value(bytes),
             },
             Some(bytes) => format!("{:?}", String::from_utf8_lossy(bytes)),
         };
-        shown.push(format!("${} = {value}", shown.len() + 1));
+        assignments.push(format!("${} = {rendered}", index + 1));
+        index += 1;
     });
 
     if redacts {
         let count = count.unwrap_or(0);
         return format!("{count} {}", writ_model::approval::HIDDEN_VALUES_NOTE);
     }
-    shown.join(", ")
+    assignments.join(", ")
 }
 
 /// Renders a binary value of unknown type as hex, and also as an integer if it has the size of one.

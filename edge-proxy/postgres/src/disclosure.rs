@@ -9,7 +9,7 @@ use writ_enforcement::disclosure::{
     DisclosureCollector, DisclosurePlan, DisclosureScope, ResultColumn, ValueFlow,
 };
 use writ_model::facts::{CursorUse, ValueRetention};
-use writ_model::lineage::{Derivation, Lineage, SourceColumn, ValueLineage};
+use writ_model::lineage::{Derivation, Lineage, SourceColumn};
 use writ_model::{Column, Relation, StatementFacts, StatementKind};
 use writ_postgres::Analysis;
 use writ_postgres::decision::DecisionRequest;
@@ -22,7 +22,8 @@ const STRING_TYPES: [u32; 4] = [19, 25, 1042, 1043];
 /// `int8`, `int2`, `int4`, `numeric` and `uuid`. No setting changes their text.
 const NUMBER_TYPES: [u32; 5] = [20, 21, 23, 1700, 2950];
 
-/// Returns the plan for a decision. `analysis` is that of its SQL, unless the statement runs a prepared one.
+/// Returns the plan for recording which sensitive values a statement discloses. `analysis` is that
+/// of its SQL, unless the statement runs a prepared one.
 pub(crate) fn plan_disclosures(
     scope: &DisclosureScope,
     decision: &StatementDecision,
@@ -31,46 +32,58 @@ pub(crate) fn plan_disclosures(
 ) -> Option<Arc<DisclosurePlan>> {
     let facts = &*decision.facts;
     let catalog = request.catalog;
-    // Any other decision is shared by all SQL with the same facts, whose lineage can differ.
-    let analysis = if decision.redact_binds && is_traceable(facts) { analysis } else { None };
+
+    // Only a decision with redacted values belongs to one SQL string. Any other is shared by all
+    // SQL with the same facts, whose lineage can differ.
+    let can_use_lineage = decision.redact_binds && is_traceable(facts);
+    let analysis = if can_use_lineage { analysis } else { None };
+
+    // Lineage is traced on first use, and is usable only if it is complete.
     let cached_lineage = OnceCell::new();
     let trace_lineage = || {
         let lineage = analysis?.lineage(catalog, request.names);
-        let is_unknown = |output: &ValueLineage| output.derivation == Derivation::Unknown;
-        if lineage.partial || lineage.outputs.iter().any(is_unknown) {
+        let has_unknown_output =
+            lineage.outputs.iter().any(|output| output.derivation == Derivation::Unknown);
+        if lineage.partial || has_unknown_output {
             return None;
         }
         Some(lineage)
     };
 
     let flow_of = |relation: &Relation, column: &Column| {
-        let mut flow = ValueFlow { is_stored: may_store_values(facts), ..ValueFlow::default() };
-        // A plan shows no row.
+        let flow = ValueFlow { is_stored: may_store_values(facts), ..ValueFlow::default() };
+        // EXPLAIN returns no row of a table.
         if facts.statements == 1 && facts.kinds.contains(&StatementKind::Explain) {
             return flow;
         }
-        let Some(lineage) = cached_lineage.get_or_init(trace_lineage) else {
-            return ValueFlow { is_computed: true, ..flow };
-        };
 
-        // The facts say that the column is read. If lineage cannot say where, it has missed something.
         let source = SourceColumn { relation: relation.oid, column: column.number };
-        if !mentions(lineage, source) || lineage.is_positional {
-            return ValueFlow { is_computed: true, ..flow };
+        match cached_lineage.get_or_init(trace_lineage) {
+            Some(lineage) => add_result_flow(flow, lineage, source),
+            // Without lineage, any result column may be computed from this one.
+            None => ValueFlow { is_computed: true, ..flow },
         }
-
-        for output in lineage.outputs.iter().filter(|output| output.sources.contains(&source)) {
-            if output.derivation == Derivation::Identity && output.sources.len() == 1 {
-                flow.direct_count += 1;
-            } else {
-                flow.is_computed = true;
-            }
-        }
-        flow
     };
 
     let relatives_of = |relation| writ_postgres::relations_sharing_rows(catalog, relation);
     scope.plan(facts, catalog, request.masks, relatives_of, flow_of)
+}
+
+/// Adds the ways in which the values of `source` reach the statement's result to `flow`.
+fn add_result_flow(mut flow: ValueFlow, lineage: &Lineage, source: SourceColumn) -> ValueFlow {
+    // The facts say that the column is read. If lineage cannot say where, it has missed something.
+    if !mentions(lineage, source) || lineage.is_positional {
+        return ValueFlow { is_computed: true, ..flow };
+    }
+
+    for output in lineage.outputs.iter().filter(|output| output.sources.contains(&source)) {
+        if output.derivation == Derivation::Identity && output.sources.len() == 1 {
+            flow.direct_count += 1;
+        } else {
+            flow.is_computed = true;
+        }
+    }
+    flow
 }
 
 fn mentions(lineage: &Lineage, source: SourceColumn) -> bool {
@@ -118,7 +131,8 @@ pub(crate) struct RowReader {
 }
 
 impl RowReader {
-    /// Starts a result from the body of its RowDescription.
+    /// Starts a result from the body of its RowDescription. This determines where each column comes
+    /// from, and how its values are read.
     pub(crate) fn start_result(
         &mut self,
         description: &[u8],
@@ -133,17 +147,23 @@ impl RowReader {
         self.formats.clear();
         let mut result_columns = Vec::with_capacity(described.len());
         for column in described {
+            // The server reports column number 0 for an expression.
+            let is_table_column = column.column != 0 && plan.tables.contains(&column.table);
             let origin = (column.table, column.column);
-            let is_direct = column.column != 0 && plan.tables.contains(&column.table);
             let watched =
                 plan.columns.iter().enumerate().find(|(_, watched)| watched.origin == origin);
-            let (result_column, is_watched_text) = match watched {
-                _ if !is_direct => (ResultColumn::Unknown, false),
-                Some((index, watched)) => (ResultColumn::Watched(index), watched.is_text),
-                None => (ResultColumn::Other, false),
-            };
-            result_columns.push(result_column);
 
+            let mut is_watched_text = false;
+            if !is_table_column {
+                result_columns.push(ResultColumn::Unknown);
+            } else if let Some((index, watched_column)) = watched {
+                result_columns.push(ResultColumn::Watched(index));
+                is_watched_text = watched_column.is_text;
+            } else {
+                result_columns.push(ResultColumn::Other);
+            }
+
+            // Only strings and numbers can be read, because no setting changes their text.
             let format = if is_watched_text || STRING_TYPES.contains(&column.type_oid) {
                 ValueFormat::Text
             } else if !NUMBER_TYPES.contains(&column.type_oid) {
@@ -159,30 +179,33 @@ impl RowReader {
         collector.start_result(&result_columns);
     }
 
-    /// Passes the watched values in the body of a DataRow to the collector. Returns `None` if the row is malformed.
+    /// Passes the watched values in the body of a DataRow to the collector. Returns `None` if the
+    /// row is malformed.
     pub(crate) fn read_row(
         &self,
         row: &[u8],
         is_utf8: bool,
         collector: &mut DisclosureCollector,
     ) -> Option<()> {
-        let mut rest = row.get(2..)?;
+        // A two-byte column count precedes the values, which each start with their length.
+        let mut unread = row.get(2..)?;
         for (position, format) in self.formats.iter().enumerate() {
-            let length_bytes = frame::take_array(&mut rest)?;
+            let signed_length = i32::from_be_bytes(frame::take_array(&mut unread)?);
             // The length of NULL is -1.
-            let Ok(length) = usize::try_from(i32::from_be_bytes(length_bytes)) else { continue };
-            let (value, after_value) = rest.split_at_checked(length)?;
-            rest = after_value;
+            let Ok(length) = usize::try_from(signed_length) else { continue };
+            let (value, after_value) = unread.split_at_checked(length)?;
+            unread = after_value;
             if !collector.is_digested(position) {
                 continue;
             }
 
-            let as_text =
-                || std::str::from_utf8(value).ok().filter(|text| is_utf8 || text.is_ascii());
             let text = match *format {
-                ValueFormat::Text | ValueFormat::Number => as_text().map(Cow::Borrowed),
+                // In any other client encoding than UTF-8, only ASCII text is readable.
+                ValueFormat::Text | ValueFormat::Number if is_utf8 || value.is_ascii() => {
+                    std::str::from_utf8(value).ok().map(Cow::Borrowed)
+                }
                 ValueFormat::BinaryNumber(oid) => binary::to_text(oid, value).map(Cow::Owned),
-                ValueFormat::Unreadable => None,
+                ValueFormat::Text | ValueFormat::Number | ValueFormat::Unreadable => None,
             };
             if matches!(format, ValueFormat::Text) {
                 collector.add_value(position, text.as_deref());

@@ -33,6 +33,11 @@ const ARRAY_TYPES: [u32; 9] = [143, 199, 1002, 1003, 1009, 1014, 1015, 1041, 380
 const COPY_SIGNATURE: &[u8] = b"PGCOPY\n\xff\r\n\0";
 const COPY_HEADER_BYTES: usize = 19;
 
+/// The size of the number of columns at the start of a row.
+const COLUMN_COUNT_BYTES: usize = 2;
+/// The size of the length before each value.
+const LENGTH_BYTES: usize = 4;
+
 /// The columns and tags to screen in one statement's results.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ScreeningRules {
@@ -129,36 +134,44 @@ fn plan_column_screening(
     Some(columns.into_iter().map(look).collect())
 }
 
-/// Hides sensitive values in a complete DataRow. Returns the number of values changed.
+/// Hides sensitive values in a complete DataRow, in place. Returns the number of values changed.
 pub fn redact_row(
     row: &mut [u8],
     plan: &ScreeningPlan,
-    screen: &ScreeningRules,
-    detect: &dyn ValueDetector,
+    rules: &ScreeningRules,
+    detector: &dyn ValueDetector,
 ) -> u64 {
-    let mut at = HEADER_BYTES + 2;
-    let Some(&[high, low]) = row.get(HEADER_BYTES..at) else { return 0 };
+    // The body has the number of columns, and then each value with its length before it.
+    let mut offset = HEADER_BYTES + COLUMN_COUNT_BYTES;
+    let Some(&[high, low]) = row.get(HEADER_BYTES..offset) else { return 0 };
     let column_count = u16::from_be_bytes([high, low]);
 
     let mut changed_count = 0;
     for column in 0..usize::from(column_count) {
-        let Some(&length_bytes) = row.get(at..).and_then(<[u8]>::first_chunk::<4>) else { break };
-        at += 4;
-        // -1: NULL.
-        let Ok(length) = usize::try_from(i32::from_be_bytes(length_bytes)) else { continue };
-        let end = at.saturating_add(length);
+        let Some(signed_length) = read_length(row, offset) else { break };
+        offset += LENGTH_BYTES;
+        // The length of NULL is -1.
+        let Ok(length) = usize::try_from(signed_length) else { continue };
+        let value_end = offset.saturating_add(length);
 
         let screening = plan.column_screening(column);
         if screening != ColumnScreening::Not
-            && let Some(value) = row.get_mut(at..end)
+            && let Some(value) = row.get_mut(offset..value_end)
         {
-            let is_changed = redact_value(value, screening, screen, detect);
+            let is_changed = redact_value(value, screening, rules, detector);
             changed_count += u64::from(is_changed);
         }
-        at = end;
+        offset = value_end;
     }
 
     changed_count
+}
+
+/// Reads the length of a value at `offset`. Returns `None` if `bytes` is too short.
+#[inline]
+fn read_length(bytes: &[u8], offset: usize) -> Option<i32> {
+    let length_bytes = bytes.get(offset..)?.first_chunk::<LENGTH_BYTES>()?;
+    Some(i32::from_be_bytes(*length_bytes))
 }
 
 /// Hides sensitive values in a complete CopyData message. Every column is screened.
@@ -177,31 +190,30 @@ pub fn redact_copy_data(
     redact_length_prefixed_values(body, header + 2, 0, screen, detect)
 }
 
-/// Hides sensitive values in a sequence of length-prefixed parts. Each length is preceded by
-/// `before` bytes.
+/// Hides sensitive values in a sequence of length-prefixed parts, which begins at `start`. Each
+/// length is preceded by `prefix_bytes` other bytes. Returns the number of parts changed.
 fn redact_length_prefixed_values(
     value: &mut [u8],
-    from: usize,
-    before: usize,
-    screen: &ScreeningRules,
-    detect: &dyn ValueDetector,
+    start: usize,
+    prefix_bytes: usize,
+    rules: &ScreeningRules,
+    detector: &dyn ValueDetector,
 ) -> u64 {
-    let mut changed = 0;
-    let mut at = from;
+    let mut changed_count = 0;
+    let mut offset = start;
     loop {
-        let start = at.saturating_add(before);
-        let Some(Ok(length)) = value.get(start..start.saturating_add(4)).map(<[u8; 4]>::try_from)
-        else {
-            return changed;
-        };
-        at = start + 4;
-        // -1: NULL.
-        let Ok(length) = usize::try_from(i32::from_be_bytes(length)) else { continue };
+        let length_offset = offset.saturating_add(prefix_bytes);
+        let Some(signed_length) = read_length(value, length_offset) else { return changed_count };
+        offset = length_offset + LENGTH_BYTES;
+        // The length of NULL is -1.
+        let Ok(length) = usize::try_from(signed_length) else { continue };
 
-        if let Some(part) = value.get_mut(at..at.saturating_add(length)) {
-            changed += u64::from(redact_value(part, ColumnScreening::Text, screen, detect));
+        let part_end = offset.saturating_add(length);
+        if let Some(part) = value.get_mut(offset..part_end) {
+            let is_changed = redact_value(part, ColumnScreening::Text, rules, detector);
+            changed_count += u64::from(is_changed);
         }
-        at = at.saturating_add(length);
+        offset = part_end;
     }
 }
 

@@ -24,13 +24,15 @@ impl UsedColumns {
         uses.read.len() + uses.written.len() + uses.assignments.len()
     }
 
+    /// Adds the columns that the statement `text` reads, writes and assigns to those already used.
     #[cold]
     pub(crate) fn record_statement(&self, text: &[u8], facts: &StatementFacts) {
         use StatementKind as K;
-        let columns = |relation: &RelationUse| {
+        let columns_of = |relation: &RelationUse| {
             relation.columns.iter().map(|name| (relation.oid, name.clone())).collect::<Vec<_>>()
         };
 
+        // Finding assignments parses the SQL again, so it is skipped if there can be none.
         let may_assign = facts.rows.retention != ValueRetention::No
             || !facts.opaque.is_empty()
             || !facts.defines.is_empty();
@@ -47,15 +49,18 @@ impl UsedColumns {
             }
         }
 
+        // Opaque SQL, user code and DO blocks can use columns that the analysis does not see.
         uses.is_incomplete |=
             !facts.opaque.is_empty() || facts.may_run_user_code() || facts.kinds.contains(&K::Do);
-        uses.read.extend(facts.reads.iter().flat_map(columns));
-        if facts
+        uses.read.extend(facts.reads.iter().flat_map(columns_of));
+
+        // A column counts as written only if the statement stores values in it.
+        let stores_values = facts
             .kinds
             .iter()
-            .any(|kind| matches!(kind, K::Insert | K::Update | K::Merge | K::CopyIn))
-        {
-            uses.written.extend(facts.writes.iter().flat_map(columns));
+            .any(|kind| matches!(kind, K::Insert | K::Update | K::Merge | K::CopyIn));
+        if stores_values {
+            uses.written.extend(facts.writes.iter().flat_map(columns_of));
         }
     }
 }

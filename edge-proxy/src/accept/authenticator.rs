@@ -54,12 +54,14 @@ impl Authenticator {
         let mut mock_salt_key = [0; KEY_BYTES];
         random(&mut mock_salt_key);
 
-        let number = || {
+        // The throttle hashes its keys with a secret random seed.
+        let random_u64 = || {
             let mut bytes = [0; 8];
             random(&mut bytes);
             u64::from_ne_bytes(bytes)
         };
-        let throttle = Mutex::new(LoginThrottle::new([number(), number(), number(), number()]));
+        let seed = [random_u64(), random_u64(), random_u64(), random_u64()];
+        let throttle = Mutex::new(LoginThrottle::new(seed));
 
         let mock_salt_key = Secret::new(mock_salt_key);
         Self {
@@ -120,7 +122,7 @@ impl LoginAttempt<'_> {
     /// Call it right before verifying a password, so that few concurrent attempts are verified before the first failures are
     /// counted. A token cannot be guessed, so call it only for an invalid one.
     pub(crate) async fn throttle_login(&self, kind: LoginFailureKind) -> Result<(), ClientRefusal> {
-        let verdict = || {
+        let current_verdict = || {
             self.authenticator.throttle.lock().decide_login_attempt(
                 self.user,
                 self.address,
@@ -128,15 +130,19 @@ impl LoginAttempt<'_> {
             )
         };
 
+        // A password attempt is slowed down after repeated failures. A token is not, because it has
+        // already been found invalid.
         let is_token = kind == LoginFailureKind::Token;
-        if !is_token && matches!(verdict(), LoginVerdict::Wait(_) | LoginVerdict::RefuseIfWrong(_))
-        {
+        let must_delay = !is_token
+            && matches!(current_verdict(), LoginVerdict::Wait(_) | LoginVerdict::RefuseIfWrong(_));
+        if must_delay {
             tokio::time::sleep(Duration::from_millis(THROTTLE_DELAY.0)).await;
         }
 
         // Concurrent attempts may have reached the name's limit during the wait.
-        let time_left = match verdict() {
+        let time_left = match current_verdict() {
             LoginVerdict::Refuse(time_left) => time_left,
+            // The token is known to be wrong, but a password has yet to be verified.
             LoginVerdict::RefuseIfWrong(time_left) if is_token => time_left,
             LoginVerdict::Go | LoginVerdict::Wait(_) | LoginVerdict::RefuseIfWrong(_) => {
                 return Ok(());
@@ -217,8 +223,8 @@ impl LoginAttempt<'_> {
         Ok(VerifiedIdentity::new(PresentedCredential::Token(token.into()), LoginMethod::Token))
     }
 
-    /// Verifies a password that the client has sent as it is: a service's own if the user is `service:NAME`, and
-    /// otherwise a token.
+    /// Verifies a password that the client has sent in clear text. It is a service's own password
+    /// if the user is `service:NAME`, and otherwise a token.
     pub(crate) async fn verify_clear_password(
         &self,
         password: &Secret<String>,
@@ -227,7 +233,9 @@ impl LoginAttempt<'_> {
             .user
             .split_once(':')
             .is_some_and(|(kind, _)| kind == PrincipalKind::Service.as_str());
+
         let identity = if is_service {
+            // A password can be guessed, so the attempt is throttled before it is verified.
             self.throttle_login(LoginFailureKind::Password).await?;
             let verifier = self.scram_verifier()?;
             if !verifier.accepts_password(password.expose()) {

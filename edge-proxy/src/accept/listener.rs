@@ -48,6 +48,7 @@ impl ClientListener {
 
             let acceptor = Arc::clone(&acceptor);
             match accepted {
+                // The socket is registered inside the task, so that it uses the worker's runtime.
                 Ok((stream, address)) => workers.spawn(async move {
                     match TcpStream::from_std(stream) {
                         Ok(stream) => serve(acceptor, stream, address).await,

@@ -80,6 +80,7 @@ impl EdgeComponents {
         let clock = Arc::clone(&ports.clock);
         let metrics = Arc::new(EdgeMetrics::default());
 
+        // Open the spool, which keeps audit records on disk until they are shipped to the lake.
         let spools = SpoolDirectories {
             data_dir: config.data_dir.clone(),
             source: config.name.to_string(),
@@ -97,6 +98,7 @@ impl EdgeComponents {
             );
         }
 
+        // Create the registries of sessions and of databases.
         let sessions = Arc::new(SessionRegistry::default());
         let drain = Arc::new(DrainController::open(&config.data_dir, Arc::clone(&sessions))?);
         let identity = watch::Sender::new(Arc::new(identity));
@@ -142,7 +144,8 @@ impl EdgeComponents {
         })
     }
 
-    /// Starts applying the control plane's configuration and commands.
+    /// Starts applying the control plane's configuration and commands. Offers of console queries
+    /// are passed to `queries`. Returns a receiver for the latest configuration.
     pub(super) fn follow_control_plane(
         &mut self,
         node: NodeConfig,
@@ -152,15 +155,16 @@ impl EdgeComponents {
         let Self { config, ports, databases, drain, .. } = &*self;
         let identity = NodeIdentity::clone(&self.identity.borrow());
         let follower_ports = self.build_follower_ports(sockets);
-        let followed = start_follower(node, identity, follower_ports)?;
-        let config_seen = followed.config.clone();
-        databases.note_control_plane_contact(*followed.last_contact.borrow());
+        let follower = start_follower(node, identity, follower_ports)?;
+        let latest_config = follower.config.clone();
+        databases.note_control_plane_contact(*follower.last_contact.borrow());
 
         // Apply a known removal before any client is accepted. A later removal takes the same path.
-        if let Some(removal) = *followed.removed.borrow() {
+        if let Some(removal) = *follower.removed.borrow() {
             drain.handle_removal_from_fleet(removal);
         }
 
+        // Budget usage is shared with the other edges under a name that is unique to this process.
         let unique_id = (ports.new_session_id)();
         let process = process_name(config.name.as_str(), unique_id.as_str());
         let usage = SharedUsage::open(
@@ -178,23 +182,28 @@ impl EdgeComponents {
             shipping: self.stop_shipping.clone(),
             queries,
         };
-        self.tasks.spawn(run_command_loop(followed, targets, usage));
-        Ok(config_seen)
+        self.tasks.spawn(run_command_loop(follower, targets, usage));
+        Ok(latest_config)
     }
 
+    /// Builds the callbacks with which the control plane's follower applies a new configuration and
+    /// reports this edge's status.
     fn build_follower_ports(&self, sockets: &EdgeSockets) -> FollowPorts {
         let listeners = client_listeners(sockets);
-
         let Self { config, ports, databases, sessions, metrics, spool, drain, .. } = self;
+
+        // The callbacks outlive `self`, so each needs its own handles. These are for `apply`.
+        let configured_databases = Arc::clone(databases);
+        let rechecked_sessions = Arc::clone(sessions);
+
+        // These are for `heartbeat`.
         let mcp_url = config.mcp.as_ref().map(|mcp| mcp.settings.url.clone()).unwrap_or_default();
         let drain = Arc::clone(drain);
         let shipping = self.ship_status.subscribe();
-        let heartbeat_databases = Arc::clone(databases);
         let databases = Arc::clone(databases);
         let sessions = Arc::clone(sessions);
         let metrics = Arc::clone(metrics);
         let spool = spool.clone();
-        let rechecked_sessions = Arc::clone(&sessions);
         let last_gap = last_audit_gap_time_getter(Arc::clone(&metrics), Arc::clone(&ports.clock));
         let lag = backlog::LagMeter::default();
         let clock = Arc::clone(&ports.clock);
@@ -202,16 +211,17 @@ impl EdgeComponents {
         FollowPorts {
             clock: Arc::clone(&ports.clock),
             apply: Arc::new(move |config| {
-                databases.apply_config(&config).map_err(|error| error.to_string())?;
+                configured_databases.apply_config(&config).map_err(|error| error.to_string())?;
                 rechecked_sessions.end_revoked_sessions(&config);
                 rechecked_sessions.broadcast(|| SessionEvent::Recheck);
                 Ok(())
             }),
             heartbeat: Arc::new(move || {
-                let (epoch, mut unreachable_databases) = unready_databases(&heartbeat_databases);
+                let (epoch, mut unreachable_databases) = unready_databases(&databases);
                 unreachable_databases.truncate(REPORTED_UNREACHABLE_MAX);
                 let stats = spool.stats();
                 let now = clock();
+
                 v1::EdgeHeartbeat {
                     now_micros: now.0,
                     audit_lag_ms: lag.measure_lag(stats.acked_seq, stats.last_seq, now).0,
@@ -221,11 +231,8 @@ impl EdgeComponents {
                     draining: drain.new_session_refusal_reason().is_some(),
                     diverged: shipping.borrow().divergence_description(),
                     epoch,
-                    database_errors: database_errors(&heartbeat_databases, &unreachable_databases),
-                    behind_pooler: databases_behind_pooler(
-                        &heartbeat_databases,
-                        &unreachable_databases,
-                    ),
+                    database_errors: database_errors(&databases, &unreachable_databases),
+                    behind_pooler: databases_behind_pooler(&databases, &unreachable_databases),
                     unreachable_databases,
                     credential_digests: sessions.credential_digests(),
                     listeners: listeners.clone(),
@@ -236,40 +243,43 @@ impl EdgeComponents {
         }
     }
 
-    /// Builds the services that the sessions of every engine share.
+    /// Builds the services that the sessions of every engine share. `is_takeover` is true if this
+    /// process is taking over from a running edge.
     pub(super) fn build_login_service(&self, is_takeover: bool) -> LoginService {
         let Self {
             config, ports, databases, sessions, metrics, spool, journal, drain, limits, ..
         } = self;
-        let shared = SessionServices {
+
+        let approvals = ApprovalClient::new(
+            config.control_plane.clone(),
+            self.identity.subscribe(),
+            Arc::clone(&ports.clock),
+            Handle::current(),
+            is_takeover,
+            &config.data_dir,
+        );
+        let services = SessionServices {
             journal: journal.clone(),
             spool: spool.clone(),
-            approvals: ApprovalClient::new(
-                config.control_plane.clone(),
-                self.identity.subscribe(),
-                Arc::clone(&ports.clock),
-                Handle::current(),
-                is_takeover,
-                &config.data_dir,
-            ),
+            approvals,
             sessions: Arc::clone(sessions),
             metrics: Arc::clone(metrics),
             clock: Arc::clone(&ports.clock),
             background_runtime: Handle::current(),
         };
 
+        // A semaphore panics if it is given more than `MAX_PERMITS`.
+        let session_permit_count = config.sessions_max.min(Semaphore::MAX_PERMITS);
         LoginService {
             databases: Arc::clone(databases),
             sessions: Arc::clone(sessions),
             drain: Arc::clone(drain),
             sessions_max: config.sessions_max,
-            session_permits: Arc::new(Semaphore::new(
-                config.sessions_max.min(Semaphore::MAX_PERMITS),
-            )),
+            session_permits: Arc::new(Semaphore::new(session_permit_count)),
             handshake_permits: Arc::new(Semaphore::new(PENDING_HANDSHAKES_MAX)),
             script_check_permits: Semaphore::new(SCRIPT_CHECKS_MAX),
             limits: Arc::clone(limits),
-            services: Arc::new(shared),
+            services: Arc::new(services),
             new_session_id: Arc::clone(&ports.new_session_id),
             random: Arc::clone(&ports.random),
         }

@@ -175,10 +175,12 @@ pub fn start(
     Box::pin(start_services(config, ports))
 }
 
+/// Starts the edge's components and background tasks, and then begins to accept clients.
 async fn start_services(
     config: EdgeProcessConfig,
     ports: EdgePorts,
 ) -> Result<RunningEdge, StartError> {
+    // Open the local resources, and enroll with the control plane if this is the first start.
     writ_node::prepare_data_directory(&config.data_dir)?;
     let sockets = EdgeSockets::open(&config).await?;
     let node = node_config(&config);
@@ -187,29 +189,34 @@ async fn start_services(
         MaskKey::open(config.mask_key_file.as_deref(), &config.data_dir, &*ports.random)?;
     let mut edge = EdgeComponents::open(config, ports, identity)?;
 
-    let (offer, offers) = tokio::sync::mpsc::channel(QUEUED_QUERY_OFFERS_MAX);
-    let pushed_config = edge.follow_control_plane(node, &sockets, offer)?;
-    let login = edge.build_login_service(sockets.handover.offer.is_some());
+    // Follow the control plane, which sends the configuration and offers console queries.
+    let (offer_sender, query_offers) = tokio::sync::mpsc::channel(QUEUED_QUERY_OFFERS_MAX);
+    let pushed_config = edge.follow_control_plane(node, &sockets, offer_sender)?;
+    let is_takeover = sockets.handover.offer.is_some();
+    let login = edge.build_login_service(is_takeover);
     let acceptor = Arc::new(edge.build_acceptor(login, mask_key)?);
 
+    // Start the threads that run sessions, and the tasks that sessions depend on.
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let workers = Arc::new(SessionWorkers::start(cores).map_err(StartError::Threads)?);
     let approvals = acceptor.login.services.approvals.clone();
     edge.tasks.spawn(approvals.run_background_tasks(Arc::clone(&edge.databases)));
     edge.start_auditing(pushed_config).await?;
 
+    // Console queries run in local sessions of this edge.
     let connector = LocalConnector::new(&acceptor, &workers, engines::local_engine);
     let queries = QueryRunner {
         connector: connector.clone(),
         control_plane: edge.config.control_plane.clone(),
         identity: edge.identity.subscribe(),
     };
-    edge.tasks.spawn(queries.run(offers));
+    edge.tasks.spawn(queries.run(query_offers));
 
     start_accepting_clients(edge, sockets, connector, workers).await
 }
 
-/// Completes a takeover, and serves the sockets. Nothing can fail once the previous process has stopped accepting.
+/// Completes a takeover, and serves the sockets. Nothing can fail once the previous process has
+/// stopped accepting.
 async fn start_accepting_clients(
     edge: EdgeComponents,
     sockets: EdgeSockets,
@@ -222,6 +229,7 @@ async fn start_accepting_clients(
     let (stop, stopped) = watch::channel(false);
     let metrics_address = sockets.metrics.as_ref().and_then(|listener| listener.local_addr().ok());
 
+    // The previous process may keep its sessions, so their cancel requests are passed on to it.
     if let Some(offer) = sockets.handover.offer {
         let predecessor = offer.complete_takeover(|| health.takeover_readiness()).await?;
         if let Some(predecessor) = predecessor {
@@ -230,6 +238,7 @@ async fn start_accepting_clients(
         }
     }
 
+    // Serve each socket in a task of its own.
     if let Some(listener) = sockets.metrics {
         let router = metrics::router(edge.metrics, Arc::clone(&health) as Arc<dyn HealthSource>);
         tasks.spawn(metrics_port::serve(listener, router, stopped.clone()));
@@ -244,6 +253,7 @@ async fn start_accepting_clients(
         tasks.spawn((port.serve)(listener, services.clone()));
     }
 
+    // Let a later process take over from this one in the same way.
     let (retired, retired_seen) = watch::channel(false);
     let takeover_server = TakeoverServer::new(
         config.name.to_string(),

@@ -38,12 +38,14 @@ pub(super) struct Handover {
 impl EdgeSockets {
     /// Locks the data directory, and opens every configured socket.
     pub(super) async fn open(config: &EdgeProcessConfig) -> Result<Self, StartError> {
+        // In a takeover, the running edge offers its lock and its sockets to this process.
         let mut offer = if config.restart.take_over {
             successor::request_takeover(&config.data_dir, config.name.as_str()).await?
         } else {
             None
         };
 
+        // Only one process may serve from a data directory.
         let mut serving_lock = offer.as_mut().and_then(TakeoverOffer::take_serving_lock);
         if serving_lock.is_none() {
             serving_lock = directories::try_serving_lock(&config.data_dir)?;
@@ -52,6 +54,7 @@ impl EdgeSockets {
             return Err(StartError::Busy(config.data_dir.clone()));
         };
 
+        // Each listener is inherited from the running edge if possible, and otherwise bound.
         let mut handover = Handover { offer, descriptors: HandoverDescriptors::new(serving_lock) };
         let mut clients = Vec::new();
         for port in engines::client_ports(config.listen, &config.transport) {
@@ -62,7 +65,7 @@ impl EdgeSockets {
             let (listener, address) = handover.listen_for_clients(role, port.address).await?;
             clients.push((ClientPort { address, ..port }, listener));
         }
-        let address = clients.first().map_or(config.listen, |(port, _)| port.address);
+        let first_address = clients.first().map_or(config.listen, |(port, _)| port.address);
 
         let metrics = match config.metrics_listen {
             Some(address) => Some(handover.inherit_or_bind(ListenerRole::Metrics, address).await?),
@@ -75,9 +78,10 @@ impl EdgeSockets {
             }
             None => None,
         };
+
         let control = PendingControlSocket::new(&config.data_dir)
-            .map_err(|e| control_socket_error(&config.data_dir, e))?;
-        Ok(Self { clients, address, metrics, mcp, control, handover })
+            .map_err(|error| control_socket_error(&config.data_dir, error))?;
+        Ok(Self { clients, address: first_address, metrics, mcp, control, handover })
     }
 }
 

@@ -47,7 +47,7 @@ pub(crate) struct CommandTargets {
 /// Dispatches messages from the control plane, and periodically reports budget usage, until the
 /// edge stops.
 pub(crate) async fn run_command_loop(
-    mut followed: FollowerHandle,
+    mut follower: FollowerHandle,
     targets: CommandTargets,
     usage: SharedUsage,
 ) {
@@ -61,12 +61,14 @@ pub(crate) async fn run_command_loop(
         // Forget the listings that have finished.
         while listing_tasks.try_join_next().is_some() {}
         tokio::select! {
+            // Budget usage is reported at intervals, or at once if it is urgent.
             () = usage.urgent_signal.notified() => usage_timer.reset_immediately(),
             _ = usage_timer.tick() => {
                 if let Some(report) = usage.save_and_build_report() {
-                    followed.replies.send_usage(report);
+                    follower.replies.send_usage(report);
                 }
             }
+            // When a temporary membership of a group ends, sessions must check their access again.
             _ = expiry_timer.tick() => {
                 let now = databases.now();
                 let period = checked_at..=now;
@@ -77,34 +79,35 @@ pub(crate) async fn run_command_loop(
                     sessions.broadcast(|| SessionEvent::Recheck);
                 }
             }
-            changed = followed.last_contact.changed() => {
+            // A closed channel means that the follower has stopped, which ends this loop too.
+            changed = follower.last_contact.changed() => {
                 if changed.is_err() { return; }
-                databases.note_control_plane_contact(*followed.last_contact.borrow_and_update());
+                databases.note_control_plane_contact(*follower.last_contact.borrow_and_update());
             }
-            changed = followed.removed.changed() => {
+            changed = follower.removed.changed() => {
                 if changed.is_err() { return; }
-                if let Some(removal) = *followed.removed.borrow_and_update() {
+                if let Some(removal) = *follower.removed.borrow_and_update() {
                     drain.handle_removal_from_fleet(removal);
                     // The lake no longer accepts this edge's records, so they stay in the spool.
                     shipping.cancel();
                 }
             }
-            changed = followed.identity.changed() => {
+            changed = follower.identity.changed() => {
                 if changed.is_err() { return; }
-                identity.send_replace(Arc::clone(&followed.identity.borrow_and_update()));
+                identity.send_replace(Arc::clone(&follower.identity.borrow_and_update()));
             }
-            command = followed.commands.recv() => match command {
+            command = follower.commands.recv() => match command {
                 Some(NodeCommand::EndSessions(principal)) => sessions.end_sessions_depending_on(&principal),
                 Some(NodeCommand::Revoke(revocation)) => {
                     sessions.apply_revocation_before_config(revocation, &|| databases.config());
                 }
-                Some(NodeCommand::ListSessions(ask)) => {
+                Some(NodeCommand::ListSessions(request)) => {
                     // Run in a separate task, so that listing sessions cannot delay a revocation.
                     let sessions = Arc::clone(&sessions);
-                    let answers = followed.replies.clone();
+                    let replies = follower.replies.clone();
                     listing_tasks.spawn(async move {
-                        let list = listing::list_sessions(&sessions, ask).await;
-                        answers.send_sessions(list)
+                        let list = listing::list_sessions(&sessions, request).await;
+                        replies.send_sessions(list)
                     });
                 }
                 Some(NodeCommand::Drain(order)) => drain.apply_drain_or_resume(order),
@@ -112,7 +115,7 @@ pub(crate) async fn run_command_loop(
                 Some(NodeCommand::Templates(changes)) => databases.set_approved_templates(changes),
                 Some(NodeCommand::EndSession(order)) => {
                     let outcome = listing::end_session(&sessions, order);
-                    followed.replies.send_session_ended(outcome);
+                    follower.replies.send_session_ended(outcome);
                 }
                 // If the queue is full, the control plane asks another edge.
                 Some(NodeCommand::OfferQuery(offer)) => drop(queries.try_send(offer)),

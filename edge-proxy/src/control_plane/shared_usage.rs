@@ -76,6 +76,8 @@ impl SharedUsage {
     /// Returns `None` if there are none.
     pub(crate) fn save_and_build_report(&self) -> Option<v1::UsageReport> {
         let now = (self.clock)();
+
+        // Collect this process's usage for each principal, budget and minute.
         let mut counts = Vec::new();
         for (principal, budget, steps) in self.ledger.local_usage(now) {
             for (minute, usage) in steps {
@@ -85,19 +87,22 @@ impl SharedUsage {
         let local_usage = v1::UsageReport { counts };
 
         let mut state = self.sync_state.lock();
-        let is_new = state.table.merge(&local_usage, now);
+        let has_new_counts = state.table.merge(&local_usage, now);
+
+        // A report normally has only the changes since the previous one. Some have all counts, in
+        // case the control plane has restarted.
         let is_full_report = state.report_count.is_multiple_of(REPORTS_PER_FULL_REPORT);
-        let after = if is_full_report { 0 } else { state.last_reported };
+        let reported_up_to = if is_full_report { 0 } else { state.last_reported };
         state.report_count = state.report_count.wrapping_add(1);
 
         let mut report = None;
-        if let Some((changes, last_change)) = state.table.changes_since(after, Some(&self.process))
-        {
+        let unreported = state.table.changes_since(reported_up_to, Some(&self.process));
+        if let Some((changes, last_change)) = unreported {
             state.last_reported = last_change;
             report = Some(changes);
         }
 
-        if is_new {
+        if has_new_counts {
             let bytes = state.table.to_report().encode_to_vec();
             if let Err(error) = files::write(&self.path, &bytes) {
                 tracing::warn!(%error, "could not save budget usage; it will be lost on restart");

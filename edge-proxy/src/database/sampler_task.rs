@@ -112,6 +112,8 @@ struct TableSamplerTask<C> {
 }
 
 impl<C: SampleConnection> TableSamplerTask<C> {
+    /// Samples the tables of the latest catalog, at regular intervals and whenever the catalog
+    /// changes. Ends when the task's handle is dropped.
     async fn run(mut self) {
         let mut ticks = tokio::time::interval(GROWTH_CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -128,6 +130,7 @@ impl<C: SampleConnection> TableSamplerTask<C> {
 
             let wanted_catalog = self.catalogs.borrow_and_update().clone();
             let Some(catalog) = wanted_catalog else {
+                // The absence of a catalog is the request to disconnect.
                 self.done.send_if_modified(|done| done.take().is_some());
                 if let Some(upstream) = self.connection.take() {
                     self.findings.lock().schedule_empty_table_resampling();
@@ -136,14 +139,17 @@ impl<C: SampleConnection> TableSamplerTask<C> {
                 continue;
             };
 
-            let is_tick = is_tick || self.done.borrow().is_none();
+            // Tables are checked for growth at each tick, and in the first round after connecting.
+            let checks_growth = is_tick || self.done.borrow().is_none();
+
             // The connection may have been lost while idle, so retry once on a new one.
             let was_open = self.connection.is_some();
-            let mut round = self.run_sampling_round(&catalog, is_tick).await;
+            let mut round = self.run_sampling_round(&catalog, checks_growth).await;
             if round.is_err() && was_open {
-                round = self.run_sampling_round(&catalog, is_tick).await;
+                round = self.run_sampling_round(&catalog, checks_growth).await;
             }
 
+            // Only the first of several consecutive failures is logged.
             if let Err(error) = &round
                 && !was_failing
             {
@@ -154,10 +160,12 @@ impl<C: SampleConnection> TableSamplerTask<C> {
         }
     }
 
+    /// Samples the tables of `catalog` that are due. If `checks_growth` is true, the server's
+    /// statistics are read first, to find the tables that have grown.
     async fn run_sampling_round(
         &mut self,
         catalog: &Arc<Catalog>,
-        is_tick: bool,
+        checks_growth: bool,
     ) -> Result<(), C::Error> {
         let mut upstream = match self.connection.take() {
             Some(upstream) => upstream,
@@ -169,7 +177,7 @@ impl<C: SampleConnection> TableSamplerTask<C> {
         };
 
         let revision_before = self.findings.lock().revision();
-        if is_tick {
+        if checks_growth {
             let counts = upstream.row_counts(catalog).await?;
             let was_away = self.done.borrow().is_none();
             self.findings.lock().schedule_grown_table_resampling(&counts, catalog, was_away);
@@ -181,18 +189,22 @@ impl<C: SampleConnection> TableSamplerTask<C> {
         }
 
         let catalogs = &self.catalogs;
-        let is_over = || catalogs.has_changed().unwrap_or(true);
-        sample_due_tables(&self.findings, &mut upstream, catalog, &self.classifier, is_over)
+        let is_outdated = || catalogs.has_changed().unwrap_or(true);
+        sample_due_tables(&self.findings, &mut upstream, catalog, &self.classifier, is_outdated)
             .await?;
         // Reuse the connection only after success: an error leaves it in an unknown state.
         self.connection = Some(upstream);
 
-        if !self.catalogs.has_changed().unwrap_or(true) {
+        // Unless a newer catalog has interrupted the round, mark this one as sampled. Waiters are
+        // woken only if the catalog or the findings have changed.
+        let is_superseded = self.catalogs.has_changed().unwrap_or(true);
+        if !is_superseded {
             let revision = self.findings.lock().revision();
             self.done.send_if_modified(|done| {
-                let is_new = !done.as_ref().is_some_and(|done| Arc::ptr_eq(done, catalog));
+                let is_new_catalog =
+                    !done.as_ref().is_some_and(|previous| Arc::ptr_eq(previous, catalog));
                 *done = Some(Arc::clone(catalog));
-                is_new || revision != revision_before
+                is_new_catalog || revision != revision_before
             });
         }
         Ok(())

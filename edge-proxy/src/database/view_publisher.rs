@@ -56,6 +56,8 @@ impl ViewPublisher {
     ) -> Arc<DatabaseView> {
         let previous = self.latest();
         let revision = self.sampler.revision();
+
+        // Nothing has changed if the catalog is the same and the sampler has no new findings.
         let same_catalog_view =
             previous.clone().filter(|view| Arc::ptr_eq(&view.catalog, &catalog));
         if revision == self.findings_revision
@@ -67,6 +69,7 @@ impl ViewPublisher {
         self.findings_revision = revision;
         let (mut findings, is_classified) = self.sampler.findings_for(&catalog);
         propagate_tags(&mut findings, &catalog);
+
         // Unchanged findings must not create a new view, which would invalidate results cached for
         // the old one.
         if let Some(view) = same_catalog_view

@@ -190,6 +190,8 @@ struct WatchTask<S> {
 }
 
 impl<S: CatalogSource> WatchTask<S> {
+    /// Polls the database's catalog, and answers the `requests` for a current view. Disconnects
+    /// while the database has had no client for `idle_after`. Ends when `requests` is closed.
     async fn run(
         mut self,
         mut requests: mpsc::Receiver<RefreshReplySender>,
@@ -199,6 +201,7 @@ impl<S: CatalogSource> WatchTask<S> {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
         loop {
+            // Wait for a reason to read the catalog: the timer, new findings or a request.
             let mut waiting = Vec::new();
             tokio::select! {
                 _ = ticks.tick() => {}
@@ -218,12 +221,14 @@ impl<S: CatalogSource> WatchTask<S> {
             let is_sampled = self.source.sampler().has_sampled_catalog();
             let answer = self.source.current_view().await;
             if let Ok(view) = &answer {
+                // A catalog that is expensive to read is polled less often.
                 let pause = self.source.pause_after_poll(&view.catalog);
                 if pause > POLL_INTERVAL {
                     ticks.reset_after(pause.min(POLL_INTERVAL_MAX));
                 }
             }
 
+            // Publish the error, and log it only when it changes.
             let current_error = answer.as_ref().err().cloned();
             let previous_error =
                 std::mem::replace(&mut *self.observations.error.lock(), current_error.clone());
@@ -240,6 +245,7 @@ impl<S: CatalogSource> WatchTask<S> {
                 let _ = reply.send(answer.clone());
             }
 
+            // Once its tables are sampled, an idle database is left alone until a client arrives.
             if let Ok(view) = answer
                 && is_sampled
                 && self.observations.activity.mark_caught_up_and_check_idle(idle_after)

@@ -302,7 +302,7 @@ impl LoginService {
     }
 
     /// Adds the session to the registry, so that it receives broadcasts. Then checks for a
-    /// revocation or drain that it may have missed.
+    /// revocation or drain that it may have missed. `key_bytes` is the length of its cancel key.
     pub(crate) fn register_session(
         &self,
         admitted: &AdmittedLogin,
@@ -310,9 +310,9 @@ impl LoginService {
         key_bytes: usize,
     ) -> Result<RegisteredSession, ClientRefusal> {
         let (events, incoming) = mailbox();
-        let mut cancel_key = vec![0; key_bytes];
-        (self.random)(&mut cancel_key);
-        let cancel_key = Secret::new(cancel_key);
+        let mut random_key = vec![0; key_bytes];
+        (self.random)(&mut random_key);
+        let cancel_key = Secret::new(random_key);
 
         let opened_at = (self.services.clock)();
         let handle = SessionHandle {
@@ -322,10 +322,13 @@ impl LoginService {
             opened_at,
             events: events.clone(),
         };
+
+        // Registration fails if the latest configuration has revoked the session's identity.
         let latest_config = || self.databases.config();
         let registration =
             self.sessions.register(handle, &latest_config).ok_or_else(revoked_refusal)?;
 
+        // A drain that began before the registration was not broadcast to this session.
         if let Some(event) = self.drain.current_drain_or_removal_event() {
             let _ = events.send(event);
         }
@@ -344,7 +347,7 @@ impl LoginService {
         let RegisteredSession { registration, opened_at, events, incoming, .. } = registered;
         let SessionOpening { profile, terms, epoch, tls, channel } = opening;
 
-        // A client can claim the console's application name, but not this.
+        // The channel identifies the console, because any client can claim its application name.
         let method = match channel {
             SessionChannel::Console
             | SessionChannel::ConsoleExport
@@ -357,6 +360,7 @@ impl LoginService {
         let authentication = method.to_owned();
         let controls = session_controls_for_audit(terms, &identity);
 
+        // Report the login to the trace, the audit log and the metrics.
         trace.finish_successful_login(profile, &authentication, tls);
         self.services.journal.record_session_opened(
             opened_at,
@@ -366,6 +370,7 @@ impl LoginService {
         self.services.metrics.sessions_opened.add(1);
         self.services.metrics.login.observe_since(trace.started_at());
 
+        // Start to supervise the session.
         let expiry_task = identity
             .delegation()
             .map(|delegation| self.spawn_delegation_expiry_task(delegation, events.clone()));
@@ -375,6 +380,7 @@ impl LoginService {
             SessionSupervisor::new(Arc::clone(&self.services), journal, events, incoming, buffers);
         supervisor.start_time_limits(terms, opened_at);
 
+        // The registration, the guards and the slot must live as long as the session.
         let recorded = RecordedSession {
             id: profile.session.clone(),
             opened_at,

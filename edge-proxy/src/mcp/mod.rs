@@ -115,7 +115,9 @@ impl EdgeGateway {
         self.connector.caller_gate(database, client, self.now()).map_err(to_mcp_refusal)
     }
 
+    /// Converts the control plane's record of an approval request into what an MCP tool reports.
     fn to_held_request(&self, approval: v1::Approval) -> HeldRequest {
+        // Work out whether the held statement can still run, never will, or may have run already.
         let is_local = approval.sessions.iter().any(|session| session.edge == self.name);
         let may_have_successor =
             [BASIS_CHANGED_REASON, MORE_ROWS_REASON].contains(&approval.ended_reason.as_str());
@@ -130,17 +132,19 @@ impl EdgeGateway {
                 RequestStage::Ended(approval.ended_reason.clone())
             }
         };
+
+        // The confirmer is named only while a required confirmation is missing.
         let request = approval.request.unwrap_or_default();
         let is_unconfirmed = request.confirm && approval.confirmed_at_micros == 0;
+        let milliseconds_left = Timestamp(approval.expires_at_micros).since(self.now()).0;
         HeldRequest {
             approvers: writ_model::ApprovalStep::describe_all(&request.steps()),
             impact: request.impact_report_json(),
             id: approval.id,
             statement: request.idempotency_key,
             confirmer: is_unconfirmed.then_some(approval.confirmer),
-
             reason: request.reason,
-            seconds_left: Timestamp(approval.expires_at_micros).since(self.now()).0 / 1_000,
+            seconds_left: milliseconds_left / 1_000,
             stage,
         }
     }
@@ -161,21 +165,21 @@ impl Gateway for EdgeGateway {
             return Err(to_mcp_refusal(no_config_refusal().into()));
         };
 
-        let verified = self.acceptor.authenticator.verify_token(&config, token);
-        let verified = match verified {
+        let verified = match self.acceptor.authenticator.verify_token(&config, token) {
             Ok(verified) => verified,
             Err(TokenError::Ended) => {
                 let reason = "the delegation has ended: it was stopped, or its person logged out or was disabled";
                 return Err(Refusal::invalid_token(reason));
             }
             Err(error) => {
-                // The rest of the message tells a person how to log in.
+                // Keep only the first clause. The rest tells a person how to log in.
                 let message = error.to_string();
                 let reason = message.split(';').next().unwrap_or_default();
                 return Err(Refusal::invalid_token(reason));
             }
         };
 
+        // Only a delegation's token is accepted, and that of a deployment does not count.
         let delegation = verified.delegation().filter(|delegation| delegation.deployment.is_none());
         let Some(delegation) = delegation.cloned() else {
             return Err(Refusal::invalid_token("the token is not for a delegation"));
@@ -266,6 +270,8 @@ impl Gateway for EdgeGateway {
         let is_tls = self.is_tls || caller.is_behind_tls_proxy;
         let origin =
             ClientOrigin { address: caller.address, is_tls, channel, session, script: None };
+
+        // Only the query tool has limits on the number of rows and on time.
         let is_query = channel == SessionChannel::Query;
         let login = LocalLogin {
             masked_columns: None,
@@ -279,6 +285,7 @@ impl Gateway for EdgeGateway {
 
         let client = self.connector.connect(database, login).await.map_err(to_mcp_refusal)?;
 
+        // If the database does not enforce the time limit, the session cancels late statements.
         let needs_own_timer = is_query && !client.enforces_time_limit();
         let time_limit = if needs_own_timer { Some(CALL_TIME_MAX) } else { None };
         Ok(Box::new(ToolSession { client, time_limit }))

@@ -37,11 +37,12 @@ impl GatewaySession for ToolSession {
         rows_max: i32,
         on_held: &HoldCallback<'_>,
     ) -> Result<Completed, Failed> {
+        // The timer never completes. It only cancels the statement, which then returns its error.
         let cancel = self.client.cancel_handle();
-        let limit = self.time_limit;
+        let time_limit = self.time_limit;
         let cancel_when_late = async {
-            if let Some(limit) = limit {
-                tokio::time::sleep(limit).await;
+            if let Some(time_limit) = time_limit {
+                tokio::time::sleep(time_limit).await;
                 cancel();
             }
             std::future::pending().await
@@ -49,8 +50,10 @@ impl GatewaySession for ToolSession {
 
         let mut sink = JsonRows { rows: ResultRows::default(), kinds: Vec::new(), on_held };
         let running = self.client.run(sql, rows_max, &mut sink);
-        let result =
-            tokio::select! { result = running => result, never = cancel_when_late => never };
+        let result = tokio::select! {
+            result = running => result,
+            never = cancel_when_late => never,
+        };
 
         match result {
             Ok(command) => Ok(Completed { command, rows: sink.rows }),

@@ -72,12 +72,14 @@ fn sort_priority(state: v1::SessionState) -> u8 {
     }
 }
 
+/// Builds a session's row in the list of live sessions. `report` is the session's own account of
+/// its activity, if it answered in time. `shows_text` allows the row to include its SQL.
 fn to_live_session(
-    reach: &SessionHandle,
-    described: Option<&ActivityReport>,
+    handle: &SessionHandle,
+    report: Option<&ActivityReport>,
     shows_text: bool,
 ) -> v1::LiveSession {
-    let SessionHandle { profile, opened_at, .. } = reach;
+    let SessionHandle { profile, opened_at, .. } = handle;
     let mut row = v1::LiveSession {
         session: profile.session.to_string(),
         principal: profile.principal.to_string(),
@@ -89,7 +91,8 @@ fn to_live_session(
         ..v1::LiveSession::default()
     };
 
-    let Some(ActivityReport { session: _, activity, held_since }) = described else { return row };
+    // Without a report, the row has only what was known at login.
+    let Some(ActivityReport { session: _, activity, held_since }) = report else { return row };
     let ActivitySnapshot { state, statement_count, text } = activity;
     let wire_state = match state {
         SessionState::Idle => v1::SessionState::Idle,
@@ -102,6 +105,7 @@ fn to_live_session(
     };
     row.set_state(wire_state);
 
+    // Only a running or held statement has a start time.
     if let SessionState::Running { forwarded_at } = state {
         row.since_micros = forwarded_at.0;
     }

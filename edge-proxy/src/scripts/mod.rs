@@ -107,26 +107,30 @@ impl ScriptJob {
         SessionChannel::Script { is_from_console: self.is_from_console, uses_main_login }
     }
 
+    /// Checks a script. If it names no approval, requests one. Otherwise, has the control plane
+    /// start that approval, and returns the runner for the script.
     async fn request_or_start(
         &self,
         script: v1::QueryScript,
     ) -> Result<ScriptStage<'_>, StatementError> {
         let v1::QueryScript { sql, is_transaction, approval } = script;
+        let has_approval = !approval.is_empty();
         let login = &self.connector.acceptor.login;
 
         // Until the script has its own session, the caller's limits count it as one.
         let verified = &self.caller.verified;
         let key = session_and_rate_limit_key(verified.principal(), verified.delegation());
-        let name = self.caller.database.as_str();
-        let engine = self.connector.engine(name);
-        let (_slot, database) = login.take_session_slot(&key, name, engine).await?;
+        let database_name = self.caller.database.as_str();
+        let engine = self.connector.engine(database_name);
+        let (_slot, database) = login.take_session_slot(&key, database_name, engine).await?;
         let (gate, plan) = self.plan(&database, sql, is_transaction).await?;
 
-        // The check can wait long for its turn. A start after the caller has left would only spend the approval.
+        // Planning can take long. If the caller has left by now, a start would waste the approval.
         check_not_stopped(&self.stop)?;
 
+        // A request and a start send the same submission. Only its purpose differs.
         let ScriptPlan { script, statements, mut request, epoch } = plan;
-        if !approval.is_empty() {
+        if has_approval {
             let id = approval
                 .parse()
                 .map_err(|_| refusal("the approval's id is not valid".to_owned(), ""))?;
@@ -143,7 +147,7 @@ impl ScriptJob {
         );
 
         let approvals = &login.services.approvals;
-        if approval.is_empty() {
+        if !has_approval {
             let id = approvals
                 .propose_script(&submission, &requester)
                 .await
@@ -151,6 +155,7 @@ impl ScriptJob {
             return Ok(ScriptStage::Requested(id));
         }
 
+        // The control plane compares the submission with the request that was approved.
         let grant = approvals.start_script(submission, requester).await.map_err(|reason| {
             refusal(
                 format!("the script was not started: {reason}"),
@@ -161,7 +166,8 @@ impl ScriptJob {
         Ok(ScriptStage::Started { runner, grant, session })
     }
 
-    /// Checks the script against the current definitions.
+    /// Checks the script against the current definitions. Returns the plan, and the policy gate
+    /// that made it.
     async fn plan(
         &self,
         database: &Arc<dyn ServedDatabase>,
@@ -169,28 +175,32 @@ impl ScriptJob {
         is_transaction: bool,
     ) -> Result<(CallerGate, ScriptPlan), StatementError> {
         let TokenCaller { verified, address, .. } = &self.caller;
-        if verified.delegation().is_some_and(|it| it.deployment.is_some()) {
+        if verified.delegation().is_some_and(|delegation| delegation.deployment.is_some()) {
             return Err(refusal(
                 "a deployment cannot request a script".to_owned(),
                 "send its statements directly",
             ));
         }
 
+        // The script is checked against the policy that applies to the caller.
+        let uses_main_login = false;
         let client = describe_client_for_policy(
             verified.principal(),
             verified.authentication(),
             verified.delegation(),
             *address,
-            self.channel(false),
+            self.channel(uses_main_login),
             SCRIPT_APPLICATION_NAME,
         );
         let clock = &self.connector.acceptor.login.services.clock;
         let mut gate = self.connector.caller_gate(database, client, clock())?;
 
+        // Only a limited number of scripts are checked at the same time.
         let _permit = self.connector.acceptor.login.script_check_permits.acquire().await;
         self.read_current_definitions(database, &mut gate).await?;
         gate.read_session_names().await?;
 
+        // Planning is CPU-bound, so it does not run on a thread that serves clients.
         let now = clock();
         let planned = tokio::task::spawn_blocking(move || {
             let plan = gate.scripts().plan(&sql, is_transaction, now)?;

@@ -65,6 +65,11 @@ async fn run_statement(
     Ok(v1::QueryResult { command, ..collector.result })
 }
 
+/// Returns true if `error` leaves it unknown whether the statement took effect.
+fn is_outcome_unknown(error: &StatementError) -> bool {
+    error.kind == FailureKind::Lost || error.sqlstate == sqlstate::OUTCOME_UNKNOWN.0
+}
+
 pub(super) fn check_not_stopped(stop: &CancellationToken) -> Result<(), StatementError> {
     if !stop.is_cancelled() {
         return Ok(());
@@ -104,6 +109,9 @@ impl<'a> ScriptRunner<'a> {
     ) -> Result<v1::QueryResult, StatementError> {
         let job = self.job;
         let id = grant.id.clone();
+
+        // If the approval ends during the run, the watcher stops the script. It never completes
+        // itself, so the outcome always comes from the script.
         let mut revocation = None;
         let watch_approval = async {
             revocation = Some(grant.wait_until_ended().await);
@@ -115,22 +123,24 @@ impl<'a> ScriptRunner<'a> {
             never = watch_approval => never,
         };
 
-        let is_lost = |error: &StatementError| {
-            error.kind == FailureKind::Lost || error.sqlstate == sqlstate::OUTCOME_UNKNOWN.0
-        };
+        // The status is unknown if the reply to something that may have committed was lost.
         let status = match &outcome {
             Ok(()) => ScriptStatus::Succeeded,
-            Err(error) if self.may_have_committed && is_lost(error) => ScriptStatus::Unknown,
+            Err(error) if self.may_have_committed && is_outcome_unknown(error) => {
+                ScriptStatus::Unknown
+            }
             Err(_) => ScriptStatus::Failed,
         };
         let progress = ScriptProgress { status, committed: self.committed };
-        job.connector.acceptor.login.services.approvals.finish_script(grant, progress).await;
+        let approvals = &job.connector.acceptor.login.services.approvals;
+        approvals.finish_script(grant, progress).await;
 
         let summary = self.script.describe_progress(progress);
         let Err(error) = outcome else {
             return Ok(v1::QueryResult { command: summary, ..v1::QueryResult::default() });
         };
 
+        // If the approval has ended, that explains the failure better than the statement's error.
         let kind =
             if status == ScriptStatus::Unknown { FailureKind::Lost } else { FailureKind::Rejected };
         let message = match revocation {
@@ -140,6 +150,7 @@ impl<'a> ScriptRunner<'a> {
         Err(StatementError { kind, message, hint: summary, ..error })
     }
 
+    /// Opens a session as the caller, and runs the script of approval `id` in it.
     async fn run_in_new_session(
         &mut self,
         id: &ApprovalId,
@@ -165,6 +176,7 @@ impl<'a> ScriptRunner<'a> {
             masked_columns: None,
         };
         let mut client = connector.connect(&caller.database, login).await?;
+
         if !self.script.is_transaction {
             return self.run_without_transaction(&mut *client, id).await;
         }
@@ -172,8 +184,10 @@ impl<'a> ScriptRunner<'a> {
         run_statement(&mut *client, "BEGIN", stop).await?;
         let outcome = self.run_and_commit(&mut *client).await;
         if outcome.is_err() && client.is_usable() {
-            // If this fails, the end of the session rolls the transaction back.
-            let _failed = run_statement(&mut *client, "ROLLBACK", &CancellationToken::new()).await;
+            // The ROLLBACK must run even if the script was stopped. If it fails, the end of the
+            // session rolls the transaction back.
+            let never_cancelled = CancellationToken::new();
+            let _failed = run_statement(&mut *client, "ROLLBACK", &never_cancelled).await;
         }
         outcome
     }
@@ -194,6 +208,7 @@ impl<'a> ScriptRunner<'a> {
         Ok(())
     }
 
+    /// Runs the statements of approval `id` one at a time. Each commits by itself.
     async fn run_without_transaction(
         &mut self,
         client: &mut dyn LocalClient,
@@ -215,10 +230,14 @@ impl<'a> ScriptRunner<'a> {
                     ));
                 }
             }
+
+            // The first statement was checked at the start. Later ones are checked again, but only
+            // until the script's own DDL may have changed the definitions.
             if index > 0 && index <= first_ddl {
                 self.check_definitions(index..index + 1).await?;
             }
 
+            // The flag stays set if the statement fails, because its outcome may then be unknown.
             self.may_have_committed = true;
             self.run_step(client, index).await?;
             self.may_have_committed = false;
@@ -234,13 +253,17 @@ impl<'a> ScriptRunner<'a> {
         index: usize,
     ) -> Result<(), StatementError> {
         check_not_stopped(&self.job.stop)?;
-        let sql = self.statements.get(index).map(|it| it.sql.clone()).unwrap_or_default();
+        let sql =
+            self.statements.get(index).map(|statement| statement.sql.clone()).unwrap_or_default();
         let number = u32::try_from(index + 1).unwrap_or(u32::MAX);
 
-        let mut result = run_statement(client, &sql, &self.job.stop).await.map_err(|error| {
-            StatementError { message: format!("statement {number}: {}", error.message), ..error }
+        let outcome = run_statement(client, &sql, &self.job.stop).await;
+        let mut result = outcome.map_err(|error| {
+            let message = format!("statement {number}: {}", error.message);
+            StatementError { message, ..error }
         })?;
 
+        // Once the script's results exceed their size limit, a step reports no rows.
         self.result_bytes += result.encoded_len();
         if self.result_bytes > RESULT_BYTES_MAX {
             result = v1::QueryResult {

@@ -151,27 +151,34 @@ impl SpoolJournal {
         recovered: &SpoolRecoveryReport,
     ) {
         let SpoolRecoveryReport { was_clean_shutdown, is_empty, torn_bytes, .. } = *recovered;
-        let begins_at = self.shared.spool.last_seq();
+        let last_seq_before_start = self.shared.spool.last_seq();
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let environment = environment.to_owned();
-        self.write_record(
-            at,
-            RecordBody::SourceStarted(SourceStarted { version, environment, was_clean_shutdown }),
-        );
+        let started = SourceStarted { version, environment, was_clean_shutdown };
+        self.write_record(at, RecordBody::SourceStarted(started));
 
         if torn_bytes > 0 {
-            let text = format!("the last {torn_bytes} bytes of the spool were damaged");
-            self.write_record(at, RecordBody::Gap(RecordGap::unnumbered(0, text)));
-            self.shared.metrics.spool_losses.add(1);
+            let reason = format!("the last {torn_bytes} bytes of the spool were damaged");
+            self.record_loss_of_unknown_size(at, reason);
         }
 
-        if is_empty && (begins_at > 0 || is_unnumbered_stream(self.shared.spool.source_name())) {
-            let text = "the edge began with an empty disk: what it had not shipped before, if there was any".to_owned();
-            self.write_record(at, RecordBody::Gap(RecordGap::unnumbered(0, text)));
-            self.shared.metrics.spool_losses.add(1);
+        // An empty spool suggests a lost disk if the lake has earlier records of this edge. An
+        // unnumbered stream means that the lake could not be asked.
+        let may_have_lost_disk = is_empty
+            && (last_seq_before_start > 0 || is_unnumbered_stream(self.shared.spool.source_name()));
+        if may_have_lost_disk {
+            let reason = "the edge began with an empty disk: what it had not shipped before, if there was any".to_owned();
+            self.record_loss_of_unknown_size(at, reason);
         }
 
+        // Records about database servers are accepted from now on.
         self.shared.has_started.store(true, Ordering::Relaxed);
+    }
+
+    /// Writes a gap record with a count of 0, which means that the number of records is unknown.
+    fn record_loss_of_unknown_size(&self, at: Timestamp, reason: String) {
+        self.write_record(at, RecordBody::Gap(RecordGap::unnumbered(0, reason)));
+        self.shared.metrics.spool_losses.add(1);
     }
 
     /// Returns a sink for records about database servers. It rejects them until the start is
@@ -196,6 +203,8 @@ impl SpoolJournal {
     /// count.
     pub fn record_connection_refused(&self, at: Timestamp, mut refused: ConnectionRefused) {
         self.shared.metrics.connections_refused.add(1);
+
+        // The client chose these names, so their length is limited.
         for name in [&mut refused.user, &mut refused.database] {
             if name.len() > UNAUTHENTICATED_NAME_BYTES_MAX {
                 name.truncate(name.floor_char_boundary(UNAUTHENTICATED_NAME_BYTES_MAX));
@@ -204,8 +213,9 @@ impl SpoolJournal {
         }
 
         let unwritten = &self.shared.refusals_unwritten;
-        if SpoolQuotas::are_enforced(&self.shared.spool) && !self.quota.has_room(&self.shared.spool)
-        {
+        let spool = &self.shared.spool;
+        let is_over_quota = SpoolQuotas::are_enforced(spool) && !self.quota.has_room(spool);
+        if is_over_quota {
             unwritten.fetch_add(1, Ordering::Relaxed);
             return;
         }
@@ -254,32 +264,36 @@ impl SpoolJournal {
         })
     }
 
-    /// Writes an intent, after the facts that it refers to.
+    /// Writes an intent, after the facts that it refers to, and returns its sequence number. Fails
+    /// unless `reserve_bytes` of the spool stay free.
     fn append_intent(
         &self,
         at: Timestamp,
         intent: &IntentRef<'_>,
         reserve_bytes: u64,
-        counts: bool,
+        is_quota_enforced: bool,
     ) -> Result<u64, SpoolFull> {
+        // Facts are written once per period, and later intents of that period refer to them.
         if let Some(inputs) = intent.inputs
             && inputs.written_period() != period_number(at)
         {
-            self.write_statement_facts_once(at, inputs, reserve_bytes, counts)?;
+            self.write_statement_facts_once(at, inputs, reserve_bytes, is_quota_enforced)?;
         }
 
-        let mut bytes = 0;
         // Compute the seal before the spool is locked.
         let seal = SaltedDigest::for_intent(intent, rand::random());
+
+        // Measure the record while encoding it, so that the quota can be charged for it.
+        let mut record_bytes = 0;
         let encode = |header: RecordHeader<'_>, out: &mut Vec<u8>| {
-            let before = out.len();
+            let start = out.len();
             encode_intent(header, intent, seal.as_ref(), out);
-            bytes = out.len() - before;
+            record_bytes = out.len() - start;
         };
 
         let seq = self.shared.spool.append_leaving_free_bytes(reserve_bytes, at, encode)?;
-        if counts {
-            self.quota.charge(seq, bytes);
+        if is_quota_enforced {
+            self.quota.charge(seq, record_bytes);
         }
         Ok(seq)
     }
@@ -304,6 +318,7 @@ impl JournalState {
             return;
         }
 
+        // Gap records are spaced out, so that repeated refusals cannot fill the spool with them.
         let previous_gap_at = self.last_gap_at.load(Ordering::Relaxed);
         let is_due = at.0.saturating_sub(previous_gap_at) >= GAP_RECORD_INTERVAL_US;
         if !is_due {
@@ -321,17 +336,18 @@ impl JournalState {
             return;
         }
 
-        let count = self.lost_since_gap.swap(0, Ordering::Relaxed);
-        let text = "the spool had no room; statements among them were refused".to_owned();
-        let body = RecordBody::Gap(RecordGap::unnumbered(count, text));
+        let lost_count = self.lost_since_gap.swap(0, Ordering::Relaxed);
+        let reason = "the spool had no room; statements among them were refused".to_owned();
+        let body = RecordBody::Gap(RecordGap::unnumbered(lost_count, reason));
         let reserve_bytes = self.bytes_reserved_for_outcomes();
         let written = self.spool.append_leaving_free_bytes(reserve_bytes, at, |header, out| {
             let record = Record { source: header.source.to_owned(), seq: header.seq, at, body };
             record.encode(NO_SALT, out);
         });
 
+        // If there is still no space, undo the claim so that a later call tries again.
         if written.is_err() {
-            self.lost_since_gap.fetch_add(count, Ordering::Relaxed);
+            self.lost_since_gap.fetch_add(lost_count, Ordering::Relaxed);
             self.last_gap_at.store(previous_gap_at, Ordering::Relaxed);
         }
     }
@@ -347,16 +363,19 @@ impl JournalState {
 impl Journal for SpoolJournal {
     fn write_intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull> {
         self.shared.write_gap_record(at);
-        let reserve = self.shared.bytes_reserved_for_outcomes();
+
+        // An intent must leave room for outcomes. When space is short, it must also fit its quota.
+        let reserve_bytes = self.shared.bytes_reserved_for_outcomes();
         let is_quota_enforced = SpoolQuotas::are_enforced(&self.shared.spool);
         if is_quota_enforced && !self.quota.has_room(&self.shared.spool) {
             return Err(self.shared.count_spool_full_refusal());
         }
 
-        let Ok(seq) = self.append_intent(at, intent, reserve, is_quota_enforced) else {
+        let Ok(seq) = self.append_intent(at, intent, reserve_bytes, is_quota_enforced) else {
             return Err(self.shared.count_spool_full_refusal());
         };
 
+        // Count the statement under its decision.
         self.shared.metrics.statements.add(1);
         let decision_counter = match intent.decision_label {
             "mask" => &self.statement_metrics.masked,
@@ -369,6 +388,8 @@ impl Journal for SpoolJournal {
         if let Some(trace) = &mut self.trace {
             trace.record_intent(at, intent);
         }
+
+        // Tell a client that has asked for it which columns the intent records as masked.
         if let Some(report) = &self.masked_columns_report {
             let profile = intent.profile.decode_profile();
             let masked_columns = profile.map(|profile| profile.masked_columns).unwrap_or_default();

@@ -51,16 +51,18 @@ fn io_error_mapper(path: &Path) -> impl FnOnce(std::io::Error) -> SpoolError {
 
 /// Locks the directory for this process and recovers its contents.
 pub(super) fn lock_and_recover(config: &SpoolConfig) -> Result<RecoveredSpool, SpoolError> {
+    // The lock is held for as long as its file stays open.
     let dir = &config.dir;
     fs::create_dir_all(dir).map_err(io_error_mapper(dir))?;
     let lock = File::create(dir.join(LOCK_FILE)).map_err(io_error_mapper(dir))?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive)
         .map_err(|_| SpoolError::Locked(dir.clone()))?;
 
-    let (state, state_file, remembered) = StateFile::open(dir).map_err(io_error_mapper(dir))?;
+    let (state, state_file, persisted) = StateFile::open(dir).map_err(io_error_mapper(dir))?;
     let files = segment_files(dir)?;
     let next_index = files.last().map_or(0, |(index, _)| index.saturating_add(1));
 
+    // Verify the hash chain across the segments, oldest first.
     let mut scan = RecoveryScan {
         source: &config.source,
         dir,
@@ -74,17 +76,18 @@ pub(super) fn lock_and_recover(config: &SpoolConfig) -> Result<RecoveredSpool, S
         scan.scan_segment_file(path)?;
     }
 
-    let found = scan.finish(remembered)?;
+    // Check the segments against the position that the lake is known to have acknowledged.
+    let scanned = scan.finish(persisted)?;
     Ok(RecoveredSpool {
         lock,
         state,
         state_file,
-        segments: found.segments,
-        active: found.active,
-        last: found.last,
-        acked: found.acked,
+        segments: scanned.segments,
+        active: scanned.active,
+        last: scanned.last,
+        acked: scanned.acked,
         next_index,
-        report: found.report,
+        report: scanned.report,
     })
 }
 
@@ -111,6 +114,8 @@ struct RecoveryScanResult {
 }
 
 impl RecoveryScan<'_> {
+    /// Adds a segment file to the scan if it continues the hash chain. Otherwise, the file is
+    /// deleted or set aside. A file of another source or of a later format is an error.
     fn scan_segment_file(&mut self, path: PathBuf) -> Result<(), SpoolError> {
         let opened = UnplacedSegment::open(path.clone()).map_err(io_error_mapper(&path))?;
         let Some(segment) = opened else {
@@ -132,11 +137,13 @@ impl RecoveryScan<'_> {
                 segment.discard().map_err(io_error_mapper(&path))
             }
             SegmentHeaderCheck::Damaged(bytes) => self.quarantine_segment(&path, bytes),
+            // The chain is already broken, or this segment does not start where the last one ended.
             SegmentHeaderCheck::Placed(chain_before)
                 if self.torn || self.last.is_some_and(|last| last != chain_before) =>
             {
                 self.quarantine_segment(&path, segment.size_bytes())
             }
+            // The segment continues the chain. Keep its records up to the first damaged one.
             SegmentHeaderCheck::Placed(chain_before) => {
                 let verified = segment.verify_and_truncate(chain_before);
                 self.torn_bytes = self.torn_bytes.saturating_add(verified.torn_bytes);
@@ -157,18 +164,21 @@ impl RecoveryScan<'_> {
         fs::rename(path, &aside).map_err(io_error_mapper(path))
     }
 
+    /// Checks the scanned segments against the last record that the lake acknowledged, and returns
+    /// the recovered state. `persisted` is the content of the state file, if it has any.
     fn finish(
         mut self,
-        remembered: Option<PersistedSpoolState>,
+        persisted: Option<PersistedSpoolState>,
     ) -> Result<RecoveryScanResult, SpoolError> {
-        let first = self.segments.front().map(|segment| segment.chain_before);
-        let acked = match (remembered, first) {
+        // Without a state file, everything before the first segment counts as acknowledged.
+        let chain_start = self.segments.front().map(|segment| segment.chain_before);
+        let acked = match (persisted, chain_start) {
             (Some(state), _) => state.acked,
             (None, Some(chain_before)) => chain_before,
             (None, None) => ChainState::default(),
         };
 
-        if let Some(chain_before) = first
+        if let Some(chain_before) = chain_start
             && chain_before.seq > acked.seq
         {
             // L1: records that the lake never received are missing. Continuing would hide the loss.
@@ -185,6 +195,7 @@ impl RecoveryScan<'_> {
             }
         };
 
+        // If the acknowledged record is still here, its hash must be the one that the lake has.
         let local_hash =
             self.segments.iter().rev().find_map(|segment| segment.chain_hash_at(acked.seq));
         if local_hash.is_some_and(|chain| chain != acked.chain) {
@@ -192,10 +203,11 @@ impl RecoveryScan<'_> {
         }
 
         let is_empty = last.seq == 0;
-        let clean_at = remembered.and_then(|state| state.shutdown_seq);
+        // A clean shutdown saves the last sequence number in the state file.
+        let shutdown_seq = persisted.and_then(|state| state.shutdown_seq);
         let report = SpoolRecoveryReport {
             last_seq: last.seq,
-            was_clean_shutdown: clean_at == Some(last.seq) && self.torn_bytes == 0,
+            was_clean_shutdown: shutdown_seq == Some(last.seq) && self.torn_bytes == 0,
             torn_bytes: self.torn_bytes,
             is_empty,
         };

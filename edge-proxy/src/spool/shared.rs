@@ -86,6 +86,7 @@ impl SpoolState {
 }
 
 impl SpoolCore {
+    /// Locks and recovers the spool's directory, and prepares the spool for appending.
     pub(super) fn open(
         config: SpoolConfig,
         sync: Arc<dyn SyncPort>,
@@ -103,18 +104,19 @@ impl SpoolCore {
         } = recover::lock_and_recover(&config)?;
         let SpoolConfig { dir, source, bytes_max, segment_bytes } = config;
 
-        let used = segments.iter().map(|indexed| indexed.segment.bytes).sum();
+        let used_bytes = segments.iter().map(|indexed| indexed.segment.bytes).sum();
         let allocator =
-            SegmentAllocator::new(dir.clone(), segment_bytes, bytes_max, used, next_index);
+            SegmentAllocator::new(dir.clone(), segment_bytes, bytes_max, used_bytes, next_index);
 
+        // Records need an active segment. If recovery found none, start a new one.
         let active = match active {
             Some(active) => active,
             None => {
                 let segment = allocator.take_segment().map_err(|full: SpoolFull| {
                     SpoolError::File { path: dir.clone(), source: io::Error::other(full) }
                 })?;
-                let (first, active) = segment.write_header_and_activate(last, &source);
-                segments.push_back(first);
+                let (indexed, active) = segment.write_header_and_activate(last, &source);
+                segments.push_back(indexed);
                 active
             }
         };
@@ -140,6 +142,8 @@ impl SpoolCore {
             _lock: lock,
         };
 
+        // Make the recovered records and state durable. Clearing `shutdown_seq` on disk ensures
+        // that a crash from now on is not taken for a clean shutdown.
         shared.appended.set(last.seq);
         shared.inner.lock().persist();
         shared.sync_records().map_err(shared.io_error_mapper())?;
@@ -191,6 +195,8 @@ impl SpoolCore {
         BUFFER.with_borrow_mut(|buffer| self.append_using_buffer(buffer, at, encode))
     }
 
+    /// Appends the record that `encode` writes, and returns its sequence number. `buffer` is
+    /// scratch space that is reused between records.
     fn append_using_buffer(
         &self,
         buffer: &mut Vec<u8>,
@@ -206,25 +212,28 @@ impl SpoolCore {
             return Err(stopped.clone());
         }
 
-        let seq = inner.last.seq.saturating_add(1);
-        encode(RecordHeader { source: self.source_name(), seq, at }, buffer);
-        let bytes = buffer.len();
-        if !inner.active.has_room_for(bytes) {
-            self.roll_segment(inner, bytes)?;
+        // The record contains its sequence number, so it is encoded under the lock.
+        let next_seq = inner.last.seq.saturating_add(1);
+        encode(RecordHeader { source: self.source_name(), seq: next_seq, at }, buffer);
+        let record_bytes = buffer.len();
+        if !inner.active.has_room_for(record_bytes) {
+            self.roll_segment(inner, record_bytes)?;
         }
 
+        // Extend the hash chain, and store the record in the active segment.
         let was_half_full = inner.active.is_half_full();
         let (seq, chain) = inner.last.append(buffer);
         let place = inner.active.push(seq, &chain, buffer);
-        if let Some(held) = inner.segments.back_mut() {
-            held.index_appended_record(seq, place);
+        if let Some(segment) = inner.segments.back_mut() {
+            segment.index_appended_record(seq, place);
         }
-        let now_half_full = !was_half_full && inner.active.is_half_full();
+        let became_half_full = !was_half_full && inner.active.is_half_full();
         // Set under the lock, so that the value only increases.
         self.appended.set(seq);
         drop(guard);
 
-        if now_half_full {
+        // The maintenance thread preallocates the next segment once this one is half full.
+        if became_half_full {
             self.maintenance_signal.notify();
         }
         Ok(seq)
@@ -245,6 +254,7 @@ impl SpoolCore {
         Ok(())
     }
 
+    /// Returns the records after `seq`, in order, as far as `limits` allow.
     pub(super) fn read_records(
         &self,
         seq: u64,
@@ -253,24 +263,26 @@ impl SpoolCore {
         let (segments, mut offset) = self.segments_after(seq, limits.bytes_max)?;
 
         let mut records = Vec::new();
-        let mut bytes = 0_usize;
+        let mut total_bytes = 0_usize;
         for segment in segments {
             let published = segment.map.published_bytes();
             while let Some((record, next_offset)) = entry_at(published, offset) {
-                bytes = bytes.saturating_add(record.bytes.len());
-                let is_batch_full = records.len() >= limits.records_max
-                    || (bytes > limits.bytes_max && !records.is_empty());
+                total_bytes = total_bytes.saturating_add(record.bytes.len());
+                // The first record is exempt from the size limit, so that any record can be read.
+                let is_too_large = total_bytes > limits.bytes_max && !records.is_empty();
+                let is_batch_full = records.len() >= limits.records_max || is_too_large;
                 if record.seq > limits.up_to || is_batch_full {
                     return Ok(records);
                 }
-                let framed = ChainedRecord {
+
+                records.push(ChainedRecord {
                     seq: record.seq,
                     bytes: record.bytes.to_vec(),
                     chain: record.chain,
-                };
-                records.push(framed);
+                });
                 offset = next_offset;
             }
+            // Each later segment is read from its first record.
             offset = SEGMENT_HEADER_BYTES;
         }
         Ok(records)
@@ -285,34 +297,42 @@ impl SpoolCore {
         bytes_max: usize,
     ) -> Result<(Vec<Arc<Segment>>, usize), SpoolError> {
         let inner = self.inner.lock();
-        let freed =
-            inner.segments.front().map_or(inner.last.seq, |indexed| indexed.chain_before.seq);
+
+        // The records before the oldest segment have been freed.
+        let freed = match inner.segments.front() {
+            Some(oldest) => oldest.chain_before.seq,
+            None => inner.last.seq,
+        };
         if seq < freed {
             return Err(SpoolError::Freed { freed });
         }
 
+        // Collect enough segments to supply `bytes_max` bytes of records.
         let first_index = inner.segments.partition_point(|indexed| indexed.last_seq <= seq);
         let mut bytes = 0;
         let mut segments = Vec::new();
         for indexed in inner.segments.range(first_index..) {
             segments.push(Arc::clone(&indexed.segment));
-            // The first segment does not count, because only its last record may be read.
             if bytes > bytes_max as u64 {
                 break;
             }
-            bytes = if segments.len() == 1 { 0 } else { bytes + indexed.segment.bytes };
+            // The first segment does not count, because perhaps only its last record is read.
+            if segments.len() > 1 {
+                bytes += indexed.segment.bytes;
+            }
         }
 
-        let next = seq.saturating_add(1);
-        let offset = inner
-            .segments
-            .get(first_index)
-            .map_or(SEGMENT_HEADER_BYTES, |indexed| indexed.offset_of(next));
+        let offset = match inner.segments.get(first_index) {
+            Some(first) => first.offset_of(seq.saturating_add(1)),
+            None => SEGMENT_HEADER_BYTES,
+        };
         Ok((segments, offset))
     }
 
+    /// Records that the lake has all records up to `seq`, so that their segments can be freed.
     pub(super) fn acknowledge(&self, seq: u64) {
         let mut inner = self.inner.lock();
+        // The acknowledged position never moves backward.
         if seq <= inner.acked.seq {
             return;
         }
@@ -329,11 +349,13 @@ impl SpoolCore {
 
         inner.acked = ChainState { seq, chain };
         inner.persist();
-        let frees =
-            inner.segments.len() > 1 && inner.segments.front().is_some_and(|h| h.last_seq <= seq);
+
+        // The oldest segment can be freed once it is fully acknowledged, unless it is active.
+        let can_free_segment = inner.segments.len() > 1
+            && inner.segments.front().is_some_and(|oldest| oldest.last_seq <= seq);
         drop(inner);
 
-        if frees {
+        if can_free_segment {
             self.maintenance_signal.notify();
         }
     }
@@ -390,33 +412,34 @@ impl SpoolCore {
 
     /// Makes all records appended before the call durable, then notifies waiters.
     fn sync_records(&self) -> io::Result<()> {
+        // Note under the lock how far each segment is written, so that appends can go on meanwhile.
         let inner = self.inner.lock();
-        let target = inner.last.seq;
-        self.sync_target.store(target, Ordering::Release);
-        let dirty: Vec<_> = inner
-            .segments
-            .iter()
-            .map(|held| &held.segment)
-            .filter(|segment| segment.is_dirty())
-            .map(|segment| (Arc::clone(segment), segment.map.published_bytes().len()))
-            .collect();
+        let target_seq = inner.last.seq;
+        self.sync_target.store(target_seq, Ordering::Release);
+        let mut dirty = Vec::new();
+        for indexed in &inner.segments {
+            let segment = &indexed.segment;
+            if segment.is_dirty() {
+                dirty.push((Arc::clone(segment), segment.map.published_bytes().len()));
+            }
+        }
         drop(inner);
 
-        for (segment, end) in dirty {
+        for (segment, written_bytes) in dirty {
             self.sync.sync(&segment.file)?;
-            segment.synced.fetch_max(end, Ordering::AcqRel);
+            segment.synced.fetch_max(written_bytes, Ordering::AcqRel);
         }
 
-        // E6: only now, after every file up to `target` is on the disk.
+        // E6: waiters are notified only after every file up to `target_seq` is on the disk.
         if let Some(durable) = &*self.durable.lock() {
-            durable.send_if_modified(|seq| {
-                let has_advanced = target > *seq;
+            durable.send_if_modified(|durable_seq| {
+                let has_advanced = target_seq > *durable_seq;
                 if has_advanced {
-                    *seq = target;
+                    *durable_seq = target_seq;
                 }
                 has_advanced
             });
-            self.durability_waiters.mark_durable(target);
+            self.durability_waiters.mark_durable(target_seq);
         }
         Ok(())
     }
@@ -464,15 +487,16 @@ impl SpoolCore {
 
     /// Removes fully acknowledged segments, except the active one.
     fn free_acked_segments(&self) -> io::Result<()> {
+        // Choose the segments under the lock, but do the file I/O without it.
         let inner = self.inner.lock();
-        let acked = inner.acked.seq;
-        let behind = inner.segments.len().saturating_sub(1);
+        let acked_seq = inner.acked.seq;
+        let inactive_count = inner.segments.len().saturating_sub(1);
         let freed: Vec<_> = inner
             .segments
             .iter()
-            .take(behind)
-            .take_while(|held| held.last_seq <= acked)
-            .map(|held| Arc::clone(&held.segment))
+            .take(inactive_count)
+            .take_while(|indexed| indexed.last_seq <= acked_seq)
+            .map(|indexed| Arc::clone(&indexed.segment))
             .collect();
         drop(inner);
 

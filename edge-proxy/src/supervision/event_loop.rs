@@ -37,7 +37,8 @@ pub(crate) async fn run_event_loop<T: EngineTask>(mut boxed: Box<T>) -> SessionS
     summary
 }
 
-/// Waits for a mailbox event, the engine's own work, the durability of the record `awaited`, or socket I/O, and handles it.
+/// Waits for a mailbox event, the engine's own work, the durability of the audit record with the
+/// sequence number `awaited`, or socket I/O. Handles the first of these that is ready.
 #[inline]
 fn poll_wakeup(task: &mut impl EngineTask, awaited: Option<u64>, cx: &mut Context<'_>) -> Poll<()> {
     // Check the mailbox first. A busy session always has I/O ready, which must not delay a revocation.
@@ -50,12 +51,12 @@ fn poll_wakeup(task: &mut impl EngineTask, awaited: Option<u64>, cx: &mut Contex
         return Poll::Ready(());
     }
 
-    // E6
+    // E6: the session continues only once its audit record is on the disk.
     if let Some(seq) = awaited
         && let Poll::Ready(durable) = task.supervisor().services.spool.poll_durable(seq, cx)
     {
         match durable {
-            Some(seq) => task.on_durable(seq),
+            Some(durable_seq) => task.on_durable(durable_seq),
             None => handle_sync_failure(task),
         }
         return Poll::Ready(());
@@ -65,6 +66,7 @@ fn poll_wakeup(task: &mut impl EngineTask, awaited: Option<u64>, cx: &mut Contex
         return Poll::Ready(());
     }
 
+    // Nothing is ready, so register to be woken by the next mailbox event.
     let event = ready!(task.supervisor().incoming.poll_recv(cx));
     handle_event(task, event);
     Poll::Ready(())
@@ -124,13 +126,15 @@ fn update_hold(task: &mut impl EngineTask) {
     }
 }
 
+/// Handles one event from the session's mailbox.
 #[inline(never)]
 fn handle_event(task: &mut impl EngineTask, event: SessionEvent) {
     match event {
         SessionEvent::Cancel(done) => task.on_cancel(done),
         SessionEvent::Reply(reply) => task.on_reply(reply),
         SessionEvent::TimeLimit => enforce_time_limits(task),
-        // If the session is holding another statement, the update is about that one.
+        // A statement's approval has ended while it runs, so the session is closed. If the session
+        // is holding another statement, the update is about that one instead.
         SessionEvent::Approval(number, ApprovalUpdate::Ended(reason))
             if !task.is_held() && task.is_running_approved(number) =>
         {
@@ -143,6 +147,7 @@ fn handle_event(task: &mut impl EngineTask, event: SessionEvent) {
             task.supervisor().report_activity(session, activity, &answers);
         }
         SessionEvent::Revoked => begin_closing(task, revoked_error(), EndReason::Revoked),
+        // The session may have lost its access. A short write in flight gets time to finish first.
         SessionEvent::Recheck => match task.write_grace_period() {
             Some(grace) => {
                 let delay = Duration::from_millis(grace.0);
@@ -160,6 +165,7 @@ fn handle_event(task: &mut impl EngineTask, event: SessionEvent) {
         }
         SessionEvent::Drain => task.supervisor().draining = true,
         SessionEvent::Resume => task.supervisor().draining = false,
+        // The first `Kill` starts to close the session. A second one ends its wait for a commit.
         SessionEvent::Kill => {
             if task.supervisor().is_closing() {
                 task.terminate_on_server();

@@ -79,13 +79,17 @@ impl SessionTimer {
     ) -> Option<Timestamp> {
         let is_in_transaction =
             matches!(state, SessionState::InTransaction | SessionState::FailedTransaction);
+
+        // Find the time from which the limit is measured.
         let start = match (limit, state) {
             (TimeLimit::Session, _) => self.opened_at,
             (TimeLimit::Idle, SessionState::Idle) => self.active_at,
+            // Both idle limits apply to a session that is idle in a transaction.
             (TimeLimit::Idle | TimeLimit::IdleTransaction, _) if is_in_transaction => {
                 self.active_at
             }
             (TimeLimit::Statement, SessionState::Running { forwarded_at }) => {
+                // A statement that was already cancelled gets a grace period in which to stop.
                 let is_cancelled = self.cancelled_statement == Some(*forwarded_at);
                 if is_cancelled { forwarded_at.plus(CANCEL_GRACE) } else { *forwarded_at }
             }
@@ -101,14 +105,20 @@ impl SessionTimer {
 impl SessionSupervisor {
     /// Starts to enforce `terms` on a session that was opened `at`.
     pub(crate) fn start_time_limits(&mut self, terms: &SessionTerms, at: Timestamp) {
-        let all = [
+        let optional_limits = [
             (TimeLimit::Session, terms.max_session),
             (TimeLimit::Idle, terms.idle_timeout),
             (TimeLimit::IdleTransaction, terms.idle_transaction_timeout),
             (TimeLimit::Statement, terms.statement_timeout),
         ];
-        let limits: Vec<_> =
-            all.into_iter().filter_map(|(limit, duration)| Some((limit, duration?))).collect();
+        let mut limits = Vec::new();
+        for (limit, duration) in optional_limits {
+            if let Some(duration) = duration {
+                limits.push((limit, duration));
+            }
+        }
+
+        // A session without limits needs no timer.
         if limits.is_empty() {
             return;
         }
@@ -121,12 +131,16 @@ impl SessionSupervisor {
             alarm: None,
         };
         self.timer = Some(Box::new(timer));
-        if self.check_time_limits(&SessionState::Idle, false, at).is_some() {
+
+        // The first check sets the alarm. If a limit is already reached, the event loop acts on it.
+        let is_long_work = false;
+        if self.check_time_limits(&SessionState::Idle, is_long_work, at).is_some() {
             let _ = self.events.send(SessionEvent::TimeLimit);
         }
     }
 
-    /// Returns the action for a limit that is reached, and sets an alarm for the earliest time at which another can be.
+    /// Returns the action for a limit that is reached, and sets an alarm for the earliest time at
+    /// which another can be. `is_long_work` is true for approved work and dumps.
     pub(super) fn check_time_limits(
         &mut self,
         state: &SessionState,
@@ -137,6 +151,8 @@ impl SessionSupervisor {
             return None;
         }
         let timer = self.timer.as_mut()?;
+
+        // Idle time starts to count only when the session stops working.
         let is_idle = matches!(
             state,
             SessionState::Idle | SessionState::InTransaction | SessionState::FailedTransaction
@@ -147,13 +163,15 @@ impl SessionSupervisor {
 
         let mut action = None;
         let mut next_check = Timestamp(i64::MAX);
-        for &(limit, ordinary) in &timer.limits {
-            // The state can change at any moment, so that the ordinary limit starts to run.
-            next_check = next_check.min(now.plus(ordinary));
+        for &(limit, normal_duration) in &timer.limits {
+            // A limit that does not apply now may start to apply at any moment.
+            next_check = next_check.min(now.plus(normal_duration));
 
+            // Long work gets more time for a statement and for an idle transaction.
             let is_extended =
                 is_long_work && matches!(limit, TimeLimit::Statement | TimeLimit::IdleTransaction);
-            let duration = if is_extended { ordinary.max(LONG_WORK_TIMEOUT) } else { ordinary };
+            let duration =
+                if is_extended { normal_duration.max(LONG_WORK_TIMEOUT) } else { normal_duration };
             let Some(deadline) = timer.deadline(limit, duration, state) else { continue };
             if now < deadline {
                 next_check = next_check.min(deadline);
@@ -174,8 +192,8 @@ impl SessionSupervisor {
             }
         }
 
+        // The alarm runs on the session's own thread, so setting or dropping it wakes no other.
         let events = self.events.clone();
-        // On the session's own thread, so that setting and dropping the alarm wake no other.
         let alarm = tokio::spawn(async move {
             let delay = Duration::from_millis(next_check.since(now).0 + 1);
             tokio::time::sleep(delay).await;

@@ -90,13 +90,15 @@ impl CancelRouter {
         }
     }
 
-    /// Handles requests forwarded by the next process until it exits.
+    /// Handles cancel requests forwarded by the next process until it exits. Each reply carries the
+    /// number of its request, because requests can finish in any order.
     pub async fn serve_cancels_from_successor(
         self: Arc<Self>,
         mut wire: TakeoverConnection,
     ) -> io::Result<()> {
         let mut running = JoinSet::new();
         loop {
+            // Wait until some request has an outcome to report.
             let (number, outcome) = tokio::select! {
                 received = wire.receive::<SuccessorMessage>() => {
                     let Some((message, _)) = received? else { return Ok(()) };
@@ -105,6 +107,7 @@ impl CancelRouter {
                         continue;
                     };
 
+                    // Run the request in the background, or refuse it if too many are running.
                     if running.len() < REQUESTS_MAX {
                         let router = Arc::clone(&self);
                         let request = CancelRequest { process_id, key: Secret::new(key) };
@@ -113,8 +116,8 @@ impl CancelRouter {
                     }
                     (number, CancelRequestOutcome::TooMany)
                 }
-                Some(done) = running.join_next() => match done {
-                    Ok(done) => done,
+                Some(joined) = running.join_next() => match joined {
+                    Ok(finished) => finished,
                     Err(_) => continue,
                 },
             };
@@ -124,10 +127,13 @@ impl CancelRouter {
     }
 }
 
+/// Forwards cancel requests to the previous process, and passes each outcome back to its
+/// requester. Returns when that process closes the connection.
 async fn relay_cancels(
     wire: &mut TakeoverConnection,
-    asked: &mut mpsc::Receiver<ForwardedCancel>,
+    requests: &mut mpsc::Receiver<ForwardedCancel>,
 ) -> io::Result<()> {
+    // Requests are numbered, so that each outcome can be matched to its requester.
     let mut waiting: HashMap<u64, oneshot::Sender<CancelRequestOutcome>> = HashMap::new();
     let mut number = 0;
 
@@ -136,16 +142,17 @@ async fn relay_cancels(
             received = wire.receive::<PredecessorMessage>() => {
                 let Some((message, _)) = received? else { return Ok(()) };
                 if let PredecessorMessage::Cancelled { number, outcome } = message
-                    && let Some(answer) = waiting.remove(&number)
+                    && let Some(reply_to) = waiting.remove(&number)
                 {
-                    // Whoever asked may have given up.
-                    let _ = answer.send(outcome);
+                    // The requester may have given up.
+                    let _ = reply_to.send(outcome);
                 }
             }
-            Some((request, answer)) = asked.recv() => {
-                waiting.retain(|_, answer| !answer.is_closed());
+            Some((request, reply_to)) = requests.recv() => {
+                // Forget the requesters that have stopped waiting.
+                waiting.retain(|_, reply_to| !reply_to.is_closed());
                 number += 1;
-                waiting.insert(number, answer);
+                waiting.insert(number, reply_to);
                 let CancelRequest { process_id, key } = request;
                 let key = key.expose().clone();
                 wire.send(&SuccessorMessage::Cancel { number, process_id, key }, &[]).await?;

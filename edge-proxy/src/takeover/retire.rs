@@ -49,6 +49,7 @@ impl RetirementTask {
             return std::future::pending().await;
         };
 
+        // Once a successor has taken over, stop accepting connections.
         let wire = self.server.serve(socket).await;
         self.stop.send_replace(true);
         tracing::info!(
@@ -56,12 +57,18 @@ impl RetirementTask {
         );
 
         let forwarded_cancels = Arc::clone(&self.cancels).serve_cancels_from_successor(wire);
+
+        // Let the logins in progress finish, give the sessions time to end by themselves, and
+        // then drain those that remain.
         let drained = async {
             wait_for_logins_to_finish(&self.login).await;
-            let _ =
-                tokio::time::timeout(self.keep_sessions, self.drain.wait_until_no_sessions()).await;
+            let sessions_ended = self.drain.wait_until_no_sessions();
+            let _ = tokio::time::timeout(self.keep_sessions, sessions_ended).await;
             self.drain.drain_for_shutdown(self.drain_timeout).await;
         };
+
+        // Meanwhile, serve the cancel requests that the successor forwards for these sessions.
+        // This future never completes, so only the drain ends the wait below.
         let serve_cancels = async {
             if let Err(error) = forwarded_cancels.await {
                 tracing::warn!(%error, "cancel requests from the new process can no longer be received");

@@ -38,24 +38,27 @@ pub async fn request_takeover(
     request_takeover_as_uid(geteuid().as_raw(), data_dir, edge).await
 }
 
-/// Like [`request_takeover`], with an explicit user ID for this process.
+/// Asks the process that serves `data_dir` to hand over its listeners. Returns `None` if no
+/// process listens on the control socket. `own_uid` is the user ID of this process.
 pub(super) async fn request_takeover_as_uid(
     own_uid: u32,
     data_dir: &Path,
     edge: &str,
 ) -> Result<Option<TakeoverOffer>, TakeOverError> {
-    let failed =
+    let socket_error =
         |source| TakeOverError::Socket { path: control_socket::socket_path(data_dir), source };
-    let Some(stream) = control_socket::connect(data_dir).await.map_err(failed)? else {
+    let Some(stream) = control_socket::connect(data_dir).await.map_err(socket_error)? else {
         return Ok(None);
     };
 
+    // Only a process of the same user is trusted.
     let mut wire = TakeoverConnection::new(stream);
-    let peer_uid = wire.peer_uid().map_err(failed)?;
+    let peer_uid = wire.peer_uid().map_err(socket_error)?;
     if own_uid != peer_uid {
         return Err(TakeOverError::Stranger { peer_uid, own_uid });
     }
 
+    // Ask for the takeover, and state the protocol versions that this process speaks.
     let hello = SuccessorMessage::TakeOver {
         oldest: *PROTOCOL_VERSIONS.start(),
         newest: *PROTOCOL_VERSIONS.end(),
@@ -64,6 +67,7 @@ pub(super) async fn request_takeover_as_uid(
     };
     wire.send(&hello, &[]).await.map_err(|error| TakeOverError::Silent(error.to_string()))?;
 
+    // A malformed reply is a protocol error. Any other failure counts as no reply.
     let Ok(received) =
         tokio::time::timeout(REPLY_TIMEOUT, wire.receive::<PredecessorMessage>()).await
     else {
@@ -81,15 +85,17 @@ pub(super) async fn request_takeover_as_uid(
         return Err(TakeOverError::Silent("it closed the connection".to_owned()));
     };
 
+    // An acceptance comes with file descriptors for the listeners and for the serving lock.
     match message {
         PredecessorMessage::Accepted { version, listeners, readiness }
             if PROTOCOL_VERSIONS.contains(&version) =>
         {
-            let (listeners, serving) = match_fds_to_listeners_and_lock(listeners, descriptors)?;
+            let (listeners, serving_lock) =
+                match_fds_to_listeners_and_lock(listeners, descriptors)?;
             Ok(Some(TakeoverOffer {
                 wire,
                 listeners,
-                serving_lock: Some(serving),
+                serving_lock: Some(serving_lock),
                 predecessor_readiness: readiness,
             }))
         }
@@ -141,27 +147,31 @@ impl TakeoverOffer {
     }
 
     /// Waits until this process has caught up with the running edge, then completes the handover.
+    /// `readiness` reports how far this process is.
+    ///
     /// Returns the connection to the old process, which stays open while that process has sessions.
     /// Returns `None` if it has already exited.
     pub async fn complete_takeover(
         mut self,
-        position: impl Fn() -> EdgeReadiness,
+        readiness: impl Fn() -> EdgeReadiness,
     ) -> Result<Option<TakeoverConnection>, TakeOverError> {
+        // Any listener that is still here was not claimed by this process's configuration.
         for (listener, socket) in &self.listeners {
             let address = socket.local_addr().unwrap_or(listener.configured);
             tracing::warn!(%address, "this address will no longer be served: it is not in this process's configuration");
         }
 
+        // Wait until this process is as ready to serve as the old one.
         let deadline = Instant::now() + READINESS_TIMEOUT;
-        while let Some(lacking) = position().why_not_ready_to_take_over(&self.predecessor_readiness)
+        while let Some(reason) = readiness().why_not_ready_to_take_over(&self.predecessor_readiness)
         {
             if Instant::now() >= deadline {
-                return Err(TakeOverError::NotReady(lacking));
+                return Err(TakeOverError::NotReady(reason));
             }
             tokio::time::sleep(READINESS_POLL_INTERVAL).await;
         }
 
-        // If sending fails, the old process is gone, which the next read detects.
+        // Ask for the handover. If sending fails, the old process is gone, which the read detects.
         let _ = self.wire.send(&SuccessorMessage::Ready, &[]).await;
         let reply = self.wire.receive::<PredecessorMessage>();
         let Ok(received) = tokio::time::timeout(REPLY_TIMEOUT, reply).await else {

@@ -62,6 +62,8 @@ struct SpanExportTask {
 }
 
 impl SpanExporter {
+    /// Starts the task that exports the operations from `finished` as spans. `exported` and
+    /// `dropped` count the spans. Fails if the collector's endpoint or a header is invalid.
     pub(super) fn start(
         settings: &TracingSettings,
         resource: &Resource,
@@ -71,9 +73,11 @@ impl SpanExporter {
         dropped: Counter,
     ) -> Result<Self, TracingSettingsError> {
         let shutdown = CancellationToken::new();
+
+        // The channel connects on first use, so the collector need not be reachable yet.
         let channel = settings.collector_endpoint()?.connect_lazy();
         let headers = settings.grpc_metadata()?;
-        let sending = SpanExportTask {
+        let export_task = SpanExportTask {
             client: TraceServiceClient::new(channel),
             headers,
             timeout: settings.timeout,
@@ -89,7 +93,7 @@ impl SpanExporter {
             dropped_spans: 0,
         };
 
-        let task = tokio::spawn(sending.run());
+        let task = tokio::spawn(export_task.run());
         Ok(Self { shutdown, task })
     }
 
@@ -142,30 +146,34 @@ impl SpanExportTask {
         spans.extend(finished.into_spans(self.include_identities, || random_id(&self.random)));
     }
 
+    /// Sends one batch of spans to the collector. Retryable errors are retried a limited number of
+    /// times. Each span is counted as either exported or dropped.
     async fn export_with_retries(&mut self, spans: Vec<SpanData>) {
-        let count = spans.len() as u64;
+        let span_count = spans.len() as u64;
         let resource_spans = group_spans_by_resource_and_scope(spans, &self.resource);
         let message = ExportTraceServiceRequest { resource_spans };
 
         let mut backoff = RETRY_BACKOFF;
         for attempt in 1.. {
             match self.export_once(message.clone()).await {
-                Ok(rejected) => {
-                    let rejected = rejected.min(count);
-                    self.exported.add(count - rejected);
+                // The collector may accept only a part of the batch. The rest is not sent again.
+                Ok(reported_rejected) => {
+                    let rejected = reported_rejected.min(span_count);
+                    self.exported.add(span_count - rejected);
                     if rejected > 0 {
                         self.record_dropped_spans(rejected, "the collector rejected some spans");
                     }
                     return;
                 }
                 Err(status) if attempt == ATTEMPTS_MAX || !is_retryable(&status) => {
-                    return self.record_dropped_spans(count, &describe_status(&status));
+                    return self.record_dropped_spans(span_count, &describe_status(&status));
                 }
                 Err(_) => {
-                    let ending = self.shutdown.clone();
+                    // During shutdown, the next attempt is made without a delay.
+                    let shutdown = self.shutdown.clone();
                     tokio::select! {
                         () = backoff.wait() => {}
-                        () = ending.cancelled() => {}
+                        () = shutdown.cancelled() => {}
                     }
                 }
             }

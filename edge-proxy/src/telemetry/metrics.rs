@@ -304,12 +304,14 @@ impl EdgeMetrics {
         self.limited.get_or_create(&[("limit", limit.as_str())]).add(1);
     }
 
+    /// Returns a registry that has each of the edge's metrics, with its name and help text.
     fn build_registry(&self) -> Registry {
         let mut registry = Registry::with_prefix("writ_edge");
         let mut add = |name: &str, help: &str, metric: &dyn RegisterMetric| {
             metric.add(&mut registry, name, help)
         };
 
+        // Sessions, the connection pool and logins.
         add("sessions", "Sessions open now", &self.sessions);
         add("held_statements", "Statements waiting for approval", &self.held);
         add("pool_connections", "Open pooled connections", &self.pool_connections);
@@ -320,6 +322,8 @@ impl EdgeMetrics {
         add("logins_failed", "Logins with an invalid password or token", &self.logins_failed);
         let limited = "Logins refused after too many failures";
         add("logins_limited", limited, &self.logins_limited);
+
+        // Statements, their audit records and limits.
         add("statements", "Statements recorded", &self.statements);
         let unrecorded = "Statements refused because they could not be recorded";
         add("statements_unrecorded", unrecorded, &self.statements_unrecorded);
@@ -330,6 +334,8 @@ impl EdgeMetrics {
         let delayed = "Statements delayed by the rate limit";
         add("statements_delayed", delayed, &self.statements_delayed);
         add("limit_refusals", "Refusals caused by a limit", &self.limited);
+
+        // Trace export.
         add("spans_exported", "Spans accepted by the trace collector", &self.spans_exported);
         add(
             "spans_dropped",
@@ -337,6 +343,7 @@ impl EdgeMetrics {
             &self.spans_dropped,
         );
 
+        // The shipping of audit records to the lake.
         let ShipMetrics {
             connections,
             failures,
@@ -354,6 +361,7 @@ impl EdgeMetrics {
         add("records_shipped", "Audit records sent to the lake", records);
         add("shipped_bytes", "Bytes of audit records sent to the lake", bytes);
 
+        // Decisions and latencies.
         add("decisions", "Statements by decision", &self.decisions);
         add("login", "Time from the first byte to an open session", &self.login);
         add("pool_wait", "Time spent waiting for a pooled connection", &self.pool_wait);

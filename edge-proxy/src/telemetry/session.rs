@@ -117,6 +117,7 @@ impl SessionTrace {
 
     /// Records that a statement was decided. Its processing started at `at`.
     pub fn record_intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) {
+        // The waits so far belong to this statement, even if it gets no span.
         self.end_current_wait_phase(at);
         let arrived_at = self.arrived_at.take().unwrap_or(at);
         let mut phases = std::mem::take(&mut self.finished_waits);
@@ -124,15 +125,21 @@ impl SessionTrace {
             return self.telemetry.count_dropped_spans(1);
         }
 
+        // The SQL may carry the client's trace context in a comment, which can decide sampling.
         let context = trace_context::from_sql_comment(intent.text);
         let Some(ids) = self.telemetry.new_span_ids_if_sampled(context.as_ref()) else { return };
 
+        // Waits that ended before the statement arrived are not its own.
         phases.retain(|phase| phase.interval.to >= arrived_at);
+
+        // A pipelined statement's decision starts no earlier than the previous outcome.
         let decided = self.telemetry.now();
-        let started_at = arrived_at.max(self.last_outcome.min(at));
+        let previous_outcome_at = self.last_outcome.min(at);
+        let started_at = arrived_at.max(previous_outcome_at);
         let decision_phase = decision_phase_timing(started_at, decided, &phases);
         phases.push(decision_phase);
 
+        // The span stays pending until the statement's outcome is recorded.
         self.pending.push_back(PendingStatementSpan {
             ids,
             id: intent.statement.to_owned(),
@@ -150,11 +157,14 @@ impl SessionTrace {
     /// Records a statement's outcome and queues its spans.
     pub fn record_outcome(&mut self, at: Timestamp, outcome: &OutcomeRef<'_>) {
         self.last_outcome = at;
+
+        // A statement has no pending span if it was not sampled, or if too many were pending.
         let Some(index) = self.pending.iter().position(|span| span.id == outcome.statement) else {
             return;
         };
         let Some(mut span) = self.pending.remove(index) else { return };
 
+        // Add the phases since the decision. Only a forwarded statement has reached the database.
         span.phases.append(&mut self.finished_waits);
         if span.effect == StatementEffect::Forwarded {
             add_execution_phases(&mut span, at, outcome.duration_us);

@@ -108,24 +108,27 @@ impl TracingSettings {
         }
     }
 
-    /// Reads the settings from the edge's options and the environment. Returns `None` if tracing is
-    /// disabled. The error names the invalid setting.
+    /// Reads the settings from the edge's options and the environment. `variable` looks up an
+    /// environment variable. Returns `None` if tracing is disabled. The error names the invalid
+    /// setting.
     pub fn from_env(
         endpoint: Option<String>,
         include_identities: bool,
         variable: impl Fn(&str) -> Option<String>,
     ) -> Result<Option<Self>, TracingSettingsError> {
-        let non_empty = |name: &str| variable(name).filter(|value| !value.trim().is_empty());
-        let of_traces = |what: &str| {
-            let for_traces = non_empty(&format!("OTEL_EXPORTER_OTLP_TRACES_{what}"));
-            for_traces.or_else(|| non_empty(&format!("OTEL_EXPORTER_OTLP_{what}")))
+        // A blank variable counts as unset. An OTLP variable for traces overrides the general one.
+        let env = |name: &str| variable(name).filter(|value| !value.trim().is_empty());
+        let otlp_env = |suffix: &str| {
+            let for_traces = env(&format!("OTEL_EXPORTER_OTLP_TRACES_{suffix}"));
+            for_traces.or_else(|| env(&format!("OTEL_EXPORTER_OTLP_{suffix}")))
         };
 
-        let Some(endpoint) = endpoint.or_else(|| of_traces("ENDPOINT")) else { return Ok(None) };
-        if non_empty("OTEL_SDK_DISABLED").is_some_and(|off| off.eq_ignore_ascii_case("true")) {
+        // Tracing is off without an endpoint, or if a standard variable turns it off.
+        let Some(endpoint) = endpoint.or_else(|| otlp_env("ENDPOINT")) else { return Ok(None) };
+        if env("OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
             return Ok(None);
         }
-        match non_empty("OTEL_TRACES_EXPORTER").as_deref() {
+        match env("OTEL_TRACES_EXPORTER").as_deref() {
             Some("none") => return Ok(None),
             None | Some("otlp") => {}
             Some(other) => {
@@ -133,30 +136,31 @@ impl TracingSettings {
             }
         }
 
-        if let Some(other) = of_traces("PROTOCOL").filter(|protocol| protocol != "grpc") {
-            let next = "grpc, with the collector's gRPC port (usually 4317)";
-            return Err(invalid_value_error("OTEL_EXPORTER_OTLP_PROTOCOL", &other, next));
+        if let Some(protocol) = otlp_env("PROTOCOL")
+            && protocol != "grpc"
+        {
+            let expected = "grpc, with the collector's gRPC port (usually 4317)";
+            return Err(invalid_value_error("OTEL_EXPORTER_OTLP_PROTOCOL", &protocol, expected));
         }
 
-        let mut resource = match non_empty("OTEL_RESOURCE_ATTRIBUTES") {
+        // The last value of a key applies, so the service name overrides the attribute list.
+        let mut resource = match env("OTEL_RESOURCE_ATTRIBUTES") {
             Some(list) => parse_key_values("OTEL_RESOURCE_ATTRIBUTES", &list)?,
             None => Vec::new(),
         };
-        if let Some(name) = non_empty("OTEL_SERVICE_NAME") {
+        if let Some(name) = env("OTEL_SERVICE_NAME") {
             resource.push(("service.name".to_owned(), name));
         }
 
-        let headers = match of_traces("HEADERS") {
+        let headers = match otlp_env("HEADERS") {
             Some(list) => parse_key_values("OTEL_EXPORTER_OTLP_HEADERS", &list)?,
             None => Vec::new(),
         };
 
-        let ca_file = of_traces("CERTIFICATE").map(PathBuf::from);
-        let timeout = parse_milliseconds("OTEL_EXPORTER_OTLP_TIMEOUT", of_traces("TIMEOUT"))?;
-        let delay =
-            parse_milliseconds("OTEL_BSP_SCHEDULE_DELAY", non_empty("OTEL_BSP_SCHEDULE_DELAY"))?;
-        let sampler =
-            parse_sampler(non_empty("OTEL_TRACES_SAMPLER"), non_empty("OTEL_TRACES_SAMPLER_ARG"))?;
+        let ca_file = otlp_env("CERTIFICATE").map(PathBuf::from);
+        let timeout = parse_milliseconds("OTEL_EXPORTER_OTLP_TIMEOUT", otlp_env("TIMEOUT"))?;
+        let delay = parse_milliseconds("OTEL_BSP_SCHEDULE_DELAY", env("OTEL_BSP_SCHEDULE_DELAY"))?;
+        let sampler = parse_sampler(env("OTEL_TRACES_SAMPLER"), env("OTEL_TRACES_SAMPLER_ARG"))?;
 
         let settings = Self {
             ca_file,
@@ -169,7 +173,7 @@ impl TracingSettings {
             ..Self::new(endpoint)
         };
 
-        // Only check that these can be built.
+        // Build the endpoint and the headers once, so that an invalid value is reported now.
         settings.collector_endpoint()?;
         settings.grpc_metadata()?;
         Ok(Some(settings))
@@ -235,14 +239,20 @@ impl TracingSettings {
     }
 }
 
+/// Parses the values of `OTEL_TRACES_SAMPLER` (`name`) and `OTEL_TRACES_SAMPLER_ARG` (`argument`).
 fn parse_sampler(
     name: Option<String>,
     argument: Option<String>,
 ) -> Result<Sampler, TracingSettingsError> {
     let name = name.unwrap_or_else(|| "parentbased_always_on".to_owned());
-    let root_name = name.strip_prefix("parentbased_");
 
-    let root = match root_name.unwrap_or(&name) {
+    // With the prefix, a span follows its parent, and the named sampler decides only for roots.
+    let (is_parent_based, root_name) = match name.strip_prefix("parentbased_") {
+        Some(root_name) => (true, root_name),
+        None => (false, name.as_str()),
+    };
+
+    let root = match root_name {
         "always_on" => Sampler::AlwaysOn,
         "always_off" => Sampler::AlwaysOff,
         "traceidratio" => {
@@ -260,7 +270,7 @@ fn parse_sampler(
         }
     };
 
-    Ok(if root_name.is_some() { Sampler::ParentBased(Box::new(root)) } else { root })
+    if is_parent_based { Ok(Sampler::ParentBased(Box::new(root))) } else { Ok(root) }
 }
 
 fn invalid_value_error(name: &str, value: &str, expected: &str) -> TracingSettingsError {

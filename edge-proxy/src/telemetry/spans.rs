@@ -174,14 +174,17 @@ fn should_export_phase_as_span(part: &TimedPhase) -> bool {
     matches!(part.kind, PhaseKind::Approval | PhaseKind::Database) || took >= PHASE_SPAN_US_MIN
 }
 
+/// Builds the span of a statement, followed by the spans of its phases. Principals and client
+/// addresses appear only with `include_identities`.
 fn statement_spans(
     facts: StatementSpanData,
-    people: bool,
-    mut id: impl FnMut() -> [u8; 8],
+    include_identities: bool,
+    mut new_span_id: impl FnMut() -> [u8; 8],
 ) -> Vec<SpanData> {
+    // The root span describes the session, the decision and the result.
     let operation = command_tag_without_counts(&facts.tag);
     let mut attributes = database_attributes(facts.engine, &facts.session.database, operation);
-    attributes.extend(session_attributes(&facts.session, people));
+    attributes.extend(session_attributes(&facts.session, include_identities));
     if let Some(server) = &facts.server {
         attributes.extend(server_attributes(server));
     }
@@ -213,9 +216,11 @@ fn statement_spans(
         ..build_span(facts.ids, name, SpanKind::Server, facts.interval)
     };
 
+    // Add the child spans. In the database phase, the edge is a client of the server, so that span
+    // describes the call to the server.
     let mut spans = vec![root_span];
     for phase in facts.phases.iter().filter(|phase| should_export_phase_as_span(phase)) {
-        let mut span = phase_span(facts.ids, *phase, id());
+        let mut span = phase_span(facts.ids, *phase, new_span_id());
         if phase.kind == PhaseKind::Database {
             let dbname = facts.server.as_ref().map_or("", |server| server.dbname.as_str());
             span.span_kind = SpanKind::Client;
@@ -232,10 +237,12 @@ fn statement_spans(
     spans
 }
 
+/// Builds the span of a login, followed by the spans of its phases. Principals and client
+/// addresses appear only with `include_identities`.
 fn login_spans(
     facts: LoginSpanData,
-    people: bool,
-    mut id: impl FnMut() -> [u8; 8],
+    include_identities: bool,
+    mut new_span_id: impl FnMut() -> [u8; 8],
 ) -> Vec<SpanData> {
     let mut attributes = vec![
         KeyValue::new("db.system.name", facts.engine.as_str()),
@@ -244,9 +251,10 @@ fn login_spans(
     match &facts.session {
         Some(session) => {
             attributes.push(KeyValue::new("db.namespace", session.database.clone()));
-            attributes.extend(session_attributes(session, people));
+            attributes.extend(session_attributes(session, include_identities));
         }
-        None if people => {
+        // A refused login has no session, so only the client's address is known.
+        None if include_identities => {
             attributes.push(KeyValue::new("client.address", facts.client.to_string()))
         }
         None => {}
@@ -264,7 +272,7 @@ fn login_spans(
     let mut spans = vec![root_span];
     for phase in &facts.phases {
         if should_export_phase_as_span(phase) {
-            spans.push(phase_span(facts.ids, *phase, id()));
+            spans.push(phase_span(facts.ids, *phase, new_span_id()));
         }
     }
     spans

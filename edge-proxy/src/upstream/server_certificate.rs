@@ -142,17 +142,20 @@ fn is_verified_issuer_of(issuer: &X509Certificate<'_>, certificate: &X509Certifi
         })
 }
 
-/// Checks that `own` is one of `roots`, or that a chain of CAs leads from it to one.
+/// Checks that `end_entity` is one of `roots`, or that a chain of CAs leads from it to one. `sent`
+/// are the further certificates that the server sent.
 fn check_chain(
-    own: &X509Certificate<'_>,
+    end_entity: &X509Certificate<'_>,
     sent: &[CertificateDer<'_>],
     roots: &[CertificateDer<'_>],
     now: UnixTime,
 ) -> Result<(), CertificateError> {
+    // A certificate that cannot be parsed is ignored.
     let sent: Vec<_> = sent.iter().flat_map(parse).collect();
     let roots: Vec<_> = roots.iter().flat_map(parse).collect();
 
-    let mut current = own;
+    // Walk up the chain, one issuer at a time, until a root is reached.
+    let mut current = end_entity;
     for depth in 0..=CHAIN_DEPTH_MAX {
         check_validity_and_extensions(current, now)?;
         if roots.contains(current) {
@@ -166,10 +169,12 @@ fn check_chain(
                 && roots.contains(candidate)
         };
         let issuers = roots.iter().chain(&sent).filter(|candidate| {
-            (is_ca_within_path_length(candidate, depth) || is_old_root(candidate))
-                && is_verified_issuer_of(candidate, current)
+            let is_ca = is_ca_within_path_length(candidate, depth) || is_old_root(candidate);
+            is_ca && is_verified_issuer_of(candidate, current)
         });
-        // The file may also have an expired certificate of the same CA.
+
+        // The file may also have an expired certificate of the same CA, so prefer a valid issuer.
+        // An invalid one has the key `true`, which sorts last.
         current = issuers
             .min_by_key(|candidate| check_validity_and_extensions(candidate, now).is_err())
             .ok_or(CertificateError::UnknownIssuer)?;
@@ -178,15 +183,17 @@ fn check_chain(
     Err(CertificateError::UnknownIssuer)
 }
 
-/// Checks the names that are text. The common name counts only if no alternative name is of the host's kind.
+/// Checks that one of the certificate's textual names matches the `expected` host.
 fn check_host_name(
-    own: &X509Certificate<'_>,
+    certificate: &X509Certificate<'_>,
     expected: &ServerName<'_>,
 ) -> Result<(), CertificateError> {
     let host = expected.to_str();
     let is_address = host.parse::<IpAddr>().is_ok();
 
-    let alternatives = own.subject_alternative_name().map_err(|_| CertificateError::BadEncoding)?;
+    // Collect the DNS names, and note whether any name is of the host's kind (name or address).
+    let alternatives =
+        certificate.subject_alternative_name().map_err(|_| CertificateError::BadEncoding)?;
     let mut names = Vec::new();
     let mut has_name_of_host_kind = false;
     for name in alternatives.iter().flat_map(|extension| &extension.value.general_names) {
@@ -199,13 +206,16 @@ fn check_host_name(
             _ => {}
         }
     }
+
+    // The common name counts only if no alternative name is of the host's kind.
     if !has_name_of_host_kind
-        && let Some(attribute) = own.subject().iter_common_name().next()
+        && let Some(attribute) = certificate.subject().iter_common_name().next()
         && let Ok(common_name) = attribute.as_str()
     {
         names.push(common_name);
     }
 
+    // A wildcard stands for the first label of a host name, and never matches an address.
     let wildcard = match host.split_once('.') {
         Some((_, parent_domain)) if !is_address => Some(format!("*.{parent_domain}")),
         _ => None,
@@ -227,51 +237,55 @@ fn check_host_name(
 impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
-        sent: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         host: &ServerName<'_>,
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let check_name_as_on_the_web = || -> Result<(), Error> {
+        // The strict checks are those of rustls, which accepts only the forms that the web allows.
+        let check_name_strictly = || -> Result<(), Error> {
             if !self.checks_name {
                 return Ok(());
             }
-            let certificate = ParsedCertificate::try_from(own)?;
+            let certificate = ParsedCertificate::try_from(end_entity)?;
             verify_server_name(&certificate, host)
         };
 
-        let check_as_on_the_web = |roots: &[CertificateDer<'static>]| {
+        let check_strictly = |roots: &[CertificateDer<'static>]| {
             let mut store = RootCertStore::empty();
             store.add_parsable_certificates(roots.iter().cloned());
-            let certificate = ParsedCertificate::try_from(own)?;
+            let certificate = ParsedCertificate::try_from(end_entity)?;
             verify_server_cert_signed_by_trust_anchor(
                 &certificate,
                 &store,
-                sent,
+                intermediates,
                 now,
                 self.algorithms.all,
             )?;
-            check_name_as_on_the_web()
+            check_name_strictly()
         };
 
         match &self.issuers {
             TrustedIssuers::Any => return Ok(ServerCertVerified::assertion()),
-            TrustedIssuers::System(roots) => check_as_on_the_web(roots)?,
+            TrustedIssuers::System(roots) => check_strictly(roots)?,
+            // A private CA may also issue the forms that only libpq accepts, such as X.509
+            // version 1. If a strict check fails, the more lenient one decides.
             TrustedIssuers::Private(roots) => {
-                let anchors = eligible_trust_anchors(roots, sent, now);
-                if check_as_on_the_web(&anchors).is_err() {
-                    let certificate = parse(own)?;
-                    check_chain(&certificate, sent, roots, now)
+                let anchors = eligible_trust_anchors(roots, intermediates, now);
+                if check_strictly(&anchors).is_err() {
+                    let certificate = parse(end_entity)?;
+                    check_chain(&certificate, intermediates, roots, now)
                         .map_err(|error| chain_error(error, &certificate))?;
-                    if check_name_as_on_the_web().is_err() {
+                    if check_name_strictly().is_err() {
                         check_host_name(&certificate, host)?;
                     }
                 }
             }
         }
 
-        let certificate = parse(own)?;
+        let certificate = parse(end_entity)?;
+        // Whichever check has passed, the key must be allowed for a TLS server.
         check_key_usage(&certificate)?;
         Ok(ServerCertVerified::assertion())
     }

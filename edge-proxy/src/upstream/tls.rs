@@ -50,6 +50,8 @@ pub(crate) async fn handshake(
     })
 }
 
+/// Builds the TLS configuration for connecting to a database. If it has a client certificate, that
+/// is noted in `used`. The error is a message for the operator.
 async fn build_client_config(
     target: ConnectTarget<'_>,
     used: Option<&mut UsedCredentials>,
@@ -62,6 +64,8 @@ async fn build_client_config(
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?;
 
+    // Choose whom to trust. The database's own CA file comes first. Without one, `verify-full` uses
+    // the system's CAs, `require` accepts any issuer, and `verify-ca` is an error.
     let checks_name = database.tls == UpstreamTls::VerifyFull;
     let issuers = match database.tags.get(CA_FILE_TAG) {
         Some(file) => {
@@ -85,6 +89,7 @@ async fn build_client_config(
     };
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
 
+    // Present a client certificate only if the database has one configured.
     let Some(files) = &database.client_certificate else {
         return Ok(builder.with_no_client_auth());
     };
@@ -101,29 +106,31 @@ async fn build_client_config(
 /// requires replacing the files.
 async fn load_client_certificate(
     credentials: &CredentialSources,
-    shown: &ClientCertificate,
+    files: &ClientCertificate,
     used: Option<&mut UsedCredentials>,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), String> {
-    let ClientCertificate { certificate_file, key_file } = shown;
-    let next = "set the database's client certificate to PEM files on the edge's machine";
-    let read = async |file: &String| {
+    let ClientCertificate { certificate_file, key_file } = files;
+    let hint = "set the database's client certificate to PEM files on the edge's machine";
+    let read_file = async |file: &String| {
         credentials
             .read_credential_file(file)
             .await
-            .map_err(|reason| format!("{file} {reason}; {next}"))
+            .map_err(|reason| format!("{file} {reason}; {hint}"))
     };
 
-    let pem = read(certificate_file).await?;
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    let chain = chain.unwrap_or_default();
+    // A malformed file is reported like one without certificates.
+    let pem = read_file(certificate_file).await?;
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
+    let chain = parsed.unwrap_or_default();
     if chain.is_empty() {
-        return Err(format!("{certificate_file} holds no certificate; {next}"));
+        return Err(format!("{certificate_file} holds no certificate; {hint}"));
     }
 
-    let key_pem = read(key_file).await?;
+    let key_pem = read_file(key_file).await?;
     let key = PrivateKeyDer::from_pem_slice(&key_pem)
-        .map_err(|_| format!("{key_file} holds no key; {next}"))?;
+        .map_err(|_| format!("{key_file} holds no key; {hint}"))?;
 
+    // Remember the certificate, so that a rejected login is retried if the file has changed.
     if let Some(used) = used {
         used.certificate = Some(pem);
     }

@@ -93,19 +93,27 @@ pub fn record_unrunnable_statement<E: Engine>(
     attempt.record_refusal(number, decision, None, error)
 }
 
-/// Abandons the pending admission, records this, and cancels its approval request. Returns the error for the client if
-/// the statement was held.
+/// Abandons the pending admission, records this, and cancels its approval request. Returns the
+/// error for the client if the statement was held.
 pub fn abandon_pending_admission<E: Engine>(
     engine: &mut E,
     reason: &'static str,
 ) -> Option<DiagnosticMessage> {
     let pending = engine.context().enforcer.admission.pending.take()?;
+    let is_cancelled = true;
     let held = match pending {
         PendingAdmission::Held(held) => held,
+        // This statement already has its intent record, so it needs only an outcome.
         PendingAdmission::Recorded { run, .. } => {
             let run = RunningStatement { refusal: None, is_refused_for_audit: false, ..run };
             let cx = engine.context();
-            cx.enforcer.record_outcome_and_charge(&run, true, cx.budgets, cx.journal, cx.now);
+            cx.enforcer.record_outcome_and_charge(
+                &run,
+                is_cancelled,
+                cx.budgets,
+                cx.journal,
+                cx.now,
+            );
             return None;
         }
     };
@@ -113,9 +121,10 @@ pub fn abandon_pending_admission<E: Engine>(
     engine.emit(AdmissionEvent::AbandonDryRun);
     engine.emit(AdmissionEvent::CancelApproval { id: held.id.clone(), reason });
 
+    // A held statement has no intent record yet. The engine's current message is no longer that
+    // statement, so the record cannot use its protocol or its bind values.
     let cx = engine.context();
     let approval = held.id.as_ref();
-    // The engine's current message is no longer the held statement.
     let parts = IntentParts {
         number: held.number,
         protocol: ProtocolKind::Simple,
@@ -127,6 +136,7 @@ pub fn abandon_pending_admission<E: Engine>(
     let error = messages::approval_ended_error(&held.decision, approval, reason);
     let written = cx.enforcer.recorder.write_intent(&held.decision, &parts, cx.journal, cx.now);
     if written.is_err() {
+        // Without an intent, no space is reserved for an outcome.
         return Some(error);
     }
 
@@ -134,7 +144,7 @@ pub fn abandon_pending_admission<E: Engine>(
         refusal: Some(Box::new(error)),
         ..RunningStatement::new(held.number, &held.decision, cx.now)
     };
-    cx.enforcer.record_outcome_and_charge(&run, true, cx.budgets, cx.journal, cx.now);
+    cx.enforcer.record_outcome_and_charge(&run, is_cancelled, cx.budgets, cx.journal, cx.now);
     run.refusal.map(|error| *error)
 }
 
@@ -267,8 +277,8 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         })
     }
 
-    /// Writes the intent, and admits the statement once the record is as durable as its class requires. The record has the
-    /// decision `recorded`.
+    /// Writes the intent, and admits the statement once the record is as durable as its class
+    /// requires. `recorded` is the decision that the record shows.
     #[inline(always)]
     pub(super) fn record_intent_and_admit(
         &mut self,
@@ -283,10 +293,12 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             self.engine.context();
         budgets.charge_statement(&decision.facts, now);
 
+        // The record names the statement's own approval, or else that of the session's deployment
+        // or script.
         let is_approved = approval.is_some();
-        let of_session =
+        let session_approval =
             enforcer.admission.deployment.as_deref().or(enforcer.admission.script.as_deref());
-        let approval = approval.or(of_session);
+        let approval = approval.or(session_approval);
         let parts = IntentParts {
             number,
             protocol,
@@ -301,6 +313,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             return AdmissionOutcome::Refuse(refuse_for_full_spool(run));
         };
 
+        // Some disclosures are known now. The collector finds the others in the reply.
         if let Some(plan) = &decision.disclosure {
             plan.write_known_disclosures(number, &mut enforcer.recorder, journal, now);
             let collector = enforcer.disclosures.get_or_insert_default();
@@ -309,18 +322,20 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             }
         }
 
+        // The intent of a strict or approved statement must be durable before anything commits.
+        // An unapproved statement may run earlier if a crash would roll it back.
         if decision.policy.strict || is_approved {
             enforcer.recorder.last_strict_seq = seq;
         }
-        let awaited = enforcer.recorder.last_strict_seq;
-        if enforcer.recorder.is_durable(awaited)
+        let awaited_seq = enforcer.recorder.last_strict_seq;
+        if enforcer.recorder.is_durable(awaited_seq)
             || (!is_approved && self.may_run_before_intent_durable())
         {
             return AdmissionOutcome::Go(Permit::new(decision), run);
         }
 
-        self.engine.emit(AdmissionEvent::Sync(awaited));
-        self.permit_if_durable(awaited, run)
+        self.engine.emit(AdmissionEvent::Sync(awaited_seq));
+        self.permit_if_durable(awaited_seq, run)
     }
 
     /// Returns true if nothing that the statement does can outlast a crash of the edge, which rolls its transaction back (E6).
@@ -346,9 +361,12 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         )
     }
 
+    /// Records and refuses a denied statement, unless it is a call that proposes a template.
     #[cold]
     pub(super) fn deny_or_propose_template(&mut self, number: u64, denial: &Denial) -> Outcome<E> {
         let decision = self.decision;
+
+        // A call that proposes a template is denied as SQL, and submitted for approval instead.
         let proposal = self.engine.proposed_template(decision);
         let mut error = match proposal {
             Some(Ok(submission)) => {
@@ -357,22 +375,25 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             Some(Err(error)) => error,
             None => DiagnosticMessage::error(decision.sqlstate, &denial.reason, &denial.next_step),
         };
+
         // A refusal without a next step imitates the server's own error, so it names no rule.
         if !error.hint.is_empty() {
             error = error.with_decision(decision, None);
         }
 
+        // If an agent attempts something harmful after reading untrusted text, the record names a
+        // further rule, which a detection looks for.
         let cx = self.engine.context();
         let may_do_harm = decision.facts.has_side_effects() || !decision.facts.opaque.is_empty();
         let is_suspicious =
             may_do_harm && !error.hint.is_empty() && cx.budgets.has_read_untrusted_text(cx.now);
-        let marked = if is_suspicious {
+        let marked_decision = if is_suspicious {
             decision.overridden_by(READ_UNTRUSTED_TEXT_RULE, Verdict::Deny(denial.clone()))
         } else {
             None
         };
 
-        let recorded: &StatementDecision = marked.as_ref().unwrap_or(decision);
+        let recorded: &StatementDecision = marked_decision.as_ref().unwrap_or(decision);
         let run = self.record_refusal(number, recorded, None, error);
         AdmissionOutcome::Refuse(run)
     }
@@ -398,6 +419,8 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         AdmissionOutcome::Refuse(self.record_refusal(number, self.decision, approval, error))
     }
 
+    /// Writes the intent of a statement that is not forwarded, and returns the statement with
+    /// `error` as its refusal. `recorded` is the decision that the record shows.
     fn record_refusal(
         &mut self,
         number: u64,

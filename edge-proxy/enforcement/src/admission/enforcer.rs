@@ -135,11 +135,13 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
         journal: &mut dyn Journal,
         now: Timestamp,
     ) {
+        // If a limit has cut the result off, only the forwarded rows count.
         let rows = self.usage.rows_before_cutoff(run.number).unwrap_or(run.rows);
         let bytes_out = self.usage.take_sent_byte_count();
         self.record_disclosures(journal, now);
-        // The intent was written before, so only the outcome can tell a budget from another limit.
-        let tag = if self.usage.has_exhausted_budget(run.number) {
+
+        // The intent is already written, so only the outcome can report an exhausted budget.
+        let command_tag = if self.usage.has_exhausted_budget(run.number) {
             BUDGET_EXHAUSTED_RULE
         } else {
             &run.tag
@@ -149,14 +151,16 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
             rows,
             bytes_out,
             cancelled,
-            command_tag: tag,
+            command_tag,
             rows_changed: rows_changed.as_deref().unwrap_or_default(),
         };
         self.recorder.write_outcome(run, &parts, journal, now);
 
+        // A session stops counting as a dump once it writes or blocks the writes of others.
         if self.usage.is_dump {
             self.usage.is_dump = blocks_no_writes(&run.decision.facts);
         }
+
         if self.usage.is_counting {
             self.usage.charge(budgets, now);
         }

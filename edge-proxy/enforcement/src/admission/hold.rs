@@ -133,38 +133,41 @@ impl<D: EngineDecision> HeldStatement<D> {
         }
     }
 
+    /// Advances the stage after an update from the control plane. Returns a notice for the client
+    /// if the statement starts to wait for votes.
     pub(super) fn apply_update(&mut self, update: ApprovalUpdate) -> Option<DiagnosticMessage> {
         let mut notice = None;
         match (&self.stage, update) {
+            // An earlier approval covers the statement, so no votes are needed.
             (HoldStage::Requested, ApprovalUpdate::Covered(id)) => {
                 self.id = Some(id);
                 self.stage = HoldStage::Granted;
             }
             // `Pending` can arrive again: if a voter saw fewer sessions than are waiting, this
-            // session moves to another request.
+            // session moves to another request. These kinds of hold send the client no notice.
             (HoldStage::Requested | HoldStage::Waiting, ApprovalUpdate::Pending { id, .. })
                 if self.kind != HoldKind::Waiting =>
             {
                 self.id = Some(id);
                 self.stage = match self.kind {
+                    // No session waits for the decision on a proposal.
                     HoldKind::Proposal => HoldStage::Left,
                     HoldKind::Retry | HoldKind::Claim | HoldKind::Waiting => HoldStage::Waiting,
                 };
             }
+            // A statement that cannot wait leaves its request, and can be run again later.
             (HoldStage::Waiting, ApprovalUpdate::NotAtOnce) if self.kind == HoldKind::Retry => {
                 self.stage = HoldStage::Left;
             }
+            // The client of a waiting statement is told about the request.
             (
                 HoldStage::Requested | HoldStage::Waiting,
                 ApprovalUpdate::Pending { id, expires },
             ) => {
                 if let Verdict::Hold(terms) = &self.decision.policy.verdict {
-                    notice = Some(messages::waiting_notice(
-                        &self.decision,
-                        terms,
-                        &id,
-                        expires.0 / 1_000,
-                    ));
+                    let seconds_left = expires.0 / 1_000;
+                    notice =
+                        Some(messages::waiting_notice(&self.decision, terms, &id, seconds_left));
                 }
                 self.id = Some(id);
                 self.stage = HoldStage::Waiting;
@@ -172,8 +175,11 @@ impl<D: EngineDecision> HeldStatement<D> {
             (HoldStage::Waiting, ApprovalUpdate::Granted) => self.stage = HoldStage::Granted,
             (HoldStage::Using, ApprovalUpdate::Used { rows_max }) => {
                 self.stage = HoldStage::Used;
-                self.limit = rows_max.map(RowLimit::Estimated).or(self.limit.take());
+                if let Some(rows_max) = rows_max {
+                    self.limit = Some(RowLimit::Estimated(rows_max));
+                }
             }
+            // A request that has ended keeps its first reason.
             (HoldStage::Ended(_), _) => {}
             (_, ApprovalUpdate::Ended(reason)) => self.stage = HoldStage::Ended(reason),
             // Ignore late and duplicate updates (C4: they never lead to an allow).

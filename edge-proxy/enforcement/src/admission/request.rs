@@ -34,6 +34,7 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         match self.engine.can_hold(decision) {
             HoldCheck::Wait => return AdmissionOutcome::Wait,
             HoldCheck::Refuse(error) => return self.record_and_refuse(number, None, error),
+            // A deployment's own approval covers the dropping of empty objects.
             HoldCheck::DropsNoData => {
                 if self.engine.context().enforcer.admission.deployment.is_some()
                     && let Some(allowed) = decision.overridden_by(APPROVED_RULE, Verdict::Allow)
@@ -49,14 +50,19 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             HoldCheck::Hold => {}
         }
 
-        let plan = self.plan_hold(true);
+        // Approvers must see the whole statement.
+        let may_use_template = true;
+        let plan = self.plan_hold(may_use_template);
         if let Some(mut error) = plan.approver_view.too_long_refusal() {
             error.hint = messages::deployment_hint(decision).unwrap_or(error.hint);
             return self.record_and_refuse(number, None, error.with_decision(decision, None));
         }
 
-        // A statement of an approved script or template has that approval's ticket. The control plane checks all requests.
-        if matches!(plan.purpose, ApprovalPurpose::Waits | ApprovalPurpose::Retry)
+        // The SQL must name a ticket if the terms require one. A statement of an approved script or
+        // template has that approval's ticket. The control plane checks all requests again.
+        let needs_own_ticket =
+            matches!(plan.purpose, ApprovalPurpose::Waits | ApprovalPurpose::Retry);
+        if needs_own_ticket
             && let Err(problem) = ticket::find_references_in_sql(
                 &terms.ticket_patterns,
                 &plan.approver_view.statement,
@@ -67,7 +73,8 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             return self.record_and_refuse(number, None, error.with_decision(decision, None));
         }
 
-        self.request_approval(number, terms, plan, 0, None)
+        let repeats = 0;
+        self.request_approval(number, terms, plan, repeats, None)
     }
 
     fn plan_hold(&mut self, may_reuse: bool) -> HoldPlan {
@@ -78,7 +85,8 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         plan
     }
 
-    /// Holds the statement, and requests its approval as soon as its dry run is over. `measured` replaces the dry run.
+    /// Holds the statement, and requests its approval as soon as its dry run is over. `repeats` is
+    /// the number of its earlier requests that became void. `measured` replaces the dry run.
     fn request_approval(
         &mut self,
         number: u64,
@@ -88,6 +96,8 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         measured: Option<DryRunResult>,
     ) -> Outcome<E> {
         let decision = self.decision;
+
+        // The impact is added when the request is sent.
         let content = RequestContent {
             purpose: plan.purpose,
             impact: None,
@@ -104,8 +114,9 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         let mut request = self.build_submission(number, content);
         request.set_forwarded_text(decision.forwarded_text(), &plan.context);
 
-        let mut held =
-            HeldStatement::new(&request, Arc::clone(decision), self.engine.context().version);
+        // The held statement keeps the request until the dry run is over.
+        let version = self.engine.context().version;
+        let mut held = HeldStatement::new(&request, Arc::clone(decision), version);
         held.voided_requests = repeats;
         held.unsent_request = Some(request);
         self.send_request_after_dry_run(&mut held, measured);
@@ -177,8 +188,11 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
     }
 
     /// Advances the dry run of a request that has not been sent, and then sends it with its impact.
+    /// `measured` replaces the dry run.
     fn send_request_after_dry_run(&mut self, held: &mut Held<E>, measured: Option<DryRunResult>) {
         let Some(mut request) = held.unsent_request.take() else { return };
+
+        // A claim under an approved template or script needs no impact report.
         if held.kind == HoldKind::Claim {
             self.engine.emit(AdmissionEvent::RequestApproval(request));
             return;
@@ -187,7 +201,8 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         let digest = request.binding.digest_without_session();
         let mut dry_run = None;
         if request.terms.dry_run {
-            dry_run = measured.or_else(|| self.engine.dry_run(self.decision, digest, false));
+            let is_recheck = false;
+            dry_run = measured.or_else(|| self.engine.dry_run(self.decision, digest, is_recheck));
             if dry_run.is_none() {
                 // The dry run is not over yet.
                 held.unsent_request = Some(request);
@@ -195,11 +210,13 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             }
         }
 
-        let approved = &mut self.engine.context().enforcer.admission.approved;
+        // The measured counts, plus a margin, become the row limits of the approval.
+        let approved_limits = &mut self.engine.context().enforcer.admission.approved;
         let mut limit = None;
         if let Some(DryRunResult::Measured { tables }) = &mut dry_run {
-            // The real run may differ from a dry run for good, as under another time zone.
-            if let Some(counts) = approved.last_over_limit_row_counts(digest) {
+            // The real run may always differ from a dry run, as under another time zone. The
+            // counts of a run that exceeded its limit therefore serve as a minimum.
+            if let Some(counts) = approved_limits.last_over_limit_row_counts(digest) {
                 tables.raise_to_at_least(counts);
             }
             let margin = request.terms.row_margin.unwrap_or_default();
@@ -208,14 +225,15 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             held.limit = Some(RowLimit::Measured(row_limits.clone(), digest));
             limit = Some(row_limits);
         }
-        approved.forget_over_limit_statement();
+        approved_limits.forget_over_limit_statement();
 
         let impact = self.engine.impact(self.decision);
         request.impact = impact.map(|impact| Impact { dry_run, limit, ..impact });
         self.engine.emit(AdmissionEvent::RequestApproval(request));
     }
 
-    /// Advances a hold after an event.
+    /// Advances a held statement after an event. The statement is admitted or refused, or it keeps
+    /// waiting.
     #[cold]
     pub(super) fn advance_hold(&mut self, mut held: Box<Held<E>>) -> Outcome<E> {
         let decision = self.decision;
@@ -223,8 +241,8 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
             return outcome;
         }
 
+        // If its template does not cover the statement, the statement needs its own approval.
         if held.is_template_claim_rejected() {
-            // The statement needs its own approval.
             if let Some(template) = held.template()
                 && let HoldStage::Ended(reason) = &held.stage
             {
@@ -233,26 +251,31 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
                     DiagnosticMessage::notice(text, "").with_decision(&held.decision, None);
                 self.send_client_notice(notice);
             }
-            return self.replace_approval_request(false, 0, None);
+            let may_use_template = false;
+            let repeats = 0;
+            return self.replace_approval_request(may_use_template, repeats, None);
         }
 
+        // E1: a catalog change or the time can turn a hold into a denial within one epoch. No
+        // approval overrides that. A proposal is exempt, because its statement never runs.
         if let Verdict::Deny(denial) = &decision.policy.verdict
             && held.kind != HoldKind::Proposal
             && !matches!(held.stage, HoldStage::Ended(_))
         {
-            // E1: a catalog change or the time can turn a hold into a denial within one epoch. No approval overrides that.
             self.cancel_request(&held, "policy now refuses the statement");
             return self.deny_or_propose_template(held.number, denial);
         }
 
         match &held.stage {
             HoldStage::Requested => self.send_request_after_dry_run(&mut held, None),
+            // These stages wait for an update from the control plane.
             HoldStage::Waiting | HoldStage::Using => {}
             HoldStage::Granted => {
                 if let Some(outcome) = self.use_grant_unless_impact_grew(&mut held) {
                     return outcome;
                 }
             }
+            // The grant is consumed. The statement runs if it still means what was approved.
             HoldStage::Used => {
                 let Some(rechecked) = self.engine.recheck(&mut held, decision) else {
                     return self.keep_waiting(held);
@@ -296,18 +319,20 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
         can_repeat.then(|| self.replace_approval_request(true, held.voided_requests + 1, None))
     }
 
-    /// Uses a grant. If a second dry run finds more rows than were approved, requests a new approval instead and returns the
-    /// outcome of that.
+    /// Uses a grant. If a second dry run finds more rows than were approved, requests a new
+    /// approval instead and returns the outcome of that. Returns `None` if the hold goes on.
     fn use_grant_unless_impact_grew(&mut self, held: &mut Held<E>) -> Option<Outcome<E>> {
         let id = held.id.clone()?;
         let binding = self.grant_binding(held.basis);
 
-        // This check only spares the client an error. The run itself is checked before it commits.
+        // This check only spares the client an error, because the run itself is checked before it
+        // commits. It is skipped once the request has been repeated too often.
         if let Some(RowLimit::Measured(approved, _)) = &held.limit
             && held.voided_requests < REPEATED_REQUESTS_MAX
         {
             let digest = binding.digest_without_session();
-            let dry_run = self.engine.dry_run(self.decision, digest, true)?;
+            let is_recheck = true;
+            let dry_run = self.engine.dry_run(self.decision, digest, is_recheck)?;
             let has_grown = dry_run.counts().is_some_and(|counts| !counts.is_within(approved));
             if has_grown {
                 self.cancel_request(held, MORE_ROWS_REASON);
@@ -317,8 +342,11 @@ impl<E: Engine> AdmissionAttempt<'_, E> {
                     DiagnosticMessage::notice(text, hint).with_decision(self.decision, Some(&id));
                 self.send_client_notice(notice);
 
+                // The new request shows the counts that were just measured.
+                let may_use_template = false;
                 let repeats = held.voided_requests + 1;
-                let outcome = self.replace_approval_request(false, repeats, Some(dry_run));
+                let outcome =
+                    self.replace_approval_request(may_use_template, repeats, Some(dry_run));
                 return Some(outcome);
             }
         }

@@ -46,8 +46,8 @@ pub enum RequestStart {
 }
 
 impl<D: EngineDecision, S: Default> Enforcer<D, S> {
-    /// Applies the rate limit to the client's current request, and refreshes the gate. Call it before each attempt to decide
-    /// and admit the request, which counts only once.
+    /// Applies the rate limit to the client's current request, and refreshes the gate. Call it
+    /// before each attempt to decide and admit the request, which counts only once.
     #[inline(always)]
     pub fn begin_request(
         &mut self,
@@ -55,6 +55,7 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
         kind: RequestKind,
         now: Timestamp,
     ) -> RequestStart {
+        // A delay is reported at once, but a refusal only after the refresh below.
         let mut refusal = None;
         if self.throttle.is_limited() {
             match self.throttle.check(kind, now) {
@@ -62,11 +63,8 @@ impl<D: EngineDecision, S: Default> Enforcer<D, S> {
                 ThrottleOutcome::Wait => return RequestStart::Wait,
                 ThrottleOutcome::Wake { at, refused } => return RequestStart::Wake { at, refused },
                 ThrottleOutcome::Refuse(code, denial) => {
-                    refusal = Some(Box::new(DiagnosticMessage::error(
-                        code,
-                        denial.reason,
-                        denial.next_step,
-                    )));
+                    let error = DiagnosticMessage::error(code, denial.reason, denial.next_step);
+                    refusal = Some(Box::new(error));
                 }
             }
         }

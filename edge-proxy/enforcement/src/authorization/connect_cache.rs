@@ -25,7 +25,8 @@ struct AllowedConnection {
 }
 
 impl PolicyInputs<'_> {
-    /// Like [`authorize_connection`]. `context` must be that of `client`.
+    /// Like [`authorize_connection`], but reuses the client's last allowed connection if its
+    /// inputs are the same. `context` must be that of `client`.
     pub(crate) fn authorize_connection_cached(
         self,
         client: &ConnectingClient,
@@ -33,10 +34,12 @@ impl PolicyInputs<'_> {
         context: &RequestContext,
     ) -> Result<Limits, Denial> {
         let lock_cache = || self.connect_cache.0.lock().unwrap_or_else(PoisonError::into_inner);
+
         // Time and usage outdate an entry only if a rule reads them.
         let time = self.policies.depends_on_time().then(|| context.now.seconds());
         let usage = self.policies.needs_usage_counters().then_some(context.usage);
         let time_and_usage = (time, usage);
+
         if let Some(cached) = lock_cache().get(client)
             && cached.actor == *actor
             && cached.time_and_usage == time_and_usage
@@ -44,8 +47,10 @@ impl PolicyInputs<'_> {
             return Ok(cached.limits.clone());
         }
 
+        // The cache is not locked while policy is evaluated, and a denial is not cached.
         let limits = authorize_connection(self.policies, &self.subject(actor), context)?;
 
+        // A full cache is emptied to bound its size.
         let mut cache = lock_cache();
         if cache.len() >= CLIENTS_MAX {
             cache.clear();

@@ -185,7 +185,8 @@ impl Authorization {
         Ok(Self { client, actor, limits: Box::new(limits), role, is_read_only, accounts })
     }
 
-    /// Checks the connection again. Returns true if the principal or its chain has changed. An error ends the session.
+    /// Checks the connection again. Returns true if the principal or its chain has changed. An
+    /// error ends the session.
     pub(crate) fn reauthorize(
         &mut self,
         inputs: PolicyInputs<'_>,
@@ -196,16 +197,18 @@ impl Authorization {
             .client
             .check_may_connect(inputs, now, usage)
             .map_err(|denial| AuthorizationError::Denied(denial.reason))?;
+
+        // An open session can neither become read-only nor switch to another database role.
         if limits.read_only && !self.is_read_only {
             return Err(AuthorizationError::ReadOnly);
         }
-
         let role = mapped_role(inputs.database, &actor, self.client.delegated.as_deref())
             .map_err(|denial| AuthorizationError::Denied(denial.reason))?;
         if role != self.role {
             return Err(AuthorizationError::RoleChanged);
         }
 
+        // The session goes on, with the current limits and delegation chain.
         *self.limits = limits;
         let has_changed = actor != self.actor;
         if has_changed {

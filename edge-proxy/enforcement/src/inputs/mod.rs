@@ -47,7 +47,8 @@ pub struct SessionInputs<S: EngineState> {
 }
 
 impl<S: EngineState> SessionInputs<S> {
-    /// Checks that the client may connect.
+    /// Checks that the client may connect under the database's latest state, and returns the
+    /// inputs of its new session.
     pub fn connect(
         source: Arc<S::Source>,
         client: ConnectingClient,
@@ -60,6 +61,8 @@ impl<S: EngineState> SessionInputs<S> {
 
         let inputs = state.policy_inputs();
         let authorization = Authorization::connect(inputs, client, source.ledger(), now)?;
+
+        // Later refreshes compare against these values to detect a change.
         let period = cache_period(inputs.policies, now);
         let staleness = Staleness::at(now, inputs.config, &*source);
 

@@ -90,7 +90,8 @@ struct InputChange<S> {
 }
 
 impl<S: EngineState> SessionInputs<S> {
-    /// Returns `None` if the session's decisions stay valid. A newer state that changes none of them is adopted at once.
+    /// Returns the inputs that the session must switch to, or `None` if its decisions stay valid.
+    /// A newer state that changes none of them is adopted at once.
     #[inline]
     fn find_change(
         &mut self,
@@ -107,32 +108,38 @@ impl<S: EngineState> SessionInputs<S> {
             return Ok(None);
         }
 
+        // The passage of time alone can change decisions, even if there is no newer state.
         self.refreshed_at = now;
         let PolicyInputs { config, policies, .. } = self.state.policy_inputs();
         let staleness = Staleness::at(now, config, source);
-        let is_as_before = !self.must_reauthorize
+        let is_unchanged_by_time = !self.must_reauthorize
             && cache_period(policies, now) == self.period
             && staleness == self.staleness
             && !self.authorization.actor().has_expired_membership(now);
-        if is_as_before && S::is_latest(&self.state, source) {
+        if is_unchanged_by_time && S::is_latest(&self.state, source) {
             return Ok(None);
         }
 
         let state = S::latest(source).ok_or(AuthorizationError::DatabaseRemoved)?;
 
-        // E5: the newest configuration has the staleness rule, also for a session that was idle when it arrived.
-        let latest = state.policy_inputs().config;
-        let newest = if latest.epoch >= config.epoch { latest } else { config };
-        let staleness = Staleness::at(now, newest, source);
-        let is_as_before = is_as_before && staleness == self.staleness;
+        // E5: the staleness rule comes from the newest configuration, even if the session was idle
+        // when that arrived.
+        let next_config = state.policy_inputs().config;
+        let newest_config = if next_config.epoch >= config.epoch { next_config } else { config };
+        let next_staleness = Staleness::at(now, newest_config, source);
+        let is_unchanged = is_unchanged_by_time && next_staleness == self.staleness;
 
-        let staleness = staleness.with_unread_ddl(source.has_unread_ddl());
-        if is_as_before && !staleness.needs_reload() && self.has_same_decisions_under(&state, now) {
+        // The new state is adopted at once if it changes no decision and the catalog lacks no DDL.
+        let next_staleness = next_staleness.with_unread_ddl(source.has_unread_ddl());
+        if is_unchanged
+            && !next_staleness.needs_reload()
+            && self.has_same_decisions_under(&state, now)
+        {
             self.state = state;
             return Ok(None);
         }
 
-        Ok(Some(InputChange { state, staleness }))
+        Ok(Some(InputChange { state, staleness: next_staleness }))
     }
 
     /// Returns true if `next` changes none of this session's decisions (E5).
@@ -150,21 +157,25 @@ impl<S: EngineState> SessionInputs<S> {
         now: Timestamp,
     ) -> Result<(), AuthorizationError> {
         let InputChange { state, staleness } = change;
-        let before = self.state.policy_inputs();
+        let current = self.state.policy_inputs();
         let next = state.policy_inputs();
 
+        // The principal's access can change with time, with the policies, or with the
+        // classifications that people have set.
         let period = cache_period(next.policies, now);
-        self.has_access_changed |= (period != self.period && next.policies.depends_on_time())
-            || next.config.policies != before.config.policies
-            || !manual_classifications(next).eq(manual_classifications(before));
+        let may_change_with_time = period != self.period && next.policies.depends_on_time();
+        self.has_access_changed |= may_change_with_time
+            || next.config.policies != current.config.policies
+            || !manual_classifications(next).eq(manual_classifications(current));
 
         // E5: never go back to an older epoch.
-        if next.config.epoch >= before.config.epoch {
+        if next.config.epoch >= current.config.epoch {
             self.state = state;
         }
         self.period = period;
 
-        if self.authorization.reauthorize(self.state.policy_inputs(), now)? {
+        let has_actor_changed = self.authorization.reauthorize(self.state.policy_inputs(), now)?;
+        if has_actor_changed {
             self.has_access_changed = true;
             self.chain_digest =
                 Arc::new(basis::delegation_chain_digest(self.authorization.actor()));

@@ -40,48 +40,49 @@ pub enum CutoffReason {
 }
 
 impl CutoffReason {
-    /// Returns the error for the client.
+    /// Returns the error that tells the client why its statement was ended.
     #[must_use]
     pub fn message(&self, decision: &StatementDecision) -> DiagnosticMessage {
-        let (what, next_step) = match self {
-            Self::Approved(limit) => return limit.error(decision),
+        match self {
+            Self::Approved(limit) => limit.error(decision),
             Self::Engine(error) | Self::Refused(error) | Self::NeedsApproval(error) => {
-                return DiagnosticMessage::clone(error);
+                DiagnosticMessage::clone(error)
             }
-            Self::Rows(max) => (
-                format!("the statement returns more than {max} rows, the limit set by policy"),
-                "ask for fewer rows with WHERE or LIMIT",
-            ),
-            Self::Bytes(max) => (
-                format!("the statement returns more than {max} bytes, the limit set by policy"),
-                "ask for fewer rows or columns",
-            ),
-            Self::Budget(unit, budget) => {
-                return budget_exhausted_error(unit, budget.as_ref(), decision);
+            Self::Rows(max) => {
+                let problem =
+                    format!("the statement returns more than {max} rows, the limit set by policy");
+                let next_step = "ask for fewer rows with WHERE or LIMIT";
+                limit_reached_error(problem, next_step, decision)
             }
+            Self::Bytes(max) => {
+                let problem =
+                    format!("the statement returns more than {max} bytes, the limit set by policy");
+                let next_step = "ask for fewer rows or columns";
+                limit_reached_error(problem, next_step, decision)
+            }
+            Self::Budget(unit, budget) => budget_exhausted_error(unit, budget.as_ref(), decision),
             Self::ChangedOfDelegation => {
-                let what = "the statement was rolled back: it changes more rows than the delegation's budget has left";
-                return delegation_limit_error(what.to_owned(), decision);
+                let problem = "the statement was rolled back: it changes more rows than the delegation's budget has left";
+                delegation_limit_error(problem.to_owned(), decision)
             }
             Self::Affected { max, cascade_rows, holds_retry } => {
-                let mut what =
+                let mut problem =
                     format!("the statement changes more than {max} rows, the limit set by policy");
                 if *cascade_rows != 0 {
-                    what = format!(
-                        "{what}: foreign keys can cascade to {cascade_rows} more rows for each"
+                    problem = format!(
+                        "{problem}: foreign keys can cascade to {cascade_rows} more rows for each"
                     );
                 }
+
+                // If a retry would be held for approval, the client is told to run it again.
                 let next_step = if *holds_retry {
                     RUN_AGAIN_HINT
                 } else {
                     "nothing was changed; narrow the WHERE clause"
                 };
-                (what, next_step)
+                limit_reached_error(problem, next_step, decision).with_held_retry(*holds_retry)
             }
-        };
-
-        let holds_retry = matches!(self, Self::Affected { holds_retry: true, .. });
-        limit_reached_error(what, next_step, decision).with_held_retry(holds_retry)
+        }
     }
 }
 
@@ -106,21 +107,20 @@ fn delegation_budget_error(unit: &str, decision: &StatementDecision) -> Diagnost
     delegation_limit_error(format!("the delegation's budget of {unit} is used up"), decision)
 }
 
-/// Returns the error for an exhausted budget. It names the rule that set the budget.
+/// Returns the error for an exhausted budget of `unit`, which is `rows` or `bytes`. It names the
+/// rule that set the budget, if `budget` is known.
 fn budget_exhausted_error(
     unit: &str,
     budget: Option<&Budget>,
     decision: &StatementDecision,
 ) -> DiagnosticMessage {
     let Some(budget) = budget else {
-        return limit_reached_error(
-            format!("a budget of {unit} is used up"),
-            "try again later",
-            decision,
-        );
+        let problem = format!("a budget of {unit} is used up");
+        return limit_reached_error(problem, "try again later", decision);
     };
 
-    let (span, next) = match budget.span {
+    // A principal's budget refills over time. A delegation's budget has an error of its own.
+    let (span, next_step) = match budget.span {
         BudgetWindow::Delegation => return delegation_budget_error(unit, decision),
         BudgetWindow::Hour => {
             ("an hour", "wait for the budget to refill every five minutes over the next hour")
@@ -128,8 +128,8 @@ fn budget_exhausted_error(
         BudgetWindow::Day => ("a day", "wait for the budget to refill hourly over the next day"),
     };
 
-    let what = format!("this principal's budget of {unit} for {span} is used up");
-    let message = limit_reached_error(what, next, decision);
+    let problem = format!("this principal's budget of {unit} for {span} is used up");
+    let message = limit_reached_error(problem, next_step, decision);
     message.with_rules(budget.rule.to_string(), None, decision.policy.epoch)
 }
 

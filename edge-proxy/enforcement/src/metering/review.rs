@@ -34,31 +34,31 @@ impl WriteReview {
         Self { measurement, revised }
     }
 
-    /// Returns the reason to roll the write back, if policy refuses it or demands an approval that it lacks.
+    /// Returns the reason to roll the write back, if policy refuses it or demands an approval that
+    /// it lacks. `decision` is the one under which the write ran.
     pub(super) fn objection(&self, decision: &StatementDecision) -> Option<CutoffReason> {
         let revised = self.revised.as_ref()?;
-        let error = |reason: &str, hint: &str| {
-            let message =
-                format!("the statement was rolled back because {}: {reason}", self.finding());
-            let rules: Vec<_> = revised.rules.iter().map(|it| it.as_str()).collect();
-            DiagnosticMessage::error(sqlstate::REFUSED, message, hint).with_rules(
-                rules.join(","),
-                None,
-                revised.epoch,
-            )
-        };
-
         match &revised.verdict {
             Verdict::Allow => None,
+            // The write was already approved under the same terms.
             Verdict::Hold(_) if revised.verdict == decision.policy.verdict => None,
             Verdict::Hold(terms) => {
-                let error = error(&terms.reason, RUN_AGAIN_HINT).with_held_retry(true);
-                Some(CutoffReason::NeedsApproval(Box::new(error)))
+                let error = self.rollback_error(revised, &terms.reason, RUN_AGAIN_HINT);
+                Some(CutoffReason::NeedsApproval(Box::new(error.with_held_retry(true))))
             }
             Verdict::Deny(denial) => {
-                Some(CutoffReason::Refused(Box::new(error(&denial.reason, &denial.next_step))))
+                let error = self.rollback_error(revised, &denial.reason, &denial.next_step);
+                Some(CutoffReason::Refused(Box::new(error)))
             }
         }
+    }
+
+    /// Returns the error for a write that is rolled back. It names the rules of `revised`.
+    fn rollback_error(&self, revised: &Decision, reason: &str, hint: &str) -> DiagnosticMessage {
+        let message = format!("the statement was rolled back because {}: {reason}", self.finding());
+        let rules: Vec<_> = revised.rules.iter().map(|rule| rule.as_str()).collect();
+        let error = DiagnosticMessage::error(sqlstate::REFUSED, message, hint);
+        error.with_rules(rules.join(","), None, revised.epoch)
     }
 
     /// Describes the difference from the prediction. It has no counts, because they may depend on masked values.

@@ -191,7 +191,8 @@ impl<S: Default> SessionUsage<S> {
         fetched.chain(portal).filter(|name| self.cursors.contains_key(*name))
     }
 
-    /// Starts metering a statement that is about to be forwarded.
+    /// Starts metering a statement that is about to be forwarded. `approved` has the row limit of
+    /// its approval, and `portal` is the cursor that it executes.
     pub(crate) fn start_meter(
         &mut self,
         run: &RunningStatement<impl EngineDecision>,
@@ -202,18 +203,23 @@ impl<S: Default> SessionUsage<S> {
     ) {
         let facts = &run.decision.facts;
         let mut limits = run.decision.policy.limits.clone();
+
+        // The rows that an approved write changes are checked against its approval.
         let check = match approved {
             Some(statement) if facts.changes_rows() => {
                 Some(RowCheck { statement: Arc::clone(statement), is_within_limit: false })
             }
             _ => None,
         };
+
+        // A template also limits the returned rows, over all fetches from the portal.
         if let Some(statement) = approved
             && let RowLimit::Template(template) = &statement.limit
         {
             limits.rows_max = tighter_limit(limits.rows_max, Some(template.terms.rows_max));
             if let Some(portal) = portal {
-                self.open_cursor(portal, &limits, false);
+                let is_holdable = false;
+                self.open_cursor(portal, &limits, is_holdable);
             }
         }
 
@@ -226,9 +232,10 @@ impl<S: Default> SessionUsage<S> {
         for name in &cursor_names {
             let Some(cursor) = self.cursors.get(name) else { continue };
             limits.tighten(&cursor.limits);
-            rows_left = tighter_limit(rows_left, remaining(cursor.limits.rows_max, cursor.rows));
-            bytes_left =
-                tighter_limit(bytes_left, remaining(cursor.limits.bytes_max, cursor.bytes));
+            let cursor_rows_left = remaining(cursor.limits.rows_max, cursor.rows);
+            let cursor_bytes_left = remaining(cursor.limits.bytes_max, cursor.bytes);
+            rows_left = tighter_limit(rows_left, cursor_rows_left);
+            bytes_left = tighter_limit(bytes_left, cursor_bytes_left);
         }
 
         let balances = accounts.remaining(&limits.budgets, now);

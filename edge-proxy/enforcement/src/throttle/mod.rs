@@ -87,8 +87,10 @@ impl StatementThrottle {
         }
     }
 
-    /// Applies the limit to the client's next request. Repeated calls count it once, until [`Self::end_request`].
+    /// Applies the limit to the client's next request. Repeated calls count it once, until
+    /// [`Self::end_request`].
     pub fn check(&mut self, kind: RequestKind, now: Timestamp) -> ThrottleOutcome {
+        // A continuation belongs to a request that is counted elsewhere.
         if kind == RequestKind::Continuation {
             return ThrottleOutcome::Proceed;
         }
@@ -96,8 +98,10 @@ impl StatementThrottle {
             self.stage = self.take_token(kind, now);
         }
 
+        // A delayed request waits for its turn, and then either proceeds or is refused.
         if let ThrottleStage::Waits { until, refused, ref mut was_woken } = self.stage {
             if now < until {
+                // A new timer is requested only if none is running.
                 if !*was_woken {
                     return ThrottleOutcome::Wait;
                 }
@@ -110,15 +114,18 @@ impl StatementThrottle {
         if self.stage == ThrottleStage::Due {
             return ThrottleOutcome::Proceed;
         }
+        ThrottleOutcome::Refuse(RATE_LIMIT_SQLSTATE, self.denial())
+    }
 
+    /// Returns the denial for a request whose turn is too far away.
+    fn denial(&self) -> Denial {
         let rate = self.rate.as_ref().map_or(0, |rate| rate.per_second());
         let reason = format!(
             "rate limit exceeded: this principal may run {rate} statements a second on this edge, and the backlog is over {} s",
             DELAY_MAX_US / 1_000_000
         );
         let next_step = "send fewer statements at once, or ask the edge's operator to raise statements_per_second";
-        let denial = Denial { reason, next_step: next_step.to_owned() };
-        ThrottleOutcome::Refuse(RATE_LIMIT_SQLSTATE, denial)
+        Denial { reason, next_step: next_step.to_owned() }
     }
 
     /// Makes the next request count. Admission calls this, so an engine does only for a request that it answers without one.

@@ -66,7 +66,8 @@ impl Changes {
         Arc::new(Self { gateway, directory, attempts: Mutex::default() })
     }
 
-    /// Starts a change, unless an earlier attempt stands. Returns true as well in that case.
+    /// Starts a change, unless an earlier attempt at it has run or may have run. Returns the handle
+    /// of the attempt, and true if that is an earlier one.
     pub(crate) async fn propose(
         self: &Arc<Self>,
         caller: &Caller,
@@ -74,21 +75,13 @@ impl Changes {
         database: String,
         sql: String,
     ) -> Result<(Handle, bool), Refusal> {
+        // An earlier attempt is only on disk after a restart or an eviction.
         let is_in_memory = self.attempts.lock().contains_key(&key);
-        let saved = if is_in_memory { None } else { self.load_attempt(&key)? };
-        if let Some(SavedAttempt { session, done }) = saved {
-            let handle = Handle { key: key.clone(), session };
-            let still_stands = if let Some((_, done_at)) = done {
-                done_at.plus(RESULT_TTL) > self.gateway.now()
-            } else {
-                let state = self.recover_attempt_state(caller, &handle).await;
-                !state.did_not_run()
-            };
-            if still_stands {
-                return Ok((handle, true));
-            }
+        if !is_in_memory && let Some(handle) = self.find_saved_attempt(caller, &key).await? {
+            return Ok((handle, true));
         }
 
+        // The lock is held from here on, so that concurrent calls start only one attempt.
         let mut attempts = self.attempts.lock();
         if let Some(earlier) = attempts.get(&key)
             && !earlier.state.borrow().did_not_run()
@@ -96,6 +89,7 @@ impl Changes {
             return Ok((Handle { session: earlier.session.clone(), key }, true));
         }
 
+        // Each unfinished change has a session, so their number is limited.
         let unfinished_count = attempts
             .iter()
             .filter(|(other, _)| other.delegation == key.delegation)
@@ -106,17 +100,8 @@ impl Changes {
                 format!("{OPEN_PER_DELEGATION_MAX} changes of this delegation are unfinished");
             return Err(Refusal::too_many_requests(&message, "wait for them, or cancel some"));
         }
-
-        // Make room by forgetting the attempt that finished first.
         if attempts.len() >= ATTEMPTS_IN_MEMORY_MAX {
-            let finished = attempts.iter().filter_map(|(key, attempt)| {
-                let finished_at = *attempt.finished_at.lock();
-                finished_at.map(|at| (at, key))
-            });
-            let oldest_key = finished.min_by_key(|(at, _)| *at).map(|(_, key)| key.clone());
-            if let Some(oldest_key) = oldest_key {
-                attempts.remove(&oldest_key);
-            }
+            Self::evict_first_finished(&mut attempts);
         }
 
         let attempt = Arc::new(Attempt {
@@ -128,6 +113,7 @@ impl Changes {
         attempts.insert(key.clone(), Arc::clone(&attempt));
         let handle = Handle { key, session: attempt.session.clone() };
 
+        // The attempt runs in a task of its own, so that it outlives this call.
         let changes = Arc::clone(self);
         let caller = caller.clone();
         let task_handle = handle.clone();
@@ -140,6 +126,37 @@ impl Changes {
         Ok((handle, false))
     }
 
+    /// Returns the handle of the attempt on disk, unless it has expired or is known not to have
+    /// run.
+    async fn find_saved_attempt(
+        &self,
+        caller: &Caller,
+        key: &ChangeKey,
+    ) -> Result<Option<Handle>, Refusal> {
+        let Some(SavedAttempt { session, done }) = self.load_attempt(key)? else { return Ok(None) };
+        let handle = Handle { key: key.clone(), session };
+        let still_stands = if let Some((_, done_at)) = done {
+            done_at.plus(RESULT_TTL) > self.gateway.now()
+        } else {
+            let state = self.recover_attempt_state(caller, &handle).await;
+            !state.did_not_run()
+        };
+        Ok(still_stands.then_some(handle))
+    }
+
+    /// Forgets the attempt that finished first, if any has finished.
+    fn evict_first_finished(attempts: &mut HashMap<ChangeKey, Arc<Attempt>>) {
+        let finished = attempts.iter().filter_map(|(key, attempt)| {
+            let finished_at = *attempt.finished_at.lock();
+            finished_at.map(|time| (time, key))
+        });
+        let oldest_key = finished.min_by_key(|(time, _)| *time).map(|(_, key)| key.clone());
+        if let Some(oldest_key) = oldest_key {
+            attempts.remove(&oldest_key);
+        }
+    }
+
+    /// Runs a change's statement in a new session, and returns the state in which it ends.
     async fn run_change_attempt(
         &self,
         caller: &Caller,
@@ -148,6 +165,8 @@ impl Changes {
         database: &str,
         sql: &str,
     ) -> ChangeState {
+        const NO_ROW_LIMIT: i32 = 0;
+
         let channel = SessionChannel::ProposeChange;
         let request = SessionRequest { database, channel, session: handle.session.clone() };
         let mut connection = match self.gateway.connect(caller, request).await {
@@ -155,11 +174,13 @@ impl Changes {
             Err(refusal) => return ChangeState::NotRun(refusal),
         };
 
+        // The attempt is on disk before its statement is sent, so that a restart cannot repeat it.
         if let Err(refusal) = self.save_attempt(handle, None).await {
             return ChangeState::NotRun(refusal);
         }
 
-        // This never finishes: the result always comes from the statement.
+        // A cancel request that arrives too early has no effect, so it is repeated. This future
+        // never finishes: the result always comes from the statement.
         let send_cancel = connection.cancel_handle();
         let cancel_when_asked = async {
             attempt.cancelled.cancelled().await;
@@ -173,9 +194,10 @@ impl Changes {
             attempt.state.send_replace(ChangeState::Held(id.to_owned()));
         };
         let run_statement = async {
-            let first_result = connection.run(sql, 0, &on_held).await;
+            let first_result = connection.run(sql, NO_ROW_LIMIT, &on_held).await;
             match first_result {
-                Err(Failed::NeedsApproval(_)) => connection.run(sql, 0, &on_held).await,
+                // The statement was rolled back, and its next run is held for approval.
+                Err(Failed::NeedsApproval(_)) => connection.run(sql, NO_ROW_LIMIT, &on_held).await,
                 result => result,
             }
         };
@@ -189,6 +211,7 @@ impl Changes {
             Err(Failed::Rejected(refusal) | Failed::NeedsApproval(refusal)) => {
                 ChangeState::NotRun(refusal)
             }
+            // After a lost session, only the control plane can show that nothing has run.
             Err(Failed::Lost(refusal)) => {
                 let recorded_state = self.state_from_control_plane(caller, &handle.session).await;
                 match recorded_state {

@@ -63,16 +63,20 @@ impl ChangeState {
         console: Option<&str>,
     ) -> ToolOutput {
         const WAIT: &str = "call wait with this handle";
+
+        // A held change counts as running once its statement may have been sent to the database.
+        let may_have_run = request.is_some_and(|request| request.stage == RequestStage::MayHaveRun);
         match self {
-            Self::Held(id) if request.is_none_or(|it| it.stage != RequestStage::MayHaveRun) => {
-                awaiting_approval_output(request.map_or(&id, |it| &it.id), request, console)
+            Self::Held(held_id) if !may_have_run => {
+                let latest_id = request.map_or(&held_id, |request| &request.id);
+                awaiting_approval_output(latest_id, request, console)
             }
             Self::Running | Self::Held(_) => {
                 ToolOutput(json!({ "status": "running", "next_step": WAIT }))
             }
             Self::Done(Completed { command, rows }) => {
-                let start = if rows.is_empty() { ToolOutput(json!({})) } else { rows.to_output() };
-                start.with_fields(json!({ "status": "done", "command": command }))
+                let output = if rows.is_empty() { ToolOutput(json!({})) } else { rows.to_output() };
+                output.with_fields(json!({ "status": "done", "command": command }))
             }
             Self::NotRun(refusal) => {
                 ToolOutput::from(refusal).with_fields(json!({ "status": "not_run" }))
@@ -85,11 +89,16 @@ impl ChangeState {
     }
 }
 
+/// Builds the result for a change that waits for the approval request `id`. `request` has the
+/// details of that request, if they are known, and `console` is the console's URL.
 fn awaiting_approval_output(
     id: &str,
     request: Option<&HeldRequest>,
     console: Option<&str>,
 ) -> ToolOutput {
+    const REASON_CHARS_MAX: usize = 600;
+
+    // A change may need a confirmation first, and then an approval.
     let confirmer = request.and_then(|request| request.confirmer.as_deref());
     let mut steps = Vec::new();
     if let Some(confirmer) = confirmer {
@@ -116,12 +125,14 @@ fn awaiting_approval_output(
         "waiting_for": waiting_for,
         "next_step": next_step,
     }));
+
+    // The link and the details of the request are added only if they are known.
     if let Some(url) = console {
         output = output.with_fields(json!({ "url": format!("{url}/approvals/{id}") }));
     }
     if let Some(request) = request {
         output = output.with_fields(json!({
-            "reason": truncate_text(&request.reason, 600),
+            "reason": truncate_text(&request.reason, REASON_CHARS_MAX),
             "expires_in_seconds": request.seconds_left,
             "impact": request.impact,
         }));

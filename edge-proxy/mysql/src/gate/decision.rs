@@ -85,8 +85,10 @@ pub(super) fn screening_of(
     detect: &dyn ValueDetector,
 ) -> Option<ScreenedColumns> {
     let database = request.database;
-    let mut rules = ScreenedColumns::default();
-    let mut screened = Vec::new();
+    let mut screening = ScreenedColumns::default();
+    let mut screened_columns = Vec::new();
+
+    // Each used column is either screened or exempt. Only text and JSON can be screened.
     for used in relations {
         let Some(relation) = database.catalog.shared.relation_by_oid(used.oid) else { continue };
         // A view's columns come from its tables, which are also listed.
@@ -96,7 +98,8 @@ pub(super) fn screening_of(
 
         for column in relation.columns.iter().filter(|column| used.columns.contains(&column.name)) {
             let is_json = column.type_name == "json";
-            let holds_text = is_json || column.type_category == 'S';
+            let is_string = column.type_category == 'S';
+            let holds_text = is_json || is_string;
             let needs_screening = holds_text
                 && is_screened(
                     relation,
@@ -106,14 +109,14 @@ pub(super) fn screening_of(
                     request.masks,
                 );
             if !needs_screening {
-                rules.exempt.insert(column.name.clone());
+                screening.exempt.insert(column.name.clone());
                 continue;
             }
 
             if is_json {
-                rules.json.insert(column.name.clone());
+                screening.json.insert(column.name.clone());
             }
-            screened.push(ColumnRef {
+            screened_columns.push(ColumnRef {
                 schema: used.schema.clone(),
                 relation: used.name.clone(),
                 column: column.name.clone(),
@@ -121,18 +124,21 @@ pub(super) fn screening_of(
         }
     }
 
-    if screened.is_empty() {
+    if screened_columns.is_empty() {
         return None;
     }
 
     // A name is exempt only if no relation has a screened column of that name.
-    rules.exempt.retain(|name| screened.iter().all(|column| column.column != *name));
+    screening.exempt.retain(|name| screened_columns.iter().all(|column| column.column != *name));
+
+    // Screening is needed only if policy masks a tag that the detector can find.
     let PolicyContext { policies, subject, context, .. } = request.policy;
-    rules.masked_tags = masked_detector_tags(policies, &subject, context, &screened, detect);
-    if rules.masked_tags.is_empty() {
+    screening.masked_tags =
+        masked_detector_tags(policies, &subject, context, &screened_columns, detect);
+    if screening.masked_tags.is_empty() {
         return None;
     }
-    Some(rules)
+    Some(screening)
 }
 
 /// Returns true if the SQL contains [`VERBATIM_COMMENT`].
@@ -189,6 +195,8 @@ impl MysqlDecision {
         written.collect()
     }
 
+    /// Builds the decision on the statement `text` from its analysis and its verdict. `indexed` is
+    /// the scope of the disclosure index, if the principal's results are indexed.
     pub(super) fn new(
         text: &[u8],
         outcome: MysqlOutcome,
@@ -200,6 +208,7 @@ impl MysqlDecision {
         let MysqlOutcome { mut analysis, decision: policy, sqlstate, data_check } = outcome;
         let mut insertable_masks = std::mem::take(&mut analysis.insertable_masks);
 
+        // The profile is the part of the audit record that is the same for every execution.
         let facts = &analysis.facts;
         let tags_of = |column: &ColumnRef| request.database.sensitive.tags(column);
         let mut profile = new_statement_profile(
@@ -211,6 +220,7 @@ impl MysqlDecision {
             analysis.masked_sql.is_some(),
         );
 
+        // The record omits values that may be sensitive. A rule can make it omit the SQL too.
         let touched = touched_columns(&profile);
         let redacts_record = request.policy.policies.redacts_record(&policy.rules);
         let redact_binds = redacts_record
@@ -223,6 +233,8 @@ impl MysqlDecision {
             });
         }
 
+        // Screened text and masks must not be written back as data, unless the client marks the
+        // statement as verbatim.
         let replaces_screened = details.replaces_screened && !is_verbatim(text);
         if !insertable_masks.is_empty() && is_verbatim(text) {
             insertable_masks.clear();

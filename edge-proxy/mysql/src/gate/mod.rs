@@ -120,6 +120,7 @@ impl MysqlGate {
             decisions: DecisionCache::new(CACHE_BYTES_MAX, Arc::default()),
         };
 
+        // The choice of the login needs the finished gate, so the value above is provisional.
         gate.login = gate.least_privileged_login(now);
         Ok((gate, terms))
     }
@@ -174,10 +175,13 @@ impl MysqlGate {
         let context = RequestContext { rows_undone, ..self.authorization().request_context(now) };
         let request = self.request(&context, names);
 
+        // Policy decisions are cached by facts, except for a statement that was rolled back. The
+        // callback also leaves the details of the facts, and a new cache entry after a miss.
         let is_cacheable = rows_undone.is_none();
         let mut details = FactDetails::default();
-        let mut new_entry = None;
+        let mut new_cache_entry = None;
         let mut outcome = request.decide(text, |facts| {
+            // The measured changes of a run that was rolled back replace the predicted ones.
             let corrected = undone.and_then(|measurement| measurement.correct_facts(facts));
             let facts = corrected.as_ref().unwrap_or(facts);
             if is_cacheable
@@ -189,13 +193,16 @@ impl MysqlGate {
 
             let (policy, new_details) = self.evaluate(&request, facts);
             details = new_details.clone();
-            new_entry = Some((Arc::clone(&policy), new_details));
+            new_cache_entry = Some((Arc::clone(&policy), new_details));
             policy
         });
+
+        // A refusal because of stale inputs is reported as a temporary failure.
         if self.stale_refusal(&outcome.analysis.facts).is_some() {
             outcome.sqlstate = sqlstate::UNAVAILABLE;
         }
 
+        // The scope of the disclosure index is computed once for the current masks.
         let actor = self.authorization().actor();
         let sensitive = self.state().tables.sensitive.list();
         let scope = self.disclosures.get_or_init(|| {
@@ -204,7 +211,7 @@ impl MysqlGate {
         let decision =
             Arc::new(MysqlDecision::new(text, outcome, details, &request, scope.as_deref()));
 
-        if is_cacheable && let Some((policy, details)) = new_entry {
+        if is_cacheable && let Some((policy, details)) = new_cache_entry {
             // The facts are in memory once as the key, and once in their recorded form.
             let recorded_bytes = details.inputs.as_ref().map_or(0, |inputs| inputs.len_bytes());
             let bytes = 2 * recorded_bytes + DECISION_OVERHEAD_BYTES;
@@ -230,6 +237,8 @@ impl MysqlGate {
         })
     }
 
+    /// Evaluates policy for a statement with these facts. Also returns the parts of the decision
+    /// that follow from the facts alone.
     fn evaluate(
         &self,
         request: &MysqlRequest<'_>,
@@ -239,22 +248,29 @@ impl MysqlGate {
             return (Arc::new(refusal), FactDetails::default());
         }
 
-        let detect = self.source().value_detector();
+        // The audit record gets the inputs that the rules read.
         let sensitive = &self.state().tables.sensitive;
-        let replaces = facts.rows.upserts || facts.kinds.contains(&StatementKind::Update);
+        let inputs = encode_decision_inputs(
+            facts,
+            &|column| sensitive.tags(column),
+            &self.state().policies,
+            request.policy.context,
+            str::to_owned,
+        );
+
+        // Screening hides values in the text that is read. A write can overwrite such text.
+        let detector = self.source().value_detector();
+        let screening = screening_of(&facts.reads, request, detector);
+        let overwrites_rows = facts.rows.upserts || facts.kinds.contains(&StatementKind::Update);
+        let replaces_screened =
+            overwrites_rows && screening_of(&facts.writes, request, detector).is_some();
+
         let details = FactDetails {
-            inputs: Some(encode_decision_inputs(
-                facts,
-                &|it| sensitive.tags(it),
-                &self.state().policies,
-                request.policy.context,
-                str::to_owned,
-            )),
-            screening: screening_of(&facts.reads, request, detect),
-            replaces_screened: replaces && screening_of(&facts.writes, request, detect).is_some(),
+            inputs: Some(inputs),
+            screening,
+            replaces_screened,
             may_quote_forbidden_key: self.may_quote_forbidden_key(&request.policy, facts),
         };
-
         (Arc::new(request.evaluate_policy(facts)), details)
     }
 
@@ -262,7 +278,8 @@ impl MysqlGate {
         self.inputs.staleness().refusal(facts, self.state().config.epoch)
     }
 
-    /// Returns the refusal of a command that is not a statement. `description` stands for its SQL in the record.
+    /// Returns the refusal of a command that is not a statement. `description` stands for its SQL
+    /// in the record.
     pub(crate) fn refuse_command(
         &self,
         description: &str,
@@ -270,6 +287,7 @@ impl MysqlGate {
         denial: Denial,
         now: Timestamp,
     ) -> Arc<MysqlDecision> {
+        // The command is recorded as one statement of an unknown kind.
         let facts = StatementFacts {
             kinds: [StatementKind::Unknown].into(),
             statements: 1,
@@ -281,14 +299,12 @@ impl MysqlGate {
         let decision = Arc::new(builtin_denial("protocol", denial, self.state().config.epoch));
         let context = self.authorization().request_context(now);
         let names = NameScope::default();
+        let request = self.request(&context, &names);
         let outcome = MysqlOutcome { analysis, decision, sqlstate, data_check: None };
-        Arc::new(MysqlDecision::new(
-            format!("/* {description} */").as_bytes(),
-            outcome,
-            FactDetails::default(),
-            &self.request(&context, &names),
-            None,
-        ))
+
+        let text = format!("/* {description} */");
+        let details = FactDetails::default();
+        Arc::new(MysqlDecision::new(text.as_bytes(), outcome, details, &request, None))
     }
 
     /// Tells the delegation, if there is one, which tags a statement reads.

@@ -51,12 +51,14 @@ impl MysqlSession {
         CurrentStatement { session: self, request, cx }
     }
 
-    /// Returns false if the statement has to wait for an event.
+    /// Decides a client's statement, and then starts or refuses it. Returns false if the statement
+    /// has to wait for an event, or if the session has ended.
     pub(super) fn admit(
         &mut self,
         mut request: Box<StatementRequest>,
         cx: &mut MysqlStep<'_>,
     ) -> bool {
+        // The rate limit may delay or refuse the request, and lost access ends the session.
         let kind = request_kind(&request.form);
         let start = self.enforcer.begin_request(&mut self.gate, kind, cx.now);
         let mut readiness = match start {
@@ -79,6 +81,8 @@ impl MysqlSession {
         }
 
         let decision = self.decide(&mut request, cx.now);
+
+        // If the catalog may be out of date, it is reloaded once and the statement decided again.
         let has_unknown_table = decision
             .facts
             .opaque
@@ -92,6 +96,7 @@ impl MysqlSession {
             return self.keep_admitting(request);
         }
 
+        // A statement that cannot run, whatever policy says, is recorded and refused.
         if readiness.is_ok()
             && let Some(obstacle) = self.find_obstacle(&request, &decision)
         {
@@ -107,6 +112,7 @@ impl MysqlSession {
             }
         };
 
+        // Preparing a statement runs nothing, so it can skip the rest of admission.
         if matches!(request.form, RequestForm::Prepare)
             && let Some(permit) = PreparePermit::new(&decision)
         {
@@ -115,6 +121,8 @@ impl MysqlSession {
             return true;
         }
 
+        // A deployment's held statement needs no approval if it discards no data. A query checks
+        // that once, before an approval is requested.
         if let Some(query) = &decision.data_check
             && request.data_check.as_ref().is_none_or(|(checked, _)| checked != query)
             && !self.enforcer.admission.is_pending()
@@ -127,7 +135,8 @@ impl MysqlSession {
         self.try_start(request, &decision, ready, cx)
     }
 
-    /// Starts a statement once it has its approval and its record. Returns false while it waits for them.
+    /// Starts a statement once it has its approval and its record. Returns false while it waits
+    /// for them.
     fn try_start(
         &mut self,
         request: Box<StatementRequest>,
@@ -135,10 +144,13 @@ impl MysqlSession {
         ready: ReadyRequest,
         cx: &mut MysqlStep<'_>,
     ) -> bool {
+        // The edge answers KILL and its own calls itself, so they need no meter.
         let effects = &decision.session;
-        let own_answer =
-            effects.kill.map(MysqlEffect::Kill).or(effects.call.map(MysqlEffect::Call));
-        let meter = match own_answer {
+        let edge_answer = match effects.kill {
+            Some(kill) => Some(MysqlEffect::Kill(kill)),
+            None => effects.call.map(MysqlEffect::Call),
+        };
+        let meter = match edge_answer {
             Some(_) => MeterPlan::Skip,
             None => MeterPlan::Start { cursor: None, is_required: false },
         };
@@ -147,7 +159,7 @@ impl MysqlSession {
             AdmissionOutcome::Wait => self.keep_admitting(request),
             AdmissionOutcome::Refuse(run) => self.refuse(run, Some(&request), cx),
             AdmissionOutcome::Go(permit, run) => {
-                match own_answer {
+                match edge_answer {
                     Some(effect) => {
                         cx.out.effects.push(effect);
                         self.phase = SessionPhase::Answering(Box::new(run));
@@ -169,12 +181,14 @@ impl MysqlSession {
         cx.out.effects.push(MysqlEffect::ReloadCatalog);
     }
 
-    /// Returns the reason why a statement cannot run in this session now, although policy does not refuse it.
+    /// Returns the reason why a statement cannot run in this session now, although policy does not
+    /// refuse it.
     fn find_obstacle(
         &self,
         request: &StatementRequest,
         decision: &MysqlDecision,
     ) -> Option<DiagnosticMessage> {
+        // A denied statement gets the error of its denial instead.
         if decision.is_denied() {
             return None;
         }
@@ -185,6 +199,8 @@ impl MysqlSession {
             return Some(error);
         }
 
+        // A statement whose masked SQL has changed must be prepared again. Its names could then
+        // mean something else if the default database or the character set has changed too.
         let names = &self.server.names;
         if let RequestForm::Execute(id, _) = &request.form
             && let Some(prepared) = self.prepared.get(id)
@@ -199,7 +215,8 @@ impl MysqlSession {
         self.find_routing_obstacle(request, decision)
     }
 
-    /// Does the same for the statements that the edge answers itself, or runs on the main login.
+    /// Returns the reason why a statement cannot run, if it is one that the edge answers itself or
+    /// runs on the main login.
     fn find_routing_obstacle(
         &self,
         request: &StatementRequest,
@@ -208,6 +225,7 @@ impl MysqlSession {
         let effects = &decision.session;
         let uses_main_login = self.gate.moves_to_main_login(decision);
 
+        // A prepared statement exists only on the session's own connection to the server.
         let is_prepared = matches!(request.form, RequestForm::Prepare | RequestForm::Execute(..));
         let is_answered_by_edge = effects.kill.is_some() || effects.call.is_some();
         if is_prepared && (uses_main_login || is_answered_by_edge) {
@@ -216,6 +234,7 @@ impl MysqlSession {
             return Some(DiagnosticMessage::error(sqlstate::NOT_SUPPORTED, reason, hint));
         }
 
+        // The main login's connection has none of the session's state. Listing triggers is exempt.
         let needs_session_state =
             self.server.has_table_locks || effects.uses_variables || effects.reads_earlier_values;
         if uses_main_login && !effects.shows_triggers && needs_session_state {
@@ -224,15 +243,13 @@ impl MysqlSession {
             return Some(DiagnosticMessage::error(sqlstate::NOT_SUPPORTED, reason, hint));
         }
 
+        // Some of the edge's own calls are restricted to administrators.
         if let Some(call) = effects.call
             && !may_make_call(self.gate.authorization().actor(), call)
         {
             let reason = "only a member of admins may make this call";
-            return Some(DiagnosticMessage::error(
-                sqlstate::REFUSED,
-                reason,
-                "ask an administrator",
-            ));
+            let hint = "ask an administrator";
+            return Some(DiagnosticMessage::error(sqlstate::REFUSED, reason, hint));
         }
 
         None
@@ -257,45 +274,49 @@ impl MysqlSession {
         true
     }
 
-    /// Returns the source of the row count for a new approval request, if the statement can have one.
+    /// Returns the source of the row count for a new approval request, if the statement can have
+    /// one.
     #[must_use]
     pub fn row_estimate(
         &self,
         submission: &ApprovalSubmission,
         now: Timestamp,
     ) -> Option<RowEstimate> {
-        let (SessionPhase::Admitting(request), ApprovalPurpose::Retry | ApprovalPurpose::Waits) =
-            (&self.phase, &submission.purpose)
-        else {
+        // Only a request for the current statement has a count, not one for a script or a template.
+        let SessionPhase::Admitting(request) = &self.phase else { return None };
+        if !matches!(submission.purpose, ApprovalPurpose::Retry | ApprovalPurpose::Waits) {
             return None;
-        };
+        }
+
+        // A run that was rolled back has already counted the rows.
         if request.undone.is_some() {
             return Some(RowEstimate::Counted(request.own_rows_undone));
         }
 
+        // The optimizer evaluates subqueries and function calls, so they must have no side effects.
         let decision = &request.decided.as_ref()?.decision;
         let facts = &decision.facts;
-        // The optimizer evaluates subqueries and function calls. A plan also shows whether a row has a given value (E3).
         let is_plain = facts.opaque.is_empty()
             && facts.ddl.kinds.is_empty()
             && !facts.affects_other_sessions();
-        let advances_sequence = facts.functions.iter().any(|it| it.ends_with("val"));
-        if !is_plain
-            || advances_sequence
-            || facts.kinds.contains(&StatementKind::Explain)
-            || self.gate.reads_masked_column(facts)
+        // NEXTVAL and SETVAL change a sequence.
+        let may_advance_sequence = facts.functions.iter().any(|name| name.ends_with("val"));
+        if !is_plain || may_advance_sequence || facts.kinds.contains(&StatementKind::Explain) {
+            return None;
+        }
+
+        // A plan shows whether a row has a given value, so the columns must be readable (E3).
+        if self.gate.reads_masked_column(facts)
             || !self.gate.may_read_without_approval(&facts.reads, now)
         {
             return None;
         }
 
         let database = self.default_database(request).map_or("", String::as_str);
-        Some(RowEstimate::Planned(RowEstimateQuery::new(
-            database,
-            &self.server.settings.sql_mode,
-            decision.forwarded_text(),
-            request.values(),
-        )))
+        let sql_mode = &self.server.settings.sql_mode;
+        let query =
+            RowEstimateQuery::new(database, sql_mode, decision.forwarded_text(), request.values());
+        Some(RowEstimate::Planned(query))
     }
 
     /// Returns the default database of a statement.
@@ -361,8 +382,9 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
         None
     }
 
-    /// C4: an approver cannot see a session's variables and temporary tables, and a later run can have others.
+    /// Determines whether approval can be requested for a statement that policy holds.
     fn can_hold(&mut self, decision: &MysqlDecision) -> HoldCheck {
+        // The data check of this same statement may have found that it discards nothing.
         if let Some((checked_query, drops_no_data)) = &self.request.data_check
             && *drops_no_data
             && decision.data_check.as_ref() == Some(checked_query)
@@ -374,10 +396,11 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
             return HoldCheck::Refuse(error.with_decision(decision, None));
         }
 
+        // C4: an approver cannot see a session's variables and temporary tables, and a later run
+        // can have others. A script is exempt, because its approvers see all that its session runs.
         let effects = &decision.session;
         let uses_session_state =
             effects.uses_variables || effects.reads_earlier_values || effects.reads_session_values;
-        // A script's approvers see everything that its session runs.
         if !uses_session_state || self.session.enforcer.admission.runs_script() {
             return HoldCheck::Hold;
         }
@@ -388,25 +411,22 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
         HoldCheck::Refuse(error.with_decision(decision, None))
     }
 
+    /// Describes the approval request for a held statement.
     fn plan_hold(&mut self, decision: &MysqlDecision, _: bool) -> HoldPlan {
-        // `writ migrate` and the MCP server tell their users about the request, so their statements can wait.
+        // `writ migrate` and the MCP server tell their users about the request, so their statements
+        // can wait. Any other statement fails, and can be run again after the approval.
         let gate = &self.session.gate;
         let waits = gate.authorization().deployment().is_some() || gate.has_local_client();
-        let server = &self.session.server;
-        let blocks_others =
-            waits && (server.has_table_locks || server.status & IN_TRANSACTION != 0);
         let purpose = if waits { ApprovalPurpose::Waits } else { ApprovalPurpose::Retry };
 
-        // The first comments have the requester's reason and ticket. Each on one line, they cannot pass for SQL.
-        let mut lines = Vec::new();
-        let text = String::from_utf8_lossy(&decision.text);
-        for comment in writ_model::approval::leading_comments(&text) {
-            let is_code_or_hint = comment.trim_start_matches('M').starts_with(['!', '+']);
-            if !is_code_or_hint {
-                let words: Vec<&str> = comment.split_whitespace().collect();
-                lines.push(format!("-- {}", words.join(" ")));
-            }
-        }
+        // A session that may hold locks blocks others while it waits, so its request expires soon.
+        let server = &self.session.server;
+        let is_in_transaction = server.status & IN_TRANSACTION != 0;
+        let blocks_others = waits && (server.has_table_locks || is_in_transaction);
+
+        // Approvers see the requester's comments first, and then the session state that the
+        // statement depends on, in the form of SQL.
+        let mut lines = leading_comment_lines(&String::from_utf8_lossy(&decision.text));
 
         if let Some(database) = self.session.default_database(self.request)
             && *database != gate.state().database.dbname
@@ -467,6 +487,21 @@ impl<'s> Engine for CurrentStatement<'s, '_> {
     fn on_admitted(&mut self, decision: &MysqlDecision, _: AdmissionKind) {
         self.session.gate.note_tags_read(&decision.facts, self.cx.now);
     }
+}
+
+/// Returns the comments at the start of `sql`, which have the requester's reason and ticket. Each
+/// becomes one line comment, so that it cannot pass for SQL.
+fn leading_comment_lines(sql: &str) -> Vec<String> {
+    let mut lines = Vec::new();
+    for comment in writ_model::approval::leading_comments(sql) {
+        // `/*!` and `/*M!` start executable comments, and `/*+` starts optimizer hints.
+        let is_code_or_hint = comment.trim_start_matches('M').starts_with(['!', '+']);
+        if !is_code_or_hint {
+            let words: Vec<&str> = comment.split_whitespace().collect();
+            lines.push(format!("-- {}", words.join(" ")));
+        }
+    }
+    lines
 }
 
 fn request_kind(form: &RequestForm) -> RequestKind {

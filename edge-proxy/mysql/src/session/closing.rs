@@ -95,7 +95,8 @@ impl MysqlSession {
         Some(DiagnosticMessage::fatal(sqlstate::ADMIN_SHUTDOWN, reason, "connect again"))
     }
 
-    /// Checks the session against the latest configuration. Returns the reason if its running statement has lost its access.
+    /// Checks the session against the latest configuration. Returns the reason if its running
+    /// statement has lost its access.
     pub fn find_lost_access(&mut self, cx: &mut MysqlStep<'_>) -> Option<LostAccess> {
         let SessionPhase::Exchanging(exchange) = &self.phase else { return None };
         let run = exchange.run.as_ref()?;
@@ -103,15 +104,15 @@ impl MysqlSession {
         let old_decision = Arc::clone(&run.decision);
         let unmasked_columns = exchange.unmasked_columns.clone();
 
+        // Deciding modifies a request, so a copy is used. The decision needs no bound values.
         let form = match request.form {
             RequestForm::Execute(id, _) => RequestForm::Execute(id, Default::default()),
             RequestForm::Query | RequestForm::Prepare => RequestForm::Query,
         };
-        let mut request_copy = StatementRequest {
-            undone: request.undone.clone(),
-            ..StatementRequest::new(Arc::clone(&request.text), form)
-        };
+        let mut request_copy = StatementRequest::new(Arc::clone(&request.text), form);
+        request_copy.undone = request.undone.clone();
 
+        // The session must still be authorized, and no column that it reads may have become masked.
         if let Err(error) = self.gate.refresh_inputs(cx.now) {
             return Some(LostAccess::Session(error));
         }
@@ -119,14 +120,13 @@ impl MysqlSession {
             return Some(LostAccess::MaskedColumn(column.clone()));
         }
 
+        // A denial counts only if it refuses the same facts that were admitted. DDL changes the
+        // catalog itself, so deciding it again says nothing about access.
         let new_decision = self.decide(&mut request_copy, cx.now);
         let Verdict::Deny(denial) = &new_decision.policy.verdict else { return None };
-        // DDL changes the catalog itself, so deciding it again says nothing about access.
         let is_ddl = !old_decision.facts.ddl.kinds.is_empty();
-        if is_ddl
-            || new_decision.facts != old_decision.facts
-            || new_decision.sqlstate != sqlstate::REFUSED
-        {
+        let is_refused = new_decision.sqlstate == sqlstate::REFUSED;
+        if is_ddl || new_decision.facts != old_decision.facts || !is_refused {
             return None;
         }
         Some(LostAccess::Denied(denial.reason.clone()))
@@ -180,25 +180,31 @@ impl MysqlSession {
     /// Ends the session now, with an error for the client.
     pub fn end(&mut self, error: &DiagnosticMessage, reason: EndReason, cx: &mut MysqlStep<'_>) {
         let mut error = DiagnosticMessage { severity: "FATAL", ..error.clone() };
+        // A statement that is still running is recorded as cancelled.
+        let is_cancelled = true;
+
         match std::mem::replace(&mut self.phase, SessionPhase::Ended) {
             SessionPhase::Ended => return,
             // The client reads the error as the reply to its next command.
             SessionPhase::Idle if reason != EndReason::Protocol => self.sequence = 1,
             SessionPhase::Idle | SessionPhase::Admitting(_) => {}
-            SessionPhase::Answering(run) => self.record_outcome(&run, true, cx),
+            SessionPhase::Answering(run) => self.record_outcome(&run, is_cancelled, cx),
             SessionPhase::Exchanging(mut exchange) => {
-                if exchange.is_awaiting(ExchangeStep::Statement)
-                    && reason != EndReason::UpstreamGone
-                {
+                let is_server_connected = reason != EndReason::UpstreamGone;
+                if exchange.is_awaiting(ExchangeStep::Statement) && is_server_connected {
                     self.cancel_on_server(cx);
                 }
+
+                // A change that may have committed is never reported as a plain error (E10).
                 if exchange.may_commit() {
+                    let hint = "the statement may or may not have committed; check before you run it again";
                     error.code = sqlstate::OUTCOME_UNKNOWN;
-                    error.hint = "the statement may or may not have committed; check before you run it again".to_owned();
+                    error.hint = hint.to_owned();
                 }
+
                 if let Some(mut run) = exchange.run.take() {
                     run.refusal = Some(Box::new(error.clone()));
-                    self.record_outcome(&run, true, cx);
+                    self.record_outcome(&run, is_cancelled, cx);
                 }
             }
         }
@@ -220,29 +226,29 @@ impl MysqlSession {
         self.wants_command() && self.server.status & IN_TRANSACTION == 0
     }
 
-    /// Returns the session's state, with at most `text_bytes_max` of its statement as it is recorded.
+    /// Returns the session's state, with at most `text_bytes_max` of its statement as recorded.
     #[must_use]
     pub fn activity(&self, text_bytes_max: usize) -> ActivitySnapshot {
         let held = self.enforcer.admission.held();
         let run = self.running_statement();
+        let is_in_transaction = self.server.status & IN_TRANSACTION != 0;
         let state = match (held, run) {
             (Some(held), _) => SessionState::Held { request: held.id().cloned() },
             (_, Some(_)) if self.enforcer.admission.is_pending() => SessionState::Recording,
             (_, Some(run)) => SessionState::Running { forwarded_at: run.started },
-            _ if self.server.status & IN_TRANSACTION != 0 || self.server.has_table_locks => {
-                SessionState::InTransaction
-            }
+            _ if is_in_transaction || self.server.has_table_locks => SessionState::InTransaction,
             _ => SessionState::Idle,
         };
 
+        // The text comes from the audit profile, and stays empty unless it is in clear text there.
+        let held_decision = held.map(|held| held.decision());
+        let running_decision = run.map(|run| &*run.decision);
         let mut text = String::new();
-        if let Some(decision) = held.map(|it| it.decision()).or(run.map(|it| &*it.decision)) {
+        if let Some(decision) = held_decision.or(running_decision) {
             let _ = decision.profile.map_profile(|profile| {
-                if let TextValue::Clear(clear) = &profile.text {
-                    text = clear
-                        .get(..clear.floor_char_boundary(text_bytes_max))
-                        .unwrap_or_default()
-                        .to_owned();
+                if let TextValue::Clear(sql) = &profile.text {
+                    let end = sql.floor_char_boundary(text_bytes_max);
+                    text = sql.get(..end).unwrap_or_default().to_owned();
                 }
             });
         }

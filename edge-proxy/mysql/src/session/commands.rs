@@ -12,7 +12,9 @@ use super::{MysqlSession, RequestForm, SessionPhase, StatementRequest};
 use crate::outbox::MysqlStep;
 use crate::wire::command;
 use crate::wire::error::{PACKET_TOO_LARGE, UNKNOWN_COMMAND};
-use crate::wire::packet::{FieldReader, PacketError, put_packet, read_packet};
+use crate::wire::packet::{
+    FRAME_SEQUENCE_OFFSET, FieldReader, PacketError, put_packet, read_packet,
+};
 use crate::wire::reply::ok_packet;
 
 const REPORT_DRIVER_HINT: &str =
@@ -27,40 +29,34 @@ fn malformed_refusal() -> DiagnosticMessage {
 }
 
 impl MysqlSession {
-    /// Returns true if a command was consumed.
+    /// Reads the client's next command and starts it. Returns true if a command was consumed.
     pub(super) fn read_command(&mut self, input: &mut BytesMut, cx: &mut MysqlStep<'_>) -> bool {
         /// Commands are not read while this many bytes of replies wait for the client.
         const UNSENT_BYTES_MAX: usize = 256 * 1024;
+        /// Each command restarts the numbering of packets.
+        const FIRST_SEQUENCE: u8 = 0;
 
         if cx.out.to_client.len() >= UNSENT_BYTES_MAX {
             return false;
         }
 
-        let packet = match read_packet(input, 0, self.packet_bytes_max) {
+        let packet = match read_packet(input, FIRST_SEQUENCE, self.packet_bytes_max) {
             Ok(Some(packet)) => packet,
             Ok(None) => return false,
             Err(error) => {
-                self.sequence = input.get(3).map_or(1, |it| it.wrapping_add(1));
-                let refusal = match error {
-                    PacketError::OutOfOrder => DiagnosticMessage::error(
-                        sqlstate::PROTOCOL_VIOLATION,
-                        "the packets are out of order",
-                        REPORT_DRIVER_HINT,
-                    ),
-                    PacketError::TooLarge => DiagnosticMessage::error(
-                        PACKET_TOO_LARGE,
-                        format!("the packet has more than {} bytes", self.packet_bytes_max),
-                        "send smaller statements",
-                    ),
-                };
+                // The error continues the numbering of the packet that the client sent.
+                let received_sequence = input.get(FRAME_SEQUENCE_OFFSET).copied();
+                self.sequence = received_sequence.unwrap_or(FIRST_SEQUENCE).wrapping_add(1);
+                let refusal = self.bad_packet_refusal(error);
                 self.end_for_bad_packet(&refusal, cx);
                 return false;
             }
         };
-
         self.sequence = packet.next_sequence;
-        let (code, body) =
-            packet.payload.split_first().map_or((0, &[][..]), |(code, body)| (*code, body));
+
+        // The first byte is the command code. An empty packet gets code 0, which is unsupported.
+        let code = packet.payload.first().copied().unwrap_or(0);
+        let body = packet.payload.get(1..).unwrap_or_default();
         if let Err(refusal) = self.start_command(code, body, cx) {
             self.record_denial(&format!("command {code}"), &refusal, cx);
             self.send_error(&refusal, cx);
@@ -69,6 +65,22 @@ impl MysqlSession {
         let consumed = packet.consumed;
         input.advance(consumed);
         true
+    }
+
+    /// Returns the error for input from the client that is not a valid packet.
+    fn bad_packet_refusal(&self, error: PacketError) -> DiagnosticMessage {
+        match error {
+            PacketError::OutOfOrder => DiagnosticMessage::error(
+                sqlstate::PROTOCOL_VIOLATION,
+                "the packets are out of order",
+                REPORT_DRIVER_HINT,
+            ),
+            PacketError::TooLarge => DiagnosticMessage::error(
+                PACKET_TOO_LARGE,
+                format!("the packet has more than {} bytes", self.packet_bytes_max),
+                "send smaller statements",
+            ),
+        }
     }
 
     /// Ends a session whose input cannot be split into packets any more.
@@ -95,23 +107,22 @@ impl MysqlSession {
         self.record_outcome(&run, false, cx);
     }
 
+    /// Starts the command `code`, whose arguments are in `body`. Returns the error for the client
+    /// if the command is malformed or unsupported.
     fn start_command(
         &mut self,
         code: u8,
         body: &[u8],
         cx: &mut MysqlStep<'_>,
     ) -> Result<(), DiagnosticMessage> {
-        let admit = |text: &[u8], form| {
-            SessionPhase::Admitting(Box::new(StatementRequest::new(text.into(), form)))
-        };
-
         match code {
-            command::QUERY => self.phase = admit(body, RequestForm::Query),
-            command::STMT_PREPARE => self.phase = admit(body, RequestForm::Prepare),
+            command::QUERY => self.enter_admission(body, RequestForm::Query),
+            command::STMT_PREPARE => self.enter_admission(body, RequestForm::Prepare),
+            // A change of the default database is decided as the equivalent SQL statement.
             command::INIT_DB => {
-                let name = std::str::from_utf8(body).map_err(|_| malformed_refusal())?;
-                self.phase =
-                    admit(format!("USE {}", quote_name(name)).as_bytes(), RequestForm::Query);
+                let database = std::str::from_utf8(body).map_err(|_| malformed_refusal())?;
+                let sql = format!("USE {}", quote_name(database));
+                self.enter_admission(sql.as_bytes(), RequestForm::Query);
             }
             command::PING => {
                 self.phase = Exchange::without_statement([ExchangeStep::Command(command::PING)])
@@ -135,6 +146,12 @@ impl MysqlSession {
         Ok(())
     }
 
+    /// Makes `text` the statement that the session admits next.
+    fn enter_admission(&mut self, text: &[u8], form: RequestForm) {
+        let request = StatementRequest::new(text.into(), form);
+        self.phase = SessionPhase::Admitting(Box::new(request));
+    }
+
     fn start_reset(&mut self) {
         self.prepared.clear();
         self.server.names.temporary_tables.clear();
@@ -149,6 +166,8 @@ impl MysqlSession {
         self.phase = Exchange::without_statement(steps.chain([ExchangeStep::ReadSettings]));
     }
 
+    /// Resets or executes a prepared statement. `code` is `STMT_RESET` or `STMT_EXECUTE`, and
+    /// `body` starts with the statement's id.
     fn use_prepared_statement(
         &mut self,
         code: u8,
@@ -157,29 +176,28 @@ impl MysqlSession {
     ) -> Result<(), DiagnosticMessage> {
         let mut fields = FieldReader(body);
         let id = fields.long().ok_or_else(malformed_refusal)?;
-
-        let unknown = || {
-            DiagnosticMessage::error(
+        let Some(prepared) = self.prepared.get_mut(&id) else {
+            return Err(DiagnosticMessage::error(
                 sqlstate::UNKNOWN_STATEMENT,
                 format!("unknown prepared statement {id}"),
                 "prepare it again",
-            )
+            ));
         };
-        let prepared = self.prepared.get_mut(&id).ok_or_else(unknown)?;
 
+        // The edge buffers long parameter values itself, so a reset does not involve the server.
         if code == command::STMT_RESET {
             prepared.parameters.long_data.clear();
             self.send_to_client(&ok_packet(self.server.status), cx);
             return Ok(());
         }
 
-        let values = prepared.parameters.read_values(fields.0).ok_or_else(malformed_refusal)?;
-        let request =
-            StatementRequest::new(Arc::clone(&prepared.text), RequestForm::Execute(id, values));
-        self.phase = SessionPhase::Admitting(Box::new(StatementRequest {
-            decided: prepared.decided.clone(),
-            ..request
-        }));
+        // Each execution is admitted. It reuses the last decision while that is still valid.
+        let FieldReader(after_id) = fields;
+        let values = prepared.parameters.read_values(after_id).ok_or_else(malformed_refusal)?;
+        let form = RequestForm::Execute(id, values);
+        let mut request = StatementRequest::new(Arc::clone(&prepared.text), form);
+        request.decided = prepared.decided.clone();
+        self.phase = SessionPhase::Admitting(Box::new(request));
         Ok(())
     }
 

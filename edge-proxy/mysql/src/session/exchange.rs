@@ -14,14 +14,18 @@ use writ_model::facts::{SessionEffect, ValueRetention};
 use writ_model::{ColumnRef, DurationMs, StatementKind, sqlstate};
 use writ_mysql::catalog::MysqlCatalog;
 
+use super::own_statements::restore_row_count;
 use super::{MysqlSession, RequestForm, Run, SessionPhase, StatementRequest, measurement};
 use crate::disclosure::{DisclosureReader, ReplyForm};
 use crate::outbox::{MysqlEffect, MysqlStep};
 use crate::screening::{ResultScreen, ScreenedColumns};
 use crate::settings::{READ_ONLY_STATEMENT, SETTINGS_QUERY, lock_timeout_statement};
 use crate::wire::command;
-use crate::wire::packet::{PACKET_BYTES_MAX, PacketError, put_packet, read_packet};
-use crate::wire::reply::{ReplyReader, clear_plan_flags, set_transaction_flags};
+use crate::wire::packet::{
+    FRAME_HEADER_BYTES, FRAME_SEQUENCE_OFFSET, PACKET_BYTES_MAX, PacketError, put_packet,
+    read_packet,
+};
+use crate::wire::reply::{ERROR_HEADER, ReplyReader, clear_plan_flags, set_transaction_flags};
 
 /// One round trip to the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -137,6 +141,7 @@ impl MysqlSession {
         self.phase = SessionPhase::Exchanging(Box::new(exchange));
     }
 
+    /// Starts the exchange that sends an admitted statement to the server and relays its reply.
     pub(super) fn start_statement(
         &mut self,
         request: Box<StatementRequest>,
@@ -144,36 +149,17 @@ impl MysqlSession {
         run: Run,
     ) {
         let decision = Arc::clone(&run.decision);
-        let mut exchange = Box::<Exchange>::default();
         let facts = &decision.facts;
-        if let RequestForm::Execute(id, _) = &request.form
-            && let Some(prepared) = self.prepared.get(id)
-            && prepared.sent.forwarded_text() != decision.forwarded_text()
-        {
-            exchange.steps.push_back(ExchangeStep::PrepareAgain);
-        }
-
-        if self.gate.moves_to_main_login(&decision) {
-            if !decision.session.shows_triggers {
-                exchange.steps.push_back(ExchangeStep::Commit);
-            }
-            exchange.steps.push_back(ExchangeStep::UseMainLogin);
-        }
-
-        let needs_savepoint = self.enforcer.usage.is_metering(run.number)
-            && self.can_undo(&decision)
-            && (self.enforcer.has_approved_row_limit(&decision)
-                || measurement::may_need_undo(&decision));
-        if needs_savepoint {
-            exchange.steps.push_back(ExchangeStep::Savepoint);
-        }
+        let mut exchange = Box::<Exchange>::default();
+        self.plan_steps_before_statement(&request, &run, &mut exchange);
         exchange.steps.push_back(ExchangeStep::Statement);
 
+        // Variables and earlier results may hold values that an earlier statement read. A statement
+        // that reads them is screened for every tag that the session has hidden so far.
         let mut screening = decision.screening.clone();
         if let Some(rules) = &screening {
             self.server.screened_tags.extend(&rules.masked_tags);
         }
-        // Variables and earlier results may hold values that an earlier statement read.
         let reads_session_state =
             decision.session.uses_variables || decision.session.reads_earlier_values;
         if reads_session_state && !self.server.screened_tags.is_empty() {
@@ -181,6 +167,7 @@ impl MysqlSession {
             rules.masked_tags.clone_from(&self.server.screened_tags);
         }
 
+        // Two readers inspect the reply: one screens its values, and one records disclosures.
         let form = ReplyForm {
             is_binary: request.values().is_some(),
             is_utf8: !self.server.names.is_latin1,
@@ -190,10 +177,13 @@ impl MysqlSession {
         exchange.disclosures =
             decision.disclosure.clone().map(|plan| DisclosureReader::new(plan, form));
 
+        // The statement or the session loses its access if one of these columns is masked later.
         exchange.unmasked_columns = self.gate.columns_read_unmasked(facts);
         if facts.rows.retention != ValueRetention::No {
             self.server.retained_columns.extend(exchange.unmasked_columns.iter().cloned());
         }
+
+        // Concurrent DDL can change what a query reads, so the reply must match this catalog.
         if self.gate.has_masked_data() && !facts.reads.is_empty() && !facts.may_write() {
             exchange.decided_under = Some(Arc::clone(&self.gate.state().tables.catalog));
         }
@@ -202,6 +192,42 @@ impl MysqlSession {
         exchange.run = Some(run);
         exchange.permit = Some(permit);
         self.phase = SessionPhase::Exchanging(exchange);
+    }
+
+    /// Queues the edge's own steps that must precede the client's statement.
+    fn plan_steps_before_statement(
+        &self,
+        request: &StatementRequest,
+        run: &Run,
+        exchange: &mut Exchange,
+    ) {
+        let decision = &run.decision;
+
+        // The SQL that the server has prepared is outdated if the masks have changed since.
+        if let RequestForm::Execute(id, _) = &request.form
+            && let Some(prepared) = self.prepared.get(id)
+            && prepared.sent.forwarded_text() != decision.forwarded_text()
+        {
+            exchange.steps.push_back(ExchangeStep::PrepareAgain);
+        }
+
+        // Except for showing triggers, a statement that needs the main login commits implicitly.
+        // It runs on another connection, so the session's own transaction is committed first.
+        if self.gate.moves_to_main_login(decision) {
+            if !decision.session.shows_triggers {
+                exchange.steps.push_back(ExchangeStep::Commit);
+            }
+            exchange.steps.push_back(ExchangeStep::UseMainLogin);
+        }
+
+        // A change that may be refused for its row count must remain undoable.
+        let needs_savepoint = self.enforcer.usage.is_metering(run.number)
+            && self.can_undo(decision)
+            && (self.enforcer.has_approved_row_limit(decision)
+                || measurement::may_need_undo(decision));
+        if needs_savepoint {
+            exchange.steps.push_back(ExchangeStep::Savepoint);
+        }
     }
 
     /// Returns true if the exchange has ended.
@@ -227,7 +253,8 @@ impl MysqlSession {
         self.wants_command() || matches!(self.phase, SessionPhase::Admitting(_))
     }
 
-    /// Returns true once no step is left. An error ends the session.
+    /// Sends the steps of an exchange one at a time, and handles the server's replies in `input`.
+    /// Returns true once no step is left, and false if it must wait. An error ends the session.
     fn run_steps(
         &mut self,
         exchange: &mut Exchange,
@@ -235,8 +262,10 @@ impl MysqlSession {
         cx: &mut MysqlStep<'_>,
     ) -> Result<bool, SessionFailure> {
         while !self.waits_for_shell {
+            // The next step is sent only after the previous reply is complete.
             let Some(awaited) = &exchange.awaited else {
                 let Some(step) = exchange.steps.front().copied() else { return Ok(true) };
+                // A cancel request that is still on its way could hit this step.
                 if self.cancels_in_flight > 0 {
                     break;
                 }
@@ -245,25 +274,17 @@ impl MysqlSession {
                 continue;
             };
 
-            // A server that ends a session can send its error with any sequence number.
-            let starts_with_error = awaited.sequence == 1 && input.get(4) == Some(&0xff);
-            let expected_sequence = match input.get(3) {
-                Some(received) if starts_with_error => *received,
-                _ => awaited.sequence,
-            };
-            let packet = match read_packet(input, expected_sequence, PACKET_BYTES_MAX) {
+            let sequence = expected_sequence(awaited, input);
+            let packet = match read_packet(input, sequence, PACKET_BYTES_MAX) {
                 Ok(Some(packet)) => packet,
                 Ok(None) => break,
                 Err(PacketError::OutOfOrder) => return Err(invalid_reply_failure()),
-                Err(PacketError::TooLarge) => {
-                    let reason = format!("a row has more than {PACKET_BYTES_MAX} bytes");
-                    let hint = "select a part of its values";
-                    let error = DiagnosticMessage::fatal(sqlstate::TOO_LARGE, reason, hint);
-                    return Err(SessionFailure { error, reason: EndReason::Protocol });
-                }
+                Err(PacketError::TooLarge) => return Err(oversized_row_failure()),
             };
 
-            if !self.confirm_catalog(exchange, cx)? {
+            // The packet stays in `input` while the catalog is being read again.
+            let is_catalog_checked = self.confirm_catalog(exchange, cx)?;
+            if !is_catalog_checked {
                 break;
             }
 
@@ -277,13 +298,14 @@ impl MysqlSession {
         Ok(false)
     }
 
+    /// Sends the command of one step to the server, and notes in `exchange` which reply to expect.
     fn send_step(
         &mut self,
         step: ExchangeStep,
         exchange: &mut Exchange,
         cx: &mut MysqlStep<'_>,
     ) -> Result<(), SessionFailure> {
-        // C4: no statement starts and nothing commits after the session has lost its access.
+        // No statement starts and nothing commits after the session has lost its access (C4).
         let needs_access = matches!(
             step,
             ExchangeStep::Statement | ExchangeStep::EnableAutocommit | ExchangeStep::Commit
@@ -294,6 +316,7 @@ impl MysqlSession {
 
         let query = |sql: &[u8]| [&[command::QUERY], sql].concat();
         let payload = match step {
+            // These steps carry the client's command.
             ExchangeStep::Statement => {
                 self.statement_packet(exchange, cx).ok_or_else(invalid_reply_failure)?
             }
@@ -303,9 +326,12 @@ impl MysqlSession {
                 [&[command::STMT_PREPARE], decided.decision.forwarded_text()].concat()
             }
             ExchangeStep::Command(code) => vec![code],
+
+            // These steps are the edge's own SQL statements.
             ExchangeStep::Savepoint => query(b"SAVEPOINT writ_row_limit"),
             ExchangeStep::DisableAutocommit => query(b"SET autocommit = 0"),
             ExchangeStep::EnableAutocommit => query(b"SET autocommit = 1"),
+            ExchangeStep::Commit => query(b"COMMIT AND NO CHAIN NO RELEASE"),
             ExchangeStep::Rollback => query(b"ROLLBACK AND NO CHAIN NO RELEASE"),
             ExchangeStep::RollbackToSavepoint => query(b"ROLLBACK TO SAVEPOINT writ_row_limit"),
             ExchangeStep::MakeReadOnly => query(READ_ONLY_STATEMENT.as_bytes()),
@@ -319,7 +345,8 @@ impl MysqlSession {
                 let (sql, _) = request.data_check.as_ref().ok_or_else(invalid_reply_failure)?;
                 query(sql.as_bytes())
             }
-            ExchangeStep::Commit => query(b"COMMIT AND NO CHAIN NO RELEASE"),
+
+            // These steps send no packet. The I/O shell around the session performs them.
             ExchangeStep::ReloadCatalog
             | ExchangeStep::UseMainLogin
             | ExchangeStep::LeaveMainLogin => {
@@ -328,6 +355,7 @@ impl MysqlSession {
             }
         };
 
+        // Each command restarts the sequence numbers, and its reply continues them.
         let mut sequence = 0;
         put_packet(&mut cx.out.to_server, &mut sequence, &payload);
         let is_prepare = matches!(step, ExchangeStep::Prepare | ExchangeStep::PrepareAgain);
@@ -368,7 +396,8 @@ impl MysqlSession {
         }
     }
 
-    /// Returns the packet that runs the statement. This consumes its permit (E1).
+    /// Returns the packet that runs the statement, or `None` if it cannot be built. This consumes
+    /// the statement's permit, so it is sent at most once (E1).
     fn statement_packet(
         &mut self,
         exchange: &mut Exchange,
@@ -380,30 +409,36 @@ impl MysqlSession {
             cx.out.effects.push(MysqlEffect::RunningDdl(true));
         }
 
+        // The edge's own statements overwrite `ROW_COUNT()` and `FOUND_ROWS()`. The saved row count
+        // applies to this statement only, and a SELECT makes `FOUND_ROWS()` valid again.
         let row_count = self.server.replaced_row_count.take();
-        self.server.has_own_query &= !decision.facts.kinds.iter().eq([&StatementKind::Select]);
+        let is_select = decision.facts.kinds.iter().eq([&StatementKind::Select]);
+        if is_select {
+            self.server.has_own_query = false;
+        }
 
-        match &exchange.request.as_ref()?.form {
+        let request = exchange.request.as_ref()?;
+        match &request.form {
             RequestForm::Query => {
                 let version = self.gate.state().tables.catalog.version;
                 let is_latin1 = self.server.names.is_latin1;
-                let sql = super::own_statements::restore_row_count(
-                    decision, row_count, version, is_latin1,
-                )?;
+                let sql = restore_row_count(decision, row_count, version, is_latin1)?;
                 Some([&[command::QUERY], &*sql].concat())
             }
             RequestForm::Execute(id, values) => {
-                Some(values.execute_packet(self.prepared.get(id)?.server_id))
+                let prepared = self.prepared.get(id)?;
+                Some(values.execute_packet(prepared.server_id))
             }
             RequestForm::Prepare => None,
         }
     }
 
+    /// Ends an exchange whose steps are done: completes the reply to the client, records the
+    /// statement's outcome, and enters the next phase.
     fn finish_exchange(&mut self, exchange: Exchange, cx: &mut MysqlStep<'_>) {
-        let Exchange {
-            request, run, last_packet, undo, is_cancelled, runs_again, own_status, ..
-        } = exchange;
-        let next_request = if runs_again && self.closing.is_none() { request } else { None };
+        let Exchange { request, run, last_packet, undo, is_cancelled, own_status, .. } = exchange;
+        let runs_again = exchange.runs_again && self.closing.is_none();
+        let next_request = if runs_again { request } else { None };
 
         // A request that runs again gets its reply from that run.
         if next_request.is_none() {
@@ -411,10 +446,12 @@ impl MysqlSession {
             if let Some(error) = refusal {
                 self.send_error(error, cx);
             } else if let Some(mut packet) = last_packet {
-                if undo == UndoScope::OwnTransaction || own_status.is_some() {
+                // The client must see the state of its own transaction, and not that of the edge's.
+                let used_main_login = own_status.is_some();
+                if undo == UndoScope::OwnTransaction || used_main_login {
                     set_transaction_flags(&mut packet, self.server.status);
                 }
-                // E3: the choice of a plan can depend on the statistics of masked columns.
+                // The choice of a plan can depend on the statistics of masked columns (E3).
                 if run.as_ref().is_some_and(|run| run.decision.is_masked()) {
                     clear_plan_flags(&mut packet);
                 }
@@ -424,10 +461,16 @@ impl MysqlSession {
 
         if let Some(mut run) = run {
             if run.error_code().is_none() {
-                run.note_command_tag(run.decision.command_tag(run.rows).as_bytes(), 0);
+                let additional_rows = 0;
+                run.note_command_tag(
+                    run.decision.command_tag(run.rows).as_bytes(),
+                    additional_rows,
+                );
             }
             self.record_outcome(&run, is_cancelled, cx);
-            // The statement's own record has policy's decision, which was made before the new values were known.
+
+            // Refused settings get a record of their own. The statement's record has policy's
+            // decision, which was made before the new values were known.
             if exchange.has_restored_settings
                 && let Some(error) = run.refusal.as_deref()
             {
@@ -435,7 +478,12 @@ impl MysqlSession {
             }
         }
 
-        self.phase = next_request.map_or(SessionPhase::Idle, SessionPhase::Admitting);
+        self.phase = match next_request {
+            Some(request) => SessionPhase::Admitting(request),
+            None => SessionPhase::Idle,
+        };
+
+        // A closing session waited only for this outcome. Its error answers the next command.
         if let Some(closing) = self.closing.take() {
             self.sequence = 1;
             self.end(&closing.error, closing.reason, cx);
@@ -460,4 +508,23 @@ pub(super) fn invalid_reply_failure() -> SessionFailure {
     let reason = "the database sent an invalid reply";
     let error = DiagnosticMessage::fatal(sqlstate::CONNECTION_FAILURE, reason, "connect again");
     SessionFailure { error, reason: EndReason::Protocol }
+}
+
+/// Returns the failure for a packet from the server that is too large to relay.
+fn oversized_row_failure() -> SessionFailure {
+    let reason = format!("a row has more than {PACKET_BYTES_MAX} bytes");
+    let hint = "select a part of its values";
+    let error = DiagnosticMessage::fatal(sqlstate::TOO_LARGE, reason, hint);
+    SessionFailure { error, reason: EndReason::Protocol }
+}
+
+/// Returns the sequence number that the server's packet at the start of `input` must have.
+fn expected_sequence(awaited: &AwaitedReply, input: &[u8]) -> u8 {
+    // A server that ends a session can send its error with any sequence number.
+    let is_first_packet = awaited.sequence == 1;
+    let is_error = input.get(FRAME_HEADER_BYTES) == Some(&ERROR_HEADER);
+    match input.get(FRAME_SEQUENCE_OFFSET) {
+        Some(received) if is_first_packet && is_error => *received,
+        _ => awaited.sequence,
+    }
 }

@@ -14,13 +14,19 @@ use crate::server_messages::{
 use crate::wire::reply::ReplyPart;
 
 impl ServerSideState {
-    /// Returns the refusal of a statement that would store a mask, or show messages that the edge cannot check.
+    /// Returns the refusal of a statement that would store a mask, or show messages that the edge
+    /// cannot check.
     pub(super) fn find_masking_obstacle(
         &self,
         request: &StatementRequest,
         decision: &MysqlDecision,
     ) -> Option<DiagnosticMessage> {
-        let values = request.values().map_or(&[][..], |it| &it.texts);
+        let values = match request.values() {
+            Some(bound) => bound.texts.as_slice(),
+            None => &[],
+        };
+
+        // A client may write back what it was shown, which would replace real data.
         if decision.writes_back_redacted_text(values) {
             let denial = redacted_write_back_denial();
             return Some(DiagnosticMessage::error(
@@ -29,7 +35,6 @@ impl ServerSideState {
                 denial.next_step,
             ));
         }
-
         if decision.inserts_mask(values) {
             let reason = "the statement would insert a mask in place of a real value";
             let hint = format!(
@@ -38,12 +43,16 @@ impl ServerSideState {
             return Some(DiagnosticMessage::error(sqlstate::REFUSED, reason, hint));
         }
 
+        // The edge can hide messages only in the text rows of a plain query.
         let is_prepared = !matches!(request.form, RequestForm::Query);
         let hides_rows = self.hides_warnings(decision) || maintains_masked_table(decision);
-        (is_prepared && hides_rows).then(|| {
+        if is_prepared && hides_rows {
             let reason = "this statement cannot be prepared, because its messages could quote data that you may not read";
-            DiagnosticMessage::error(sqlstate::NOT_SUPPORTED, reason, "send it as a plain query")
-        })
+            let hint = "send it as a plain query";
+            return Some(DiagnosticMessage::error(sqlstate::NOT_SUPPORTED, reason, hint));
+        }
+
+        None
     }
 
     fn hides_warnings(&self, decision: &MysqlDecision) -> bool {
@@ -51,8 +60,8 @@ impl ServerSideState {
             && (self.has_read_real_values || self.may_have_signaled_masked_value)
     }
 
-    /// Gives Writ's own text to a message in a reply, if it could quote a masked value. Returns `None` if the packet
-    /// is malformed.
+    /// Replaces a server message in `payload` with Writ's own text, if it could quote a masked
+    /// value. Returns `None` if the packet is malformed.
     pub(super) fn hide_server_message(
         &mut self,
         decision: &MysqlDecision,
@@ -64,15 +73,18 @@ impl ServerSideState {
         self.may_have_signaled_masked_value |= decision.may_signal_masked_value;
 
         match part {
+            // Stored code can put any value into an error that it signals.
             ReplyPart::Error if decision.may_signal_masked_value => {
                 let hidden = hide_signaled_text(payload)?;
                 *payload = Cow::Owned(hidden);
             }
+            // The server's own errors can quote a value that the statement has read.
             ReplyPart::Error if decision.reads_real_values => {
                 if let Some(hidden) = hide_error_text(payload) {
                     *payload = Cow::Owned(hidden);
                 }
             }
+            // `SHOW WARNINGS` and the maintenance statements return messages as rows.
             ReplyPart::Row if self.hides_warnings(decision) => {
                 let hidden = hide_warning_text(payload, self.may_have_signaled_masked_value)?;
                 *payload = Cow::Owned(hidden);

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use writ_enforcement::CutoffReason;
 use writ_model::approval::impact::{RowChanges, RowCounts};
 use writ_model::facts::measurement::WriteMeasurement;
-use writ_model::{StatementFacts, StatementKind, Verdict};
+use writ_model::{StatementFacts, StatementKind, Timestamp, Verdict};
 
-use super::MysqlSession;
 use super::exchange::{Exchange, UndoScope};
+use super::{MysqlSession, StatementRequest};
 use crate::gate::decision::MysqlDecision;
 use crate::outbox::MysqlStep;
 use crate::wire::reply::duplicate_count;
@@ -28,12 +28,15 @@ pub(super) fn may_need_undo(decision: &MysqlDecision) -> bool {
     is_limited || !(only_inserts || is_approved)
 }
 
-/// Divides the affected rows by the way in which they changed. `summary` is the last packet of the reply.
+/// Divides the affected rows into inserted, updated and deleted ones. `summary` is the last packet
+/// of the reply.
 fn classify_rows(decision: &MysqlDecision, affected: u64, summary: &[u8]) -> RowChanges {
     let facts = &decision.facts;
     let inserts = facts.kinds.contains(&StatementKind::Insert);
     let deletes = facts.kinds.contains(&StatementKind::Delete);
     let no_changes = RowChanges::default();
+
+    // A DELETE, an UPDATE or a plain INSERT changes all of its rows in the same way.
     if !inserts && deletes {
         return RowChanges { deleted: affected, ..no_changes };
     }
@@ -49,23 +52,30 @@ fn classify_rows(decision: &MysqlDecision, affected: u64, summary: &[u8]) -> Row
         return RowChanges { updated: affected, ..no_changes };
     }
 
-    // The affected rows have each duplicate twice: as a new row, and as the old one. With IGNORE, the server's number
-    // of duplicates means the skipped rows instead.
-    let words =
-        decision.sql.split(|byte| !byte.is_ascii_alphabetic()).filter(|word| !word.is_empty());
-    let may_ignore = words.take(4).any(|word| word.eq_ignore_ascii_case(b"ignore"));
+    // The affected rows count each duplicate twice: as a new row, and as the old one. With IGNORE,
+    // the server reports the skipped rows as duplicates. Without a usable count, the largest
+    // possible one is assumed.
     let duplicates = match duplicate_count(summary) {
-        Some(reported) if !may_ignore => reported.min(affected),
+        Some(reported) if !may_have_ignore_option(&decision.sql) => reported.min(affected),
         _ if deletes => affected.saturating_sub(1),
         _ => affected / 2,
     };
 
+    // REPLACE deletes each duplicate, whereas ON DUPLICATE KEY UPDATE updates it.
     let stored = affected - duplicates;
     if deletes {
         return RowChanges { inserted: stored, updated: 0, deleted: duplicates };
     }
     let updated = duplicates.min(stored);
     RowChanges { inserted: stored - updated, updated, deleted: 0 }
+}
+
+/// Returns true if `IGNORE` is among the first words of `sql`.
+fn may_have_ignore_option(sql: &[u8]) -> bool {
+    const LEADING_WORDS: usize = 4;
+
+    let words = sql.split(|byte| !byte.is_ascii_alphabetic()).filter(|word| !word.is_empty());
+    words.take(LEADING_WORDS).any(|word| word.eq_ignore_ascii_case(b"ignore"))
 }
 
 /// Names the tables that a statement changes itself. The server reports one count for all of them.
@@ -85,62 +95,77 @@ impl MysqlSession {
             && !self.gate.moves_to_main_login(decision)
     }
 
-    /// Applies policy and its limits to the changed rows. If policy holds a statement for them, it is admitted again at
-    /// once, because its client may be unable to repeat it in the same session.
+    /// Applies policy and its limits to the rows that a statement has changed. If policy holds the
+    /// statement for them, it is admitted again at once, because its client may be unable to repeat
+    /// it in the same session.
     pub(super) fn check_changed_rows(&mut self, exchange: &mut Exchange, cx: &mut MysqlStep<'_>) {
-        let (Some(run), Some(request), Some(meter)) =
-            (&mut exchange.run, &mut exchange.request, &mut self.enforcer.usage.meter)
-        else {
-            return;
-        };
+        let Some(run) = &mut exchange.run else { return };
+        let Some(request) = &mut exchange.request else { return };
+        let Some(meter) = &mut self.enforcer.usage.meter else { return };
         let facts = &run.decision.facts;
-        if run.error_code().is_some() || !(run.decision.is_measured || meter.check.is_some()) {
+        let has_failed = run.error_code().is_some();
+        let needs_row_count = run.decision.is_measured || meter.check.is_some();
+        if has_failed || !needs_row_count {
             return;
         }
 
+        // Count the changed rows, and compare them with the limit of an approval.
         let summary = exchange.last_packet.as_deref().unwrap_or_default();
         let changes = classify_rows(&run.decision, run.rows, summary);
-        run.rows = changes.inserted.saturating_add(changes.updated).max(changes.deleted);
+        let written_rows = changes.inserted.saturating_add(changes.updated);
+        run.rows = written_rows.max(changes.deleted);
         if let Some(check) = &mut meter.check {
             self.enforcer.admission.approved.complete_row_limit_check(check, None, run.rows);
         }
 
-        // A session's temporary tables are its own. A table that is joined to them could be the real target.
-        let existing_rows = if facts.writes.is_empty() && facts.reads.is_empty() {
-            0
-        } else {
-            changes.updated.saturating_add(changes.deleted)
-        };
-        let measurement =
-            WriteMeasurement { rows: run.rows, existing_rows, ..WriteMeasurement::default() };
+        // Policy reviews the measurement. Existing rows of the session's temporary tables do not
+        // count, unless another table is joined to them and could be the real target.
+        let uses_only_temporary_tables = facts.writes.is_empty() && facts.reads.is_empty();
+        let mut measurement = WriteMeasurement { rows: run.rows, ..WriteMeasurement::default() };
+        if !uses_only_temporary_tables {
+            measurement.existing_rows = changes.updated.saturating_add(changes.deleted);
+        }
         let review =
             self.gate.review_write(&run.decision, measurement, request.undone.as_ref(), cx.now);
         meter.on_measured(&run.decision, Some(count_by_table(facts, changes)), review);
+
+        // The statement is refused for exceeding a limit only if it can still be undone.
         if exchange.undo == UndoScope::None {
             return;
         }
-
         let budgets = self.gate.authorization().accounts();
-        let Some(cutoff) = meter.on_rows_changed(facts, run.rows, 0, budgets, cx.now) else {
-            return;
-        };
+        let rows_in_new_table = 0;
+        let cutoff = meter.on_rows_changed(facts, run.rows, rows_in_new_table, budgets, cx.now);
+        let Some(cutoff) = cutoff else { return };
         run.refusal = Some(Box::new(cutoff.message(&run.decision)));
 
+        // An approval may overcome the refusal, unless the client already has a part of the reply.
         let has_exceeded_approval = matches!(cutoff, CutoffReason::Approved(_));
         let is_first_refusal = request.undone.is_none()
             && matches!(cutoff, CutoffReason::Affected { .. } | CutoffReason::NeedsApproval(_));
         if (is_first_refusal || has_exceeded_approval) && !exchange.has_sent_packets {
             request.has_exceeded_approval = has_exceeded_approval;
-            let undone = meter.measurement();
-            let rows = undone.rows;
-            request.undone = Some(undone);
             request.own_rows_undone = run.rows;
-            request.decided = None;
-
-            // An approval under the same row limit would end in the same way.
-            let policy = Arc::clone(&self.decide(request, cx.now).policy);
-            exchange.runs_again = matches!(policy.verdict, Verdict::Hold(_))
-                && policy.limits.rows_affected_max.is_none_or(|max| rows <= max);
+            let undone = meter.measurement();
+            exchange.runs_again = self.decide_after_undo(request, undone, cx.now);
         }
+    }
+
+    /// Decides a request again, given the changes of its run that is being rolled back. Returns
+    /// true if an approval would let it succeed.
+    fn decide_after_undo(
+        &mut self,
+        request: &mut StatementRequest,
+        undone: WriteMeasurement,
+        now: Timestamp,
+    ) -> bool {
+        let rows = undone.rows;
+        request.undone = Some(undone);
+        request.decided = None;
+        let policy = Arc::clone(&self.decide(request, now).policy);
+
+        // An approval under the same row limit would end in the same way.
+        let is_within_limit = policy.limits.rows_affected_max.is_none_or(|max| rows <= max);
+        matches!(policy.verdict, Verdict::Hold(_)) && is_within_limit
     }
 }

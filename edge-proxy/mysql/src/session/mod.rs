@@ -352,8 +352,9 @@ impl MysqlSession {
         );
     }
 
-    /// Returns the decision on a request under the current inputs.
+    /// Returns the decision on a request under the current inputs, and caches it in `request`.
     fn decide(&mut self, request: &mut StatementRequest, now: Timestamp) -> Arc<MysqlDecision> {
+        // A cached decision stays valid until one of its inputs changes.
         let version = self.gate.version();
         if let Some(decided) = &request.decided
             && decided.version == version
@@ -361,19 +362,21 @@ impl MysqlSession {
             return Arc::clone(&decided.decision);
         }
 
+        // A prepared statement keeps the database and the character set that it was prepared under.
         let prepared = match &request.form {
             RequestForm::Execute(id, _) => self.prepared.get_mut(id),
             RequestForm::Query | RequestForm::Prepare => None,
         };
-        // A prepared statement keeps the database and the character set that it was prepared under.
         let prepared_names = prepared.as_ref().map(|prepared| {
             let (database, is_latin1) = prepared.scope.clone();
             NameScope { database, is_latin1, ..self.server.names.clone() }
         });
         let names = prepared_names.as_ref().unwrap_or(&self.server.names);
-        let decision = self.gate.decide(&request.text, names, request.undone.as_ref(), now);
 
+        let decision = self.gate.decide(&request.text, names, request.undone.as_ref(), now);
         request.decided = Some(VersionedDecision { version, decision: Arc::clone(&decision) });
+
+        // Later executions reuse the decision, unless it depends on a run that was rolled back.
         if request.undone.is_none()
             && let Some(prepared) = prepared
         {

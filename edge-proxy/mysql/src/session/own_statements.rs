@@ -16,36 +16,43 @@ fn calls(decision: &MysqlDecision, function: &str) -> bool {
 }
 
 impl ServerSideState {
-    /// Refuses a function that would report the rows of the edge's own statement.
+    /// Returns the refusal of a statement whose call of `ROW_COUNT()` or `FOUND_ROWS()` would
+    /// report on one of the edge's own statements instead of the client's.
     pub(super) fn find_overwritten_count(
         &self,
         request: &StatementRequest,
         decision: &MysqlDecision,
     ) -> Option<DiagnosticMessage> {
-        // The server keeps the text of a prepared statement or a definition.
-        let can_restore =
-            matches!(request.form, RequestForm::Query) && decision.facts.ddl.kinds.is_empty();
+        let facts = &decision.facts;
+        let is_row_count_lost = if self.replaced_row_count.is_some() {
+            // The saved count can be written only into a plain query, because the server keeps the
+            // text of a prepared statement or a definition.
+            let is_plain_query = matches!(request.form, RequestForm::Query);
+            let is_ddl = !facts.ddl.kinds.is_empty();
+            !is_plain_query || is_ddl
+        } else {
+            // The edge's savepoint before a counted change overwrites the count.
+            let is_counted = decision.is_measured || decision.policy.limits.needs_output_counting();
+            facts.changes_rows() && is_counted && may_need_undo(decision)
+        };
 
-        let follows_own_savepoint = decision.facts.changes_rows()
-            && (decision.is_measured || decision.policy.limits.needs_output_counting())
-            && may_need_undo(decision);
-        let is_row_count_lost =
-            if self.replaced_row_count.is_some() { !can_restore } else { follows_own_savepoint };
-
-        let (reason, hint) = if is_row_count_lost && calls(decision, "row_count") {
-            (
+        if is_row_count_lost && calls(decision, "row_count") {
+            return Some(DiagnosticMessage::error(
+                sqlstate::NOT_SUPPORTED,
                 "ROW_COUNT() is not known here, because Writ sends its own statements to measure changes",
                 "send SET @n = ROW_COUNT() as a plain query first, or use the row count that the driver reports",
-            )
-        } else if self.has_own_query && calls(decision, "found_rows") {
-            (
+            ));
+        }
+
+        if self.has_own_query && calls(decision, "found_rows") {
+            return Some(DiagnosticMessage::error(
+                sqlstate::NOT_SUPPORTED,
                 "FOUND_ROWS() is not known, because Writ read the session's settings after the last query",
                 "call it directly after the query",
-            )
-        } else {
-            return None;
-        };
-        Some(DiagnosticMessage::error(sqlstate::NOT_SUPPORTED, reason, hint))
+            ));
+        }
+
+        None
     }
 }
 

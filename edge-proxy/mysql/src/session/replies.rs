@@ -12,9 +12,11 @@ use super::exchange::{
     Exchange, ExchangeStep, SessionFailure, UndoScope, invalid_reply_failure, revoked_failure,
 };
 use super::{MysqlSession, PreparedStatement, RequestForm};
+use crate::gate::decision::MysqlDecision;
 use crate::gate::state::DdlProgress;
 use crate::outbox::MysqlStep;
 use crate::settings::{LOCK_TIMEOUT_VARIABLES, ReaderSettings};
+use crate::wire::command;
 use crate::wire::error::ErrorPacket;
 use crate::wire::parameters::ParameterState;
 use crate::wire::reply::{AUTOCOMMIT, IN_TRANSACTION, ReplyPart, ReplyReader, parse_text_row};
@@ -23,38 +25,41 @@ use crate::wire::reply::{AUTOCOMMIT, IN_TRANSACTION, ReplyPart, ReplyReader, par
 const INTERRUPTED_SQLSTATE: &str = "70100";
 
 impl MysqlSession {
-    /// Checks that no DDL of this edge has changed what a masked statement reads, between its decision and its reply (E3).
-    /// Returns false while the catalog is being read.
+    /// Checks that no DDL of this edge has changed what a masked statement reads, between its
+    /// decision and its reply (E3). Returns false while the catalog is being read.
     pub(super) fn confirm_catalog(
         &mut self,
         exchange: &mut Exchange,
         cx: &mut MysqlStep<'_>,
     ) -> Result<bool, SessionFailure> {
+        // Only the reply to the client's statement is checked, and only once.
         if !exchange.is_awaiting(ExchangeStep::Statement) {
             return Ok(true);
         }
-        let Some(catalog) = &exchange.decided_under else { return Ok(true) };
+        let Some(old_catalog) = &exchange.decided_under else { return Ok(true) };
         let Some(request) = &mut exchange.request else { return Ok(true) };
         let Some(run) = &mut exchange.run else { return Ok(true) };
 
-        if self.gate.source().ddl_progress() != DdlProgress::Loaded && !exchange.has_reloaded {
+        // If the catalog may lack recent DDL, it is read again first.
+        let has_unloaded_ddl = self.gate.source().ddl_progress() != DdlProgress::Loaded;
+        if has_unloaded_ddl && !exchange.has_reloaded {
             exchange.has_reloaded = true;
             self.reload_catalog(cx);
             return Ok(false);
         }
 
+        // Under a new catalog, the reply is valid only if the same SQL would still be sent.
         let latest_state = self.gate.source().latest_state();
         let is_same_catalog =
-            latest_state.is_some_and(|state| Arc::ptr_eq(&state.tables.catalog, catalog));
+            latest_state.is_some_and(|state| Arc::ptr_eq(&state.tables.catalog, old_catalog));
         if !is_same_catalog {
             self.gate.refresh_inputs(cx.now).map_err(|error| revoked_failure(&error))?;
 
             let decision = self.decide(request, cx.now);
             if decision.is_denied() || decision.forwarded_text() != run.decision.forwarded_text() {
-                let reason = "a table of the statement was altered while the statement ran";
                 let error = DiagnosticMessage::error(
                     sqlstate::SERIALIZATION_FAILURE,
-                    reason,
+                    "a table of the statement was altered while the statement ran",
                     "run it again",
                 );
                 run.refusal = Some(Box::new(error));
@@ -65,6 +70,7 @@ impl MysqlSession {
         Ok(true)
     }
 
+    /// Handles one packet of the server's reply to the current step. An error ends the session.
     pub(super) fn on_reply_packet(
         &mut self,
         exchange: &mut Exchange,
@@ -74,14 +80,17 @@ impl MysqlSession {
         let awaited = exchange.awaited.as_mut().ok_or_else(invalid_reply_failure)?;
         let step = awaited.step;
         let part = awaited.reader.advance(&payload).ok_or_else(invalid_reply_failure)?;
-        let is_last = exchange.awaited.take_if(|it| it.reader == ReplyReader::Done).is_some();
+        let is_last = awaited.reader == ReplyReader::Done;
+        if is_last {
+            exchange.awaited = None;
+        }
 
+        // The replies to all steps update the edge's view of the server's state.
+        let is_autocommit = self.server.status & AUTOCOMMIT != 0;
         match part {
             ReplyPart::End { status, .. } => self.server.status = status,
             // An error has no status, and the failed statement may have begun a transaction.
-            ReplyPart::Error
-                if step == ExchangeStep::Statement && self.server.status & AUTOCOMMIT == 0 =>
-            {
+            ReplyPart::Error if step == ExchangeStep::Statement && !is_autocommit => {
                 self.server.status |= IN_TRANSACTION
             }
             ReplyPart::Prepared { id, parameters } => {
@@ -94,100 +103,119 @@ impl MysqlSession {
             | ReplyPart::Metadata => {}
         }
 
-        match (step, part) {
-            (ExchangeStep::Statement, _) => self
+        match step {
+            ExchangeStep::Statement => self
                 .on_statement_packet(exchange, part, is_last, payload, cx)
                 .ok_or_else(invalid_reply_failure)?,
-            (ExchangeStep::Command(crate::wire::command::RESET_CONNECTION), ReplyPart::Error) => {
+            // The session's state is not known after a failed reset.
+            ExchangeStep::Command(command::RESET_CONNECTION) if part == ReplyPart::Error => {
                 return Err(own_statement_failure(&payload));
             }
-            (ExchangeStep::Command(_) | ExchangeStep::Prepare, _) if is_last => {
-                exchange.last_packet = Some(payload.into_owned())
+            // The client gets these replies, but their last packet waits until every step is done.
+            ExchangeStep::Command(_) | ExchangeStep::Prepare => {
+                if is_last {
+                    exchange.last_packet = Some(payload.into_owned());
+                } else {
+                    self.send_to_client(&payload, cx);
+                }
             }
-            (ExchangeStep::Command(_) | ExchangeStep::Prepare, _) => {
-                self.send_to_client(&payload, cx)
-            }
-            // Nothing has changed yet, so the error can stand for that of the statement.
-            (
-                ExchangeStep::PrepareAgain
-                | ExchangeStep::Savepoint
-                | ExchangeStep::DisableAutocommit,
-                ReplyPart::Error,
-            ) => {
-                exchange.steps.clear();
-                note_server_error(exchange, &payload);
-                exchange.last_packet = Some(payload.into_owned());
-            }
-            // The table may then have data, so the statement is held.
-            (ExchangeStep::CheckData, ReplyPart::Error) => {}
-            (_, ReplyPart::Error) => return Err(own_statement_failure(&payload)),
-            (_, ReplyPart::Row) => {
-                exchange.own_row = parse_text_row(&payload);
-                self.server.has_own_query = true;
-            }
-            (_, ReplyPart::End { .. }) => self.finish_own_step(step, exchange)?,
-            (
-                _,
-                ReplyPart::ColumnCount
-                | ReplyPart::Column
-                | ReplyPart::Metadata
-                | ReplyPart::Prepared { .. },
-            ) => {}
+            _ => self.on_own_step_packet(exchange, step, part, payload)?,
         }
 
         Ok(())
     }
 
+    /// Handles one packet of the reply to a statement that the edge has added.
+    fn on_own_step_packet(
+        &mut self,
+        exchange: &mut Exchange,
+        step: ExchangeStep,
+        part: ReplyPart,
+        payload: Cow<'_, [u8]>,
+    ) -> Result<(), SessionFailure> {
+        match part {
+            ReplyPart::Error => match step {
+                // Nothing has changed yet, so the error can stand for that of the statement.
+                ExchangeStep::PrepareAgain
+                | ExchangeStep::Savepoint
+                | ExchangeStep::DisableAutocommit => {
+                    exchange.steps.clear();
+                    note_server_error(exchange, &payload);
+                    exchange.last_packet = Some(payload.into_owned());
+                }
+                // The table may then have data, so the statement is held.
+                ExchangeStep::CheckData => {}
+                _ => return Err(own_statement_failure(&payload)),
+            },
+            ReplyPart::Row => {
+                exchange.own_row = parse_text_row(&payload);
+                self.server.has_own_query = true;
+            }
+            ReplyPart::End { .. } => self.finish_own_step(step, exchange)?,
+            ReplyPart::ColumnCount
+            | ReplyPart::Column
+            | ReplyPart::Metadata
+            | ReplyPart::Prepared { .. } => {}
+        }
+
+        Ok(())
+    }
+
+    /// Remembers the statement that the server has just prepared under the id `server_id`.
     fn store_prepared_statement(
         &mut self,
         exchange: &Exchange,
         server_id: u32,
-        count: u16,
+        parameter_count: u16,
         cx: &mut MysqlStep<'_>,
     ) {
         let Some(request) = &exchange.request else { return };
-        let Some(versioned) = &request.decided else { return };
+        let Some(decided) = &request.decided else { return };
+        let sent = Arc::clone(&decided.decision);
 
-        let sent = Arc::clone(&versioned.decision);
-        let names = &self.server.names;
-        if let RequestForm::Execute(id, _) = &request.form {
-            if let Some(prepared) = self.prepared.get_mut(id) {
-                close_on_server(std::mem::replace(&mut prepared.server_id, server_id), cx);
+        // During an execution, the edge has prepared an existing statement again. The client keeps
+        // its id, and the new statement replaces the old one on the server.
+        if let RequestForm::Execute(client_id, _) = &request.form {
+            if let Some(prepared) = self.prepared.get_mut(client_id) {
+                close_on_server(prepared.server_id, cx);
+                prepared.server_id = server_id;
                 prepared.sent = sent;
                 prepared.parser_settings = self.server.settings.parser_settings();
             }
             return;
         }
 
-        let text = Arc::clone(&request.text);
-        let decided = request.decided.clone();
-        let scope = (names.database.clone(), names.is_latin1);
-        self.prepared.insert(
+        // The client knows a new statement by the server's id.
+        let names = &self.server.names;
+        let prepared = PreparedStatement {
+            text: Arc::clone(&request.text),
+            sent,
             server_id,
-            PreparedStatement {
-                text,
-                sent,
-                server_id,
-                scope,
-                parser_settings: self.server.settings.parser_settings(),
-                decided,
-                parameters: ParameterState::new(count),
-            },
-        );
+            scope: (names.database.clone(), names.is_latin1),
+            parser_settings: self.server.settings.parser_settings(),
+            decided: request.decided.clone(),
+            parameters: ParameterState::new(parameter_count),
+        };
+        self.prepared.insert(server_id, prepared);
     }
 
+    /// Acts on the successful end of a statement that the edge has added.
     fn finish_own_step(
         &mut self,
         step: ExchangeStep,
         exchange: &mut Exchange,
     ) -> Result<(), SessionFailure> {
-        let commits_at_once = self.server.status & (AUTOCOMMIT | IN_TRANSACTION) == AUTOCOMMIT;
+        let is_autocommit = self.server.status & AUTOCOMMIT != 0;
+        let is_in_transaction = self.server.status & IN_TRANSACTION != 0;
+
         match step {
-            ExchangeStep::Savepoint if commits_at_once => {
+            // A savepoint has no effect outside a transaction, so the edge starts its own.
+            ExchangeStep::Savepoint if is_autocommit && !is_in_transaction => {
                 exchange.steps.push_front(ExchangeStep::DisableAutocommit);
             }
             ExchangeStep::Savepoint => exchange.undo = UndoScope::Savepoint,
             ExchangeStep::DisableAutocommit => exchange.undo = UndoScope::OwnTransaction,
+            // The check returns 0 if the client's statement would discard no data.
             ExchangeStep::CheckData => {
                 let row = exchange.own_row.take();
                 if let Some(request) = &mut exchange.request
@@ -196,32 +224,40 @@ impl MysqlSession {
                     *drops_no_data = row.is_some_and(|row| row == ["0"]);
                 }
             }
-            ExchangeStep::ReadSettings => {
-                let row = exchange.own_row.take().ok_or_else(invalid_reply_failure)?;
-                let settings = ReaderSettings::from_row(row).ok_or_else(invalid_reply_failure)?;
-                let Err(error) = settings.check(self.server.allows_latin1) else {
-                    self.apply_settings(settings);
-                    return Ok(());
-                };
-                if exchange.has_restored_settings {
-                    return Err(SessionFailure { error, reason: EndReason::Unavailable });
-                }
-
-                // The second reading finds the restored values, and the default database.
-                exchange.has_restored_settings = true;
-                exchange.steps.push_front(ExchangeStep::ReadSettings);
-                exchange.steps.push_front(ExchangeStep::RestoreSettings);
-                if let Some(run) = &mut exchange.run {
-                    run.refusal = Some(Box::new(error));
-                }
-            }
+            ExchangeStep::ReadSettings => self.check_new_settings(exchange)?,
             _ => {}
         }
 
         Ok(())
     }
 
-    /// Returns `None` if the packet is malformed.
+    /// Adopts the settings that the server has reported. If the edge does not support them, it
+    /// refuses the client's statement and restores the previous ones.
+    fn check_new_settings(&mut self, exchange: &mut Exchange) -> Result<(), SessionFailure> {
+        let row = exchange.own_row.take().ok_or_else(invalid_reply_failure)?;
+        let settings = ReaderSettings::from_row(row).ok_or_else(invalid_reply_failure)?;
+        let Err(error) = settings.check(self.server.allows_latin1) else {
+            self.apply_settings(settings);
+            return Ok(());
+        };
+
+        // The session cannot continue if even the restored settings fail the check.
+        if exchange.has_restored_settings {
+            return Err(SessionFailure { error, reason: EndReason::Unavailable });
+        }
+
+        // The second reading finds the restored values, and the default database.
+        exchange.has_restored_settings = true;
+        exchange.steps.push_front(ExchangeStep::ReadSettings);
+        exchange.steps.push_front(ExchangeStep::RestoreSettings);
+        if let Some(run) = &mut exchange.run {
+            run.refusal = Some(Box::new(error));
+        }
+        Ok(())
+    }
+
+    /// Screens, counts and relays one packet of the reply to the client's statement. Returns `None`
+    /// if the packet is malformed.
     fn on_statement_packet(
         &mut self,
         exchange: &mut Exchange,
@@ -231,27 +267,29 @@ impl MysqlSession {
         cx: &mut MysqlStep<'_>,
     ) -> Option<()> {
         let run = exchange.run.as_mut()?;
-        self.server.hide_server_message(&run.decision, part, &mut payload)?;
 
-        let detect = self.gate.source().value_detector();
+        // Sensitive values are removed before anything else reads the packet.
+        self.server.hide_server_message(&run.decision, part, &mut payload)?;
+        let detector = self.gate.source().value_detector();
         if let Some(screen) = &mut exchange.screen {
             match part {
                 ReplyPart::ColumnCount => screen.start_result(),
                 ReplyPart::Column => screen.add_column(&payload)?,
                 ReplyPart::Row => {
-                    let screened_count = screen.screen_row(payload.to_mut(), detect)?;
+                    let screened_count = screen.screen_row(payload.to_mut(), detector)?;
                     cx.out.values_screened += screened_count;
                 }
-                ReplyPart::Error => screen.screen_error(payload.to_mut(), detect),
+                ReplyPart::Error => screen.screen_error(payload.to_mut(), detector),
                 ReplyPart::End { .. } | ReplyPart::Metadata | ReplyPart::Prepared { .. } => {}
             }
         }
 
+        // Rows count against the statement's limits. A row that exceeds one cancels the statement.
         match part {
             ReplyPart::Row if run.refusal.is_none() => {
                 let usage = &mut self.enforcer.usage;
-                let cutoff =
-                    usage.meter.as_mut().and_then(|meter| meter.on_row(payload.len() as u64));
+                let row_bytes = payload.len() as u64;
+                let cutoff = usage.meter.as_mut().and_then(|meter| meter.on_row(row_bytes));
                 if let Some(cutoff) = cutoff {
                     run.refusal = Some(Box::new(cutoff.message(&run.decision)));
                     self.cancel_on_server(cx);
@@ -265,18 +303,19 @@ impl MysqlSession {
             _ => {}
         }
 
-        // After a refusal, the client gets no more of the reply, but it can still read the warnings.
+        // Record what the client learns. After a refusal it gets no more of the reply, but it can
+        // still read the warnings that the last packet reports.
         let run = exchange.run.as_ref()?;
         let is_refused = run.refusal.is_some();
-        if (is_last || !is_refused)
-            && let Some(reader) = &mut exchange.disclosures
-        {
+        let may_disclose = is_last || !is_refused;
+        if may_disclose && let Some(reader) = &mut exchange.disclosures {
             let plan = || Some(Arc::clone(&reader.plan));
             let collector =
                 self.enforcer.disclosure_collector(run.number, plan, cx.journal, cx.now)?;
             reader.read_packet(part, &payload, collector)?;
         }
 
+        // The last packet is held back until the steps after the statement are done.
         if is_last {
             exchange.last_packet = Some(payload.into_owned());
             self.plan_steps_after_statement(exchange, cx);
@@ -287,12 +326,17 @@ impl MysqlSession {
         Some(())
     }
 
+    /// Notes the effects of the client's finished statement, and queues the edge's own steps that
+    /// must follow it.
     fn plan_steps_after_statement(&mut self, exchange: &mut Exchange, cx: &mut MysqlStep<'_>) {
+        // The server's count is read first, because the check adjusts it.
         let affected_rows = exchange.run.as_ref().map_or(0, |run| run.rows);
         self.check_changed_rows(exchange, cx);
         let Some(run) = &exchange.run else { return };
         let decision = &run.decision;
         let has_failed = run.error_code().is_some();
+
+        // The edge's own commit overwrites `ROW_COUNT()`, which is -1 after an error or a result.
         if exchange.undo == UndoScope::OwnTransaction {
             let has_count = !has_failed && !decision.facts.rows.has_returning;
             let row_count = if has_count { affected_rows.cast_signed() } else { -1 };
@@ -302,8 +346,10 @@ impl MysqlSession {
             self.server.has_table_locks = has_locks;
         }
 
+        // Whatever the edge started before the statement now ends.
         let steps = &mut exchange.steps;
-        if exchange.own_status.is_some() {
+        let used_main_login = exchange.own_status.is_some();
+        if used_main_login {
             steps.push_back(ExchangeStep::LeaveMainLogin);
         }
         match exchange.undo {
@@ -313,13 +359,15 @@ impl MysqlSession {
                 }
                 steps.push_back(ExchangeStep::EnableAutocommit);
             }
-            // The server has already undone a statement that failed there, and after a deadlock the savepoint too.
+            // Only the edge's refusal needs a rollback. The server has already undone a statement
+            // that failed there, and after a deadlock the savepoint too.
             UndoScope::Savepoint if run.refusal.is_some() && run.sqlstate.is_none() => {
                 steps.push_back(ExchangeStep::RollbackToSavepoint);
             }
             UndoScope::Savepoint | UndoScope::None => {}
         }
 
+        // The client may not raise its lock timeout above the configured limit.
         let sets_lock_timeout =
             LOCK_TIMEOUT_VARIABLES.iter().any(|name| decision.facts.settings.contains(*name));
         if sets_lock_timeout
@@ -328,22 +376,30 @@ impl MysqlSession {
         {
             steps.push_back(ExchangeStep::CapLockTimeout(max));
         }
+
+        // Later decisions depend on the settings, the catalog and the temporary tables.
         if decision.facts.session.contains(&SessionEffect::Names) {
             steps.push_back(ExchangeStep::ReadSettings);
         }
         if decision.facts.session.contains(&SessionEffect::Definitions) {
             steps.push_back(ExchangeStep::ReloadCatalog);
         }
+        self.update_temporary_tables(decision, has_failed);
+    }
 
-        if decision.session.creates.is_some() || !decision.session.drops.is_empty() {
-            let temporary_tables = &mut self.server.names.temporary_tables;
-            // A DROP that fails can still have dropped some of its tables.
-            temporary_tables.retain(|table| !decision.session.drops.contains(table));
-            if !has_failed {
-                temporary_tables.extend(decision.session.creates.clone());
-            }
-            self.gate.note_names_changed();
+    /// Notes the temporary tables that a finished statement has created or dropped.
+    fn update_temporary_tables(&mut self, decision: &MysqlDecision, has_failed: bool) {
+        if decision.session.creates.is_none() && decision.session.drops.is_empty() {
+            return;
         }
+
+        let temporary_tables = &mut self.server.names.temporary_tables;
+        // A DROP that fails can still have dropped some of its tables.
+        temporary_tables.retain(|table| !decision.session.drops.contains(table));
+        if !has_failed {
+            temporary_tables.extend(decision.session.creates.clone());
+        }
+        self.gate.note_names_changed();
     }
 }
 

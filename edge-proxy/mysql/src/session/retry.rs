@@ -32,7 +32,8 @@ pub(super) fn find_changed_parser_settings(
     })
 }
 
-/// Rewords the error of a statement whose request stays open.
+/// Rewords the error of a held statement whose approval request stays open, so that the client
+/// knows when to run the statement again. Any other error is left as it is.
 pub(super) fn explain_retry(
     latest_request: Option<&RequestDetails>,
     request: Option<&StatementRequest>,
@@ -42,13 +43,16 @@ pub(super) fn explain_retry(
     if error.code != sqlstate::REFUSED {
         return;
     }
-    let Some(id) = error.decision.as_ref().and_then(|cited| cited.request.as_ref()) else { return };
+    let Some(cited_decision) = error.decision.as_ref() else { return };
+    let Some(id) = cited_decision.request.as_ref() else { return };
     let Verdict::Hold(terms) = &decision.policy.verdict else { return };
 
+    // Without a link to the cited approval request, the message names the command that shows it.
     let details = latest_request.filter(|details| details.id == id.as_str());
-    let link = details.and_then(|details| details.link.clone());
-    let link = link.unwrap_or_else(|| format!("writ approvals show {id}"));
-    let needed = if terms.confirm {
+    let web_link = details.and_then(|details| details.link.clone());
+    let link = web_link.unwrap_or_else(|| format!("writ approvals show {id}"));
+
+    let requirement = if terms.confirm {
         "a confirmation by the responsible user".to_owned()
     } else {
         let approvers = ApprovalStep::describe_all(&terms.steps());
@@ -58,13 +62,14 @@ pub(super) fn explain_retry(
     let was_rolled_back = request.is_some_and(|request| request.has_exceeded_approval);
     error.message = if was_rolled_back {
         format!(
-            "the statement was rolled back, because it changed more rows than were approved. It needs {needed} again: {link}"
+            "the statement was rolled back, because it changed more rows than were approved. It needs {requirement} again: {link}"
         )
     } else {
-        format!("the statement did not run, because it needs {needed}: {link}")
+        format!("the statement did not run, because it needs {requirement}: {link}")
     };
 
-    error.hint = match details.and_then(|details| details.earlier_denial.as_ref()) {
+    let earlier_denial = details.and_then(|details| details.earlier_denial.as_ref());
+    error.hint = match earlier_denial {
         Some(denial) => format!("this is a new request, because {denial}"),
         None => format!("run it again, unchanged, once it is approved. Reason: {}", terms.reason),
     };

@@ -54,6 +54,13 @@ pub const CHALLENGE_BYTES: usize = 20;
 /// The size of the packet that asks for TLS, in bytes. It is the start of a login request.
 pub const TLS_REQUEST_BYTES: usize = 32;
 
+/// The size of the first part of the nonce in a greeting.
+const NONCE_START_BYTES: usize = 8;
+/// The smallest size of the field that holds the second part, with its terminator.
+const NONCE_END_FIELD_BYTES_MIN: usize = 13;
+/// The number of unused bytes in a login request, after the collation.
+const LOGIN_RESERVED_BYTES: usize = 23;
+
 const PROTOCOL_VERSION: u8 = 10;
 const PACKET_BYTES_ANNOUNCED: u32 = 1 << 30;
 
@@ -112,7 +119,8 @@ impl AuthChallenge {
 }
 
 impl Greeting {
-    /// Parses a greeting.
+    /// Parses the server's greeting. Returns `None` if it is malformed or has another protocol
+    /// version.
     #[must_use]
     pub fn parse(payload: &[u8]) -> Option<Self> {
         let after_protocol = payload.strip_prefix(&[PROTOCOL_VERSION])?;
@@ -121,7 +129,7 @@ impl Greeting {
         let connection_id = fields.long()?;
 
         // The nonce and the capabilities each come in two parts.
-        let nonce_start = fields.bytes(8)?;
+        let nonce_start = fields.bytes(NONCE_START_BYTES)?;
         let _filler = fields.byte()?;
         let capabilities_low = fields.short()?;
         let collation = fields.byte()?;
@@ -130,9 +138,10 @@ impl Greeting {
         let nonce_length = usize::from(fields.byte()?);
         let _reserved = fields.bytes(10)?;
 
-        let padded_length = nonce_length.saturating_sub(8).max(13);
-        let padded_nonce_end = fields.bytes(padded_length)?;
-        let nonce_end = padded_nonce_end.get(..CHALLENGE_BYTES - 8)?;
+        // The field with the second part of the nonce is longer than the bytes that are used.
+        let remaining_length = nonce_length.saturating_sub(NONCE_START_BYTES);
+        let padded_nonce_end = fields.bytes(remaining_length.max(NONCE_END_FIELD_BYTES_MIN))?;
+        let nonce_end = padded_nonce_end.get(..CHALLENGE_BYTES - NONCE_START_BYTES)?;
         let method = lossy(fields.terminated()?);
 
         let capabilities = u32::from(capabilities_low) | u32::from(capabilities_high) << 16;
@@ -192,7 +201,8 @@ impl LoginRequest {
             && FieldReader(payload).long().is_some_and(|it| it & capability::SSL != 0)
     }
 
-    /// Parses a request. Returns `None` if it is malformed or older than protocol 4.1.
+    /// Parses a client's login request. Returns `None` if it is malformed or older than protocol
+    /// 4.1.
     #[must_use]
     pub fn parse(payload: &[u8]) -> Option<Self> {
         let mut fields = FieldReader(payload);
@@ -202,27 +212,34 @@ impl LoginRequest {
             return None;
         }
 
-        let rest_of_header = fields.bytes(TLS_REQUEST_BYTES - 4)?;
-        let collation = *rest_of_header.get(4)?;
+        let _packet_bytes_max = fields.long()?;
+        let collation = fields.byte()?;
+        let _reserved = fields.bytes(LOGIN_RESERVED_BYTES)?;
         let user = lossy(fields.terminated()?);
 
+        // The length of the authentication response is either length-encoded or a single byte.
         let response_length =
             if has(capability::COUNTED_AUTH_DATA) { fields.count()? } else { fields.integer(1)? };
         let response_length = usize::try_from(response_length).ok()?;
         let response = fields.bytes(response_length)?.to_vec();
 
-        let database = if has(capability::CONNECT_WITH_DB) { fields.terminated() } else { None };
-        let database = database.map(lossy).unwrap_or_default();
-        let method = if has(capability::PLUGIN_AUTH) { fields.terminated() } else { None };
-        let method = method.map(lossy).unwrap_or_default();
+        // The remaining fields are optional, and a missing one is empty.
+        let mut database = String::new();
+        if has(capability::CONNECT_WITH_DB) {
+            database = lossy(fields.terminated().unwrap_or_default());
+        }
+        let mut method = String::new();
+        if has(capability::PLUGIN_AUTH) {
+            method = lossy(fields.terminated().unwrap_or_default());
+        }
 
-        let mut pairs = FieldReader(fields.counted().unwrap_or_default());
-        let attributes = std::iter::from_fn(|| {
-            let name = pairs.counted()?;
-            let value = pairs.counted()?;
-            Some((lossy(name), lossy(value)))
-        });
-        let attributes = attributes.collect();
+        let mut attribute_fields = FieldReader(fields.counted().unwrap_or_default());
+        let mut attributes = Vec::new();
+        while let Some(name) = attribute_fields.counted()
+            && let Some(value) = attribute_fields.counted()
+        {
+            attributes.push((lossy(name), lossy(value)));
+        }
 
         Some(Self { capabilities, collation, user, response, database, method, attributes })
     }

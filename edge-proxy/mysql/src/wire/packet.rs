@@ -6,6 +6,8 @@ use bytes::{BufMut, BytesMut};
 
 /// The size of a frame's header: three bytes of length, and a sequence number.
 pub const FRAME_HEADER_BYTES: usize = 4;
+/// The position of the sequence number in a frame's header.
+pub(crate) const FRAME_SEQUENCE_OFFSET: usize = 3;
 /// The payload size of a frame that another one continues.
 pub const FRAME_BYTES_MAX: usize = 0xff_ffff;
 /// The largest packet that the edge relays, in bytes. Each is buffered whole.
@@ -31,16 +33,18 @@ pub enum PacketError {
     TooLarge,
 }
 
-/// Reads the packet at the start of `input`, whose first frame must have the number `sequence`. Returns `None` if it
-/// is not complete.
+/// Reads the packet at the start of `input`, whose first frame must have the number `sequence`.
+/// Returns `None` if the packet is not complete.
 pub fn read_packet(
     input: &[u8],
     mut sequence: u8,
     bytes_max: usize,
 ) -> Result<Option<Packet<'_>>, PacketError> {
+    // The frame headers are checked first, so an oversized packet fails before it is buffered.
     let mut consumed = 0;
     let mut payload_length = 0;
     loop {
+        // A header has a three-byte little-endian length and a sequence number.
         let unread = input.get(consumed..).unwrap_or_default();
         let &[low, middle, high, frame_sequence, ..] = unread else { return Ok(None) };
         let frame_length = u32::from_le_bytes([low, middle, high, 0]) as usize;
@@ -60,15 +64,16 @@ pub fn read_packet(
             break;
         }
     }
-
     let Some(frames) = input.get(..consumed) else { return Ok(None) };
-    let mut parts = frames
+
+    // The payload of a single frame is borrowed. Those of several frames are copied and joined.
+    let mut frame_payloads = frames
         .chunks(FRAME_HEADER_BYTES + FRAME_BYTES_MAX)
         .filter_map(|frame| frame.get(FRAME_HEADER_BYTES..));
     let payload = if payload_length < FRAME_BYTES_MAX {
-        parts.next().unwrap_or_default().into()
+        Cow::Borrowed(frame_payloads.next().unwrap_or_default())
     } else {
-        parts.collect::<Vec<_>>().concat().into()
+        Cow::Owned(frame_payloads.collect::<Vec<_>>().concat())
     };
 
     Ok(Some(Packet { payload, consumed, next_sequence: sequence }))

@@ -52,9 +52,12 @@ impl ValueEncoding {
         }
     }
 
+    /// Converts a value of the binary protocol to text. Returns `None` for NULL.
     pub(crate) fn to_text(self, value: &[u8], is_unsigned: bool) -> Option<Vec<u8>> {
+        // Dates and times omit their trailing fields if those are zero.
         let mut fields = FieldReader(value);
-        let mut read_integer = |size| fields.integer(size).unwrap_or(0);
+        let mut read_integer = |byte_count| fields.integer(byte_count).unwrap_or(0);
+
         let text = match self {
             Self::Integer(size) if is_unsigned => read_integer(size).to_string(),
             Self::Integer(size) => {
@@ -81,12 +84,13 @@ impl ValueEncoding {
                 )
             }
             Self::Time => {
-                let sign = if read_integer(1) == 0 { "" } else { "-" };
+                let is_negative = read_integer(1) != 0;
                 let days = read_integer(4);
                 let hours = days * 24 + read_integer(1);
                 let minutes = read_integer(1);
                 let seconds = read_integer(1);
                 let micros = read_integer(4);
+                let sign = if is_negative { "-" } else { "" };
                 format!("{sign}{hours:02}:{minutes:02}:{seconds:02}.{micros:06}")
             }
             Self::Text | Self::OtherString => return Some(value.to_vec()),
@@ -99,6 +103,16 @@ impl ValueEncoding {
 
 /// The type codes of DECIMAL, whose values are sent as text.
 const DECIMAL_TYPES: [u8; 2] = [0, 246];
+/// The type code of MEDIUMINT.
+const MEDIUMINT_TYPE: u8 = 9;
+/// The type code of YEAR.
+const YEAR_TYPE: u8 = 13;
+/// The flag of a parameter that is an unsigned integer.
+const UNSIGNED_FLAG: u8 = 0x80;
+/// The size of the flags and the iteration count in an execute packet.
+const EXECUTE_OPTIONS_BYTES: usize = 5;
+/// The byte which announces that the parameter types follow.
+const TYPES_FOLLOW: u8 = 1;
 
 /// The parameters of one prepared statement between its executions.
 #[derive(Debug, Default)]
@@ -129,18 +143,20 @@ impl ParameterState {
         Self { count, ..Self::default() }
     }
 
-    /// Reads an execute packet after its statement id. Returns `None` if it is malformed.
+    /// Reads the parameter values from an execute packet, after its statement id. Returns `None` if
+    /// the packet is malformed.
     pub fn read_values(&mut self, payload: &[u8]) -> Option<BoundValues> {
         let mut fields = FieldReader(payload);
         let count = usize::from(self.count);
         let long_data = std::mem::take(&mut self.long_data);
 
-        // The flags ask for a cursor, and the number of iterations is always 1.
-        fields.bytes(5)?;
+        // The flags ask for a cursor, and the number of iterations is always 1. Both are ignored.
+        fields.bytes(EXECUTE_OPTIONS_BYTES)?;
         if count == 0 {
             return Some(BoundValues::default());
         }
 
+        // Each parameter has a NULL bit and two type bytes. The types are sent only if they change.
         let mut null_bitmap = fields.bytes(count.div_ceil(8))?.to_vec();
         let has_new_types = fields.byte()? != 0;
         if has_new_types {
@@ -150,41 +166,45 @@ impl ParameterState {
         let mut values = Vec::new();
         let mut texts = Vec::with_capacity(count);
         let mut numeric = Vec::with_capacity(count);
-        for index in 0..self.count {
-            let at = usize::from(index);
-            let type_code = *self.types.get(2 * at)?;
-            let type_flags = *self.types.get(2 * at + 1)?;
+        for parameter_id in 0..self.count {
+            let index = usize::from(parameter_id);
+            let type_code = *self.types.get(2 * index)?;
+            let type_flags = *self.types.get(2 * index + 1)?;
             let encoding = ValueEncoding::of_type(type_code)?;
             let is_binary_number =
                 matches!(encoding, ValueEncoding::Integer(_) | ValueEncoding::Float(_));
             numeric.push(is_binary_number || DECIMAL_TYPES.contains(&type_code));
 
-            let null_byte = null_bitmap.get_mut(at / 8)?;
-            let null_bit = 1 << (at % 8);
-            let value = match long_data.get(&index) {
+            let null_byte = null_bitmap.get_mut(index / 8)?;
+            let null_bit = 1 << (index % 8);
+            let is_null = *null_byte & null_bit != 0 || encoding == ValueEncoding::Null;
+            let value = match long_data.get(&parameter_id) {
+                // A value that was sent ahead must be text, and it overrides the NULL bit.
                 Some(_) if encoding != ValueEncoding::Text => return None,
                 Some(data) => data.as_slice(),
-                None if *null_byte & null_bit != 0 || encoding == ValueEncoding::Null => {
+                None if is_null => {
                     *null_byte |= null_bit;
                     texts.push(None);
                     continue;
                 }
                 // The servers read these types as strings in parameters, but as integers in rows.
-                None if matches!(type_code, 9 | 13) => return None,
+                None if matches!(type_code, MEDIUMINT_TYPE | YEAR_TYPE) => return None,
                 None => encoding.read(&mut fields)?,
             };
 
+            // The value is encoded again for the server, and converted to text for the edge.
             *null_byte &= !null_bit;
             if is_binary_number {
                 values.extend_from_slice(value);
             } else {
                 put_counted(&mut values, value);
             }
-            let is_unsigned = type_flags & 0x80 != 0;
+            let is_unsigned = type_flags & UNSIGNED_FLAG != 0;
             texts.push(encoding.to_text(value, is_unsigned));
         }
 
-        let encoded = [&null_bitmap[..], &[1], &self.types, &values].concat();
+        // The server always gets the types, so that its packet depends on no earlier one (E1).
+        let encoded = [&null_bitmap[..], &[TYPES_FOLLOW], &self.types, &values].concat();
         Some(BoundValues { encoded, texts, numeric })
     }
 }

@@ -5,6 +5,13 @@ use std::ops::Range;
 use super::packet::FieldReader;
 use super::parameters::ValueEncoding;
 
+/// The first byte of an OK packet.
+const OK_HEADER: u8 = 0;
+/// The first byte of an EOF packet.
+const EOF_HEADER: u8 = 0xfe;
+/// The first byte of an error packet.
+pub(crate) const ERROR_HEADER: u8 = 0xff;
+
 /// The status flag of an open transaction.
 pub const IN_TRANSACTION: u16 = 1;
 /// The status flag of `autocommit`.
@@ -157,50 +164,63 @@ pub enum ReplyReader {
 }
 
 impl ReplyReader {
-    /// Advances past one packet. Returns `None` if it is not valid here, as is a request for a file of the client.
+    /// Advances past one packet and returns its meaning. Returns `None` if the packet is not valid
+    /// at this position. A request for one of the client's files is never valid.
     pub fn advance(&mut self, payload: &[u8]) -> Option<ReplyPart> {
         let header = *payload.first()?;
-        let mut fields = FieldReader(payload);
-        let is_ok = header == 0;
-        let is_error = header == 0xff;
-        // A row can start with 0xfe too, but only before a value of 16 MiB.
-        let is_eof = header == 0xfe && payload.len() < 9;
+        let is_ok = header == OK_HEADER;
+        let is_error = header == ERROR_HEADER;
+        // A row can start with the same byte, but only before a value of 16 MiB.
+        let is_eof = header == EOF_HEADER && payload.len() < 9;
 
-        let (part, next) = match *self {
+        let (part, next_state) = match *self {
             Self::Done => return None,
             _ if is_error => (ReplyPart::Error, Self::Done),
+
+            // A result starts with an OK packet, or with a packet that has only a column count.
             Self::Result if is_ok => Self::read_end(payload)?,
             Self::Result => {
-                let count = fields.count()?;
-                if !fields.0.is_empty() {
+                let mut fields = FieldReader(payload);
+                let column_count = fields.count()?;
+                let FieldReader(trailing_bytes) = fields;
+                if !trailing_bytes.is_empty() {
                     return None;
                 }
-                (ReplyPart::ColumnCount, Self::Columns(count))
+                (ReplyPart::ColumnCount, Self::Columns(column_count))
             }
+
+            // One EOF packet ends the column definitions, and another one ends the rows.
             Self::Columns(0) if is_eof => (ReplyPart::Metadata, Self::Rows),
             Self::Columns(0) => return None,
-            Self::Columns(left) => (ReplyPart::Column, Self::Columns(left - 1)),
+            Self::Columns(remaining) => (ReplyPart::Column, Self::Columns(remaining - 1)),
             Self::Rows if is_eof => Self::read_end(payload)?,
             Self::Rows => (ReplyPart::Row, Self::Rows),
-            Self::Prepare => {
-                if fields.byte()? != 0 {
-                    return None;
-                }
-                let id = fields.long()?;
-                let columns = fields.short()?;
-                let parameters = fields.short()?;
-                // Each list of definitions that is not empty ends with an EOF packet.
-                let packets_for = |count: u16| u32::from(count) + u32::from(count > 0);
-                let packet_count = packets_for(columns) + packets_for(parameters);
-                (ReplyPart::Prepared { id, parameters }, Self::descriptions(packet_count))
-            }
-            Self::Descriptions(left) => {
-                (ReplyPart::Metadata, Self::descriptions(left.saturating_sub(1)))
+
+            // The reply to a prepare command continues with descriptions of the statement.
+            Self::Prepare => Self::read_prepared(payload)?,
+            Self::Descriptions(remaining) => {
+                (ReplyPart::Metadata, Self::descriptions(remaining.saturating_sub(1)))
             }
         };
 
-        *self = next;
+        *self = next_state;
         Some(part)
+    }
+
+    /// Reads the first packet of a successful reply to a prepare command.
+    fn read_prepared(payload: &[u8]) -> Option<(ReplyPart, Self)> {
+        let mut fields = FieldReader(payload);
+        if fields.byte()? != OK_HEADER {
+            return None;
+        }
+        let id = fields.long()?;
+        let columns = fields.short()?;
+        let parameters = fields.short()?;
+
+        // Each list of definitions that is not empty ends with an EOF packet.
+        let packets_for = |count: u16| u32::from(count) + u32::from(count > 0);
+        let packet_count = packets_for(columns) + packets_for(parameters);
+        Some((ReplyPart::Prepared { id, parameters }, Self::descriptions(packet_count)))
     }
 
     fn descriptions(count: u32) -> Self {

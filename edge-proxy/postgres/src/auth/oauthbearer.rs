@@ -26,27 +26,33 @@ pub fn parse_client_first(message: &[u8]) -> Result<Option<Secret<String>>, Diag
     let text = std::str::from_utf8(message)
         .map_err(|_| malformed_error("The message is not valid UTF-8."))?;
     let mut parts = text.split(SEPARATOR);
-    check_gs2_header(parts.next().unwrap_or_default())?;
+    let header = parts.next().unwrap_or_default();
+    check_gs2_header(header)?;
 
     // The message ends with two separators, so the last two parts are empty.
-    let rest: Vec<&str> = parts.collect();
-    let [pairs @ .., "", ""] = rest.as_slice() else {
+    let parts_after_header: Vec<&str> = parts.collect();
+    let [pairs @ .., "", ""] = parts_after_header.as_slice() else {
         return Err(malformed_error("Message did not contain a final terminator."));
     };
 
-    let mut token = None;
+    // Every `key=value` pair must be well formed, but only `auth` is used.
+    let mut auth_value = None;
     for pair in pairs {
-        let (key, value) =
-            pair.split_once('=').ok_or_else(|| malformed_error("A key has no value."))?;
+        let Some((key, value)) = pair.split_once('=') else {
+            return Err(malformed_error("A key has no value."));
+        };
         if key.is_empty() || !key.bytes().all(|byte| byte.is_ascii_alphabetic()) {
             return Err(malformed_error("A key has characters other than letters."));
         }
-        if key == "auth" && token.replace(value).is_some() {
-            return Err(malformed_error("Message contains multiple auth values."));
+        if key == "auth" {
+            if auth_value.is_some() {
+                return Err(malformed_error("Message contains multiple auth values."));
+            }
+            auth_value = Some(value);
         }
     }
 
-    match token {
+    match auth_value {
         None => Err(malformed_error("Message does not contain an auth value.")),
         Some("") => Ok(None),
         Some(value) => parse_bearer_token(value).map(Some),

@@ -4,10 +4,13 @@
 //! Expressions are not parsed to find the functions, casts and operators that they call. PostgreSQL
 //! records those in `pg_depend`, which omits only built-in functions.
 
+use std::collections::BTreeMap;
+
 use serde::Deserialize;
 use writ_model::implicit_code::{
     ColumnDependency, DefinitionVersions, FunctionBody, HookEvent, ImplicitCode, OrderingIndex,
-    RelationConstraint, RelationConstraintKind, RelationHook, UserCast, UserDomain, UserOperator,
+    RelationConstraint, RelationConstraintKind, RelationHook, TriggerEvents, UserCast, UserDomain,
+    UserOperator,
 };
 
 use super::CatalogError;
@@ -66,54 +69,52 @@ struct HookRow(u32, String, i16, u32, Option<String>);
 struct KeyRow(u32, String, String, Vec<i16>, u32, Vec<i16>, bool);
 
 impl ImplicitCodeJson {
+    /// Converts the rows of the catalog query to the model's types. Fails if a hook or a constraint
+    /// is of an unknown kind.
     pub(super) fn into_model(self) -> Result<ImplicitCode, CatalogError> {
-        let mut triggers = std::collections::BTreeMap::<u32, Vec<_>>::new();
+        let mut triggers = BTreeMap::<u32, Vec<_>>::new();
         for (relation, function, kinds, columns, is_deferrable) in self.triggers {
-            triggers.entry(relation).or_default().push(writ_model::implicit_code::TriggerEvents {
-                function,
-                kinds,
-                columns,
-                is_deferrable,
-            });
+            let events = TriggerEvents { function, kinds, columns, is_deferrable };
+            triggers.entry(relation).or_default().push(events);
+        }
+
+        let mut operators = Vec::new();
+        for (schema, name, function) in self.operators {
+            operators.push(UserOperator { schema, name, function });
+        }
+
+        let mut casts = Vec::new();
+        for (source, target, function) in self.casts {
+            casts.push(UserCast { source, target, function });
+        }
+
+        let mut domains = Vec::new();
+        for (name, base, functions, types) in self.domains {
+            domains.push(UserDomain { name, base, functions, types });
+        }
+
+        let mut dependencies = Vec::new();
+        for (relation, column, source, source_column) in self.dependencies {
+            dependencies.push(ColumnDependency { relation, column, source, source_column });
+        }
+
+        let mut ordering_indexes = Vec::new();
+        for (relation, name, columns) in self.ordering_indexes {
+            ordering_indexes.push(OrderingIndex { relation, name, columns });
         }
 
         Ok(ImplicitCode {
             triggers,
             functions: self.functions.into_iter().map(function_body_from_row).collect(),
-            operators: self
-                .operators
-                .into_iter()
-                .map(|(schema, name, function)| UserOperator { schema, name, function })
-                .collect(),
-            casts: self
-                .casts
-                .into_iter()
-                .map(|(source, target, function)| UserCast { source, target, function })
-                .collect(),
-            domains: self
-                .domains
-                .into_iter()
-                .map(|(name, base, functions, types)| UserDomain { name, base, functions, types })
-                .collect(),
+            operators,
+            casts,
+            domains,
             type_names: self.type_names,
             hooks: self.hooks.into_iter().map(hook_from_row).collect::<Result<_, _>>()?,
             volatile_built_ins: self.volatile_built_ins,
-            dependencies: self
-                .dependencies
-                .into_iter()
-                .map(|(relation, column, source, source_column)| ColumnDependency {
-                    relation,
-                    column,
-                    source,
-                    source_column,
-                })
-                .collect(),
+            dependencies,
             keys: self.keys.into_iter().map(constraint_from_row).collect::<Result<_, _>>()?,
-            ordering_indexes: self
-                .ordering_indexes
-                .into_iter()
-                .map(|(relation, name, columns)| OrderingIndex { relation, name, columns })
-                .collect(),
+            ordering_indexes,
             versions: versions_from_json(self.versions),
         })
     }

@@ -95,8 +95,8 @@ pub static LOCAL_CATALOG_QUERY: LazyLock<String> = LazyLock::new(|| {
     query.replace(FUNCTION_FILTER_SQL, &is_own("f.xmin"))
 });
 
-/// Fills in each omitted definition from `before` or with a placeholder. Returns the set of omitted
-/// definitions.
+/// Fills in the definitions that the catalog query omitted, and returns their OIDs. A definition is
+/// copied from the catalog `before` if its version is unchanged. Otherwise it gets a placeholder.
 pub(super) fn fill_omitted_definitions(
     relations: &mut [Relation],
     implicit_code: Option<&mut ImplicitCode>,
@@ -106,6 +106,7 @@ pub(super) fn fill_omitted_definitions(
     let mut no_code = ImplicitCode::default();
     let ImplicitCode { functions, versions, .. } = implicit_code.unwrap_or(&mut no_code);
 
+    // A view has one definition, which is its query.
     for relation in relations {
         if relation.definition.as_deref() != Some(OMITTED_DEFINITION) {
             continue;
@@ -113,13 +114,15 @@ pub(super) fn fill_omitted_definitions(
 
         let oid = relation.oid;
         omitted.views.insert(oid);
-        let old_catalog = previous_catalog_if_same_version(before, versions, |v| v.views.get(&oid));
+        let old_catalog =
+            previous_catalog_if_same_version(before, versions, |versions| versions.views.get(&oid));
         let old_view = old_catalog.and_then(|catalog| catalog.relation_by_oid(oid));
         let old_definition = old_view.and_then(|view| view.definition.clone());
         let placeholder = || opaque_placeholder(versions.views.get(&oid));
         relation.definition = Some(old_definition.unwrap_or_else(placeholder));
     }
 
+    // A function has two, which share a version: its body and its argument defaults.
     for function in functions {
         // An unparsed body is its author's source, which may happen to equal the placeholder.
         let lacks_body = function.parsed && function.body.as_deref() == Some(OMITTED_DEFINITION);
@@ -130,10 +133,12 @@ pub(super) fn fill_omitted_definitions(
 
         let oid = function.oid;
         omitted.functions.insert(oid);
-        let old_catalog =
-            previous_catalog_if_same_version(before, versions, |v| v.printed.get(&oid));
+        let old_catalog = previous_catalog_if_same_version(before, versions, |versions| {
+            versions.printed.get(&oid)
+        });
         let old_function = old_catalog.and_then(|catalog| catalog.function_body(oid));
         let placeholder = || opaque_placeholder(versions.printed.get(&oid));
+
         if lacks_body {
             let old_body = old_function.and_then(|old| old.body.clone());
             function.body = Some(old_body.unwrap_or_else(placeholder));

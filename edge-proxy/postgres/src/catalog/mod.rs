@@ -317,15 +317,15 @@ pub fn parse_partial_catalog(
     parse_catalog_with_built_ins(json, before, BuiltInObjects::default())
 }
 
-/// Like [`parse_partial_catalog`], for a query that left out `built_ins`.
+/// Parses the JSON result of a catalog query that left out `built_ins`, and adds those to it.
+/// Definitions that the query omitted are copied from the catalog `before`, where possible.
 pub fn parse_catalog_with_built_ins(
     json: &str,
     before: Option<&Catalog>,
     built_ins: BuiltInObjects,
 ) -> Result<ParsedCatalog, CatalogError> {
     let parsed: CatalogJson = serde_json::from_str(json).map_err(json_error)?;
-    let CatalogJson { server_version_num, created_oids, has_fixed_snapshot, implicit_code, .. } =
-        parsed;
+    let CatalogJson { server_version_num, created_oids, has_fixed_snapshot, .. } = parsed;
 
     let BuiltInObjects { mut relations, mut functions } = built_ins;
     for row in parsed.relations {
@@ -334,23 +334,25 @@ pub fn parse_catalog_with_built_ins(
     for row in parsed.functions {
         functions.push(function_from_row(row)?);
     }
+
     // The order must not depend on whether the built-in objects were read or reused.
     relations.sort_by_key(|relation| relation.oid);
     functions.sort_by_key(|function| function.oid);
 
-    let mut implicit_code =
-        implicit_code.map(implicit_code::ImplicitCodeJson::into_model).transpose()?;
+    let mut implicit_code = match parsed.implicit_code {
+        Some(code_json) => Some(code_json.into_model()?),
+        None => None,
+    };
     let omitted = locked_definitions::fill_omitted_definitions(
         &mut relations,
         implicit_code.as_mut(),
         before,
     );
 
-    let catalog = Catalog::new(server_version_num, relations, functions);
-    let catalog = match implicit_code {
-        Some(implicit_code) => catalog.with_implicit_code(implicit_code),
-        None => catalog,
-    };
+    let mut catalog = Catalog::new(server_version_num, relations, functions);
+    if let Some(implicit_code) = implicit_code {
+        catalog = catalog.with_implicit_code(implicit_code);
+    }
     Ok(ParsedCatalog { catalog, omitted, created_oids, has_fixed_snapshot })
 }
 
@@ -359,10 +361,12 @@ fn json_error(error: serde_json::Error) -> CatalogError {
     CatalogError::Json(error.to_string())
 }
 
+/// Converts a row of the catalog query to a relation. Fails if its `pg_class.relkind` is unknown.
 fn relation_from_row(row: RelationRow) -> Result<Relation, CatalogError> {
-    let RelationRow(oid, schema, name, kind, owner, columns, definition, parents, ..) = row;
+    let RelationRow(oid, schema, name, relkind, owner, columns, definition, parents, ..) = row;
     let RelationRow(.., has_triggers, row_security, row_estimate) = row;
-    let kind = match kind.as_str() {
+
+    let kind = match relkind.as_str() {
         "r" => RelationKind::Table,
         "p" => RelationKind::PartitionedTable,
         "v" => RelationKind::View,
@@ -370,7 +374,7 @@ fn relation_from_row(row: RelationRow) -> Result<Relation, CatalogError> {
         "f" => RelationKind::ForeignTable,
         "S" => RelationKind::Sequence,
         "c" => RelationKind::CompositeType,
-        _ => return Err(CatalogError::Letter { attribute: "kind of relation", code: kind }),
+        _ => return Err(CatalogError::Letter { attribute: "kind of relation", code: relkind }),
     };
 
     Ok(Relation {
@@ -414,25 +418,31 @@ pub fn parse_name_resolution_row(
         return Err(CatalogError::Columns { found: columns.len() });
     };
 
+    // The first argument of each decoder is the column number that its error reports.
     let role = decode_hex_column(1, *role)?;
     let search_path_json = decode_hex_column(2, *search_path)?;
     let search_path: Vec<String> = serde_json::from_str(&search_path_json).map_err(json_error)?;
 
-    // Most databases have no schema named after the role.
-    let is_implicit = |s: &str| s == "$user" || s.starts_with("pg_temp") || s == "pg_catalog";
+    // A schema is missing if the setting names it and the effective path lacks it. Implicit schemas
+    // do not count: most databases have no schema named after the role.
+    let is_implicit =
+        |schema: &str| matches!(schema, "$user" | "pg_catalog") || schema.starts_with("pg_temp");
     let path_setting = decode_hex_column(5, *setting)?;
     let mut missing_schemas =
         writ_postgres::parse_search_path(&path_setting).ok_or(CatalogError::Text { column: 5 })?;
     missing_schemas.retain(|schema| !is_implicit(schema) && !search_path.contains(schema));
 
+    // A login role without a setting of its own has the default path. `$user` means the role.
     let login_setting = match login {
         Some(_) => decode_hex_column(7, *login)?,
         None => DEFAULT_SEARCH_PATH.to_owned(),
     };
     let mut login_path =
         writ_postgres::parse_search_path(&login_setting).ok_or(CatalogError::Text { column: 7 })?;
-    for schema in login_path.iter_mut().filter(|schema| *schema == "$user") {
-        schema.clone_from(&role);
+    for schema in &mut login_path {
+        if schema.as_str() == "$user" {
+            schema.clone_from(&role);
+        }
     }
 
     let standard_conforming_strings = decode_text_column(3, *strings)? == "on";

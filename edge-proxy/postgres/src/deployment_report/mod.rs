@@ -147,7 +147,8 @@ pub fn role_hardening_problems(state: &DatabaseState) -> Option<BTreeSet<String>
     LoginKind::LIMITED.into_iter().filter_map(of_role).reduce(|all, more| &all | &more)
 }
 
-/// Describes what happened to one object.
+/// Returns the report lines that describe how one object has changed. `old` and `new` are `None`
+/// if it did not exist before or after the deployment.
 fn describe_object_changes(
     old: Option<&ObjectDefinition>,
     new: Option<&ObjectDefinition>,
@@ -155,7 +156,7 @@ fn describe_object_changes(
 ) -> Vec<String> {
     let describe = |object: &ObjectDefinition, verb: &str| match object.display_text.as_str() {
         "" => format!("{}: {verb}", object.name),
-        shown => format!("{}: {verb} ({shown})", object.name),
+        display_text => format!("{}: {verb} ({display_text})", object.name),
     };
     let (old, new) = match (old, new) {
         (Some(old), Some(new)) => (old, new),
@@ -163,9 +164,9 @@ fn describe_object_changes(
         (None, Some(new)) => return vec![describe(new, "added")],
         (None, None) => return Vec::new(),
     };
-
     let mut lines = Vec::new();
-    // A new name of the owner does not count as a rename of its parts.
+
+    // A new name of the owner, such as a table, does not count as a rename of its parts.
     let is_renamed = if is_owner_renamed {
         unqualified_column_name(old) != unqualified_column_name(new)
     } else {
@@ -176,6 +177,7 @@ fn describe_object_changes(
         lines.push(format!("{}: renamed to {new_name}", old.name));
     }
 
+    // The digest reveals changes that the displayed text does not show.
     let has_new_text = old.display_text != new.display_text;
     if has_new_text && !old.display_text.is_empty() {
         lines.push(format!("{}, was {}", describe(new, "changed"), old.display_text));
@@ -202,47 +204,60 @@ impl DatabaseSnapshot {
         Self::from_objects(&state.catalog, state.sensitive_columns(), rows)
     }
 
-    /// Creates a snapshot without samples for any engine. Each object has the values of a row of [`OBJECTS_QUERY`].
+    /// Creates a snapshot without samples for any engine. Each object has the values of a row of
+    /// [`OBJECTS_QUERY`].
     #[must_use]
     pub fn from_objects(
         catalog: &Arc<Catalog>,
         sensitive: &[writ_policy::ColumnSensitivity],
         objects: impl IntoIterator<Item = [String; 6]>,
     ) -> Self {
-        let objects = objects.into_iter().map(|row| {
-            let [identity, name, owner, is_code, display_text, digest] =
-                row.map(|it| printable_text(&Some(it)));
-            (
-                identity,
-                ObjectDefinition { name, owner, is_code: is_code == "t", display_text, digest },
-            )
-        });
-        let (tagged, unclassified): (Vec<_>, Vec<_>) =
-            sensitive.iter().partition(|it| it.tag.as_str() != UNCLASSIFIED);
+        let mut columns = BTreeSet::new();
+        for table in catalog.relations().iter().filter(is_user_table) {
+            for column in &table.columns {
+                columns.insert(column_key(table, column));
+            }
+        }
+
+        let mut definitions = BTreeMap::new();
+        for row in objects {
+            let [identity, name, owner, code_flag, display_text, digest] =
+                row.map(|value| printable_text(&Some(value)));
+            // PostgreSQL prints a true boolean as `t`.
+            let is_code = code_flag == "t";
+            let definition = ObjectDefinition { name, owner, is_code, display_text, digest };
+            definitions.insert(identity, definition);
+        }
+
+        let mut unclassified = BTreeSet::new();
+        let mut tags = BTreeMap::new();
+        for sensitivity in sensitive {
+            if sensitivity.tag.as_str() == UNCLASSIFIED {
+                unclassified.insert(sensitivity.column.clone());
+            } else {
+                tags.insert(sensitivity.column.clone(), sensitivity.tag.clone());
+            }
+        }
 
         Self {
             catalog: Arc::clone(catalog),
-            columns: catalog
-                .relations()
-                .iter()
-                .filter(is_user_table)
-                .flat_map(|table| table.columns.iter().map(|it| column_key(table, it)))
-                .collect(),
-            objects: objects.collect(),
-            unclassified: unclassified.iter().map(|it| it.column.clone()).collect(),
-            tags: tagged.iter().map(|it| (it.column.clone(), it.tag.clone())).collect(),
+            columns,
+            objects: definitions,
+            unclassified,
+            tags,
             samples: BTreeMap::new(),
         }
     }
 
-    /// Returns the sensitive columns, the written ones and those that `before` lacks, grouped by table.
+    /// Returns the columns whose values must be sampled to detect copies of sensitive data, grouped
+    /// by table. `before` is the snapshot from the start of the deployment, if this is a later one.
     #[must_use]
     pub fn columns_to_sample(
         &self,
         before: Option<&Self>,
         used: &UsedColumns,
     ) -> Vec<Vec<ColumnRef>> {
-        let written = &used.lock().written;
+        let uses = used.lock();
         let mut groups = Vec::new();
         for table in self.catalog.relations().iter().filter(is_user_table) {
             if groups.len() == SAMPLED_TABLES_MAX {
@@ -254,11 +269,15 @@ impl DatabaseSnapshot {
                 let name = column_ref(table, column);
                 let is_new = before
                     .is_some_and(|before| !before.columns.contains(&column_key(table, column)));
-                let is_written = written.contains(&(table.oid, column.name.clone()));
-                if is_new || is_written || self.tags.contains_key(&name) {
+                let is_written = uses.written.contains(&(table.oid, column.name.clone()));
+                let is_sensitive = self.tags.contains_key(&name);
+
+                // A new or written column can be a copy, and a sensitive one can be its source.
+                if is_new || is_written || is_sensitive {
                     sampled.push(name);
                 }
             }
+
             if !sampled.is_empty() {
                 groups.push(sampled);
             }
@@ -284,10 +303,11 @@ impl DatabaseSnapshot {
         }
     }
 
-    /// Returns queries that seek the values of possible copies in the sensitive columns. The samples of a large table
-    /// and of its copy need not overlap.
+    /// Returns queries that seek the values of possible copies in the sensitive columns, each with
+    /// the columns that it reads. The samples of a large table and of its copy need not overlap.
     #[must_use]
     pub fn copy_source_search_queries(&self, used: &UsedColumns) -> Vec<(Vec<ColumnRef>, String)> {
+        // Every sampled column without a tag is a possible copy.
         let mut sought_hashes: Vec<String> = Vec::new();
         for (column, hashes) in &self.samples {
             if !self.tags.contains_key(column) {
@@ -298,6 +318,8 @@ impl DatabaseSnapshot {
             return Vec::new();
         }
 
+        // A sensitive column is a possible source if the deployment has read it. If the list of
+        // reads is incomplete, the other ones are searched too, but in fewer rows.
         let uses = used.lock();
         let mut groups = BTreeMap::<_, Vec<ColumnRef>>::new();
         for column in self.tags.keys().filter(|column| self.samples.contains_key(column)) {
@@ -312,9 +334,10 @@ impl DatabaseSnapshot {
             groups.entry((table.oid, rows_max)).or_default().push(column.clone());
         }
 
+        // One query covers the columns that share a table and a row limit.
         let condition = format!("h.hash = ANY ('{{{}}}'::int8[])", sought_hashes.join(","));
         let mut queries = Vec::new();
-        for ((_, rows_max), columns) in groups {
+        for ((_table_oid, rows_max), columns) in groups {
             let query = column_value_hashes_query(&columns, rows_max, &condition);
             queries.push((columns, query));
         }
@@ -329,14 +352,17 @@ impl DatabaseSnapshot {
         self.tags.iter().find(|(column, _)| self.samples.get(column).is_some_and(has_most))
     }
 
-    /// Returns the new columns that SQL has computed from a sensitive column, with that column and its tag.
+    /// Returns the new columns that SQL has computed from a sensitive column. Each maps to its
+    /// origin, which is that sensitive column and its tag.
     fn columns_derived_from_sensitive<'s>(
         &'s self,
         before: &'s Self,
         used: &UsedColumns,
     ) -> BTreeMap<ColumnRef, (&'s ColumnRef, &'s Tag)> {
         use AssignedColumn::{All, AllByName, Named, Position};
-        // The values may pass through a table that no longer exists.
+
+        // Each sensitive column is its own origin. Tables are tracked by name, because the values
+        // may pass through a table that no longer exists.
         let mut origins = BTreeMap::<&str, BTreeMap<AssignedColumn, _>>::new();
         for (column, tag) in before.tags.iter().chain(&self.tags) {
             let table_origins = origins.entry(&column.relation).or_default();
@@ -346,10 +372,12 @@ impl DatabaseSnapshot {
         let uses = used.lock();
         let mut derived = BTreeMap::new();
         for ColumnAssignment { table, column, source_tables, source_columns } in &uses.assignments {
+            // Find the columns that this assignment fills from a column with a known origin.
             let mut filled_columns = Vec::new();
             let source_origins = source_tables.iter().filter_map(|name| origins.get(name.as_str()));
             for (source, origin) in source_origins.flatten() {
                 let filled = match (column, source) {
+                    // A copy of whole rows fills the column that corresponds to the source.
                     (All, _) | (AllByName, Named(_)) => source,
                     (_, Named(name)) if source_columns.contains(name) => column,
                     _ => continue,
@@ -357,6 +385,7 @@ impl DatabaseSnapshot {
                 filled_columns.push((filled.clone(), *origin));
             }
 
+            // They inherit that origin, so that later assignments can pass it on.
             for (filled, origin) in filled_columns {
                 let table_origins = origins.entry(table).or_default();
                 for relation in self.catalog.relations_named(table).filter(is_user_table) {
@@ -367,9 +396,11 @@ impl DatabaseSnapshot {
                     };
                     let Some(target) = target else { continue };
 
-                    // A flag such as `has_email` is no copy, and applications rely on the existing columns.
-                    let is_flag = target.type_category == 'B';
-                    if !is_flag && !before.columns.contains(&column_key(relation, target)) {
+                    // A flag such as `has_email` is not a copy. Existing columns are not reported,
+                    // because applications rely on them.
+                    let is_boolean = target.type_category == 'B';
+                    let is_new = !before.columns.contains(&column_key(relation, target));
+                    if is_new && !is_boolean {
                         table_origins.insert(Named(target.name.clone()), origin);
                         derived.insert(column_ref(relation, target), origin);
                     }
@@ -390,31 +421,56 @@ impl DatabaseSnapshot {
         role_problems: Option<BTreeSet<String>>,
     ) -> DeploymentReport {
         let mut report = DeploymentReport { role_problems, ..DeploymentReport::default() };
+        self.report_object_changes(before, &mut report);
+        self.report_sensitive_columns(before, used, &mut report);
+
+        // Merging applies the size limits of a report.
+        let mut bounded = DeploymentReport::default();
+        bounded.merge(report);
+        bounded
+    }
+
+    /// Adds the objects that were added, changed or dropped since `before` to `report`.
+    fn report_object_changes(&self, before: &Self, report: &mut DeploymentReport) {
         for (identity, object) in before.objects.iter().chain(&self.objects) {
             let old_owner = before.objects.get(&object.owner).map(|owner| &owner.name);
             let new_owner = self.objects.get(&object.owner).map(|owner| &owner.name);
-            // The table's own line stands for its parts.
-            if object.owner.starts_with("table ") && old_owner.is_some() != new_owner.is_some() {
+
+            // The line of an added or dropped table stands for its parts.
+            let is_owner_added_or_dropped = old_owner.is_some() != new_owner.is_some();
+            if object.owner.starts_with("table ") && is_owner_added_or_dropped {
                 continue;
             }
 
             let old = before.objects.get(identity);
             let new = self.objects.get(identity);
-            let lines = describe_object_changes(old, new, old_owner != new_owner);
+            let is_owner_renamed = old_owner != new_owner;
+            let lines = describe_object_changes(old, new, is_owner_renamed);
             if object.is_code {
                 report.code.extend(lines);
             } else {
                 report.schema.extend(lines);
             }
         }
+    }
 
-        let shown = |column: &ColumnRef| display_name(&column.to_string());
+    /// Adds the columns that have become sensitive since `before` to `report`.
+    fn report_sensitive_columns(
+        &self,
+        before: &Self,
+        used: &UsedColumns,
+        report: &mut DeploymentReport,
+    ) {
+        let name_of = |column: &ColumnRef| display_name(&column.to_string());
+
+        // Report the columns whose tag is new or has changed.
         for (column, tag) in &self.tags {
             if before.tags.get(column) != Some(tag) {
-                report.classified.insert(format!("{}: {tag}", shown(column)));
+                report.classified.insert(format!("{}: {tag}", name_of(column)));
             }
         }
 
+        // An untagged column that is copied or computed from a sensitive one gets that one's tag.
         let computed = self.columns_derived_from_sensitive(before, used);
         for column in self.samples.keys().chain(computed.keys()) {
             if self.tags.contains_key(column) {
@@ -427,23 +483,20 @@ impl DatabaseSnapshot {
             let computed_from = computed.get(column).copied();
             let Some((source, tag)) = copied_from.or(computed_from) else { continue };
 
-            let how = if copied_from.is_some() { "a copy of" } else { "computed from" };
-            report.classified.insert(format!("{}: {tag}, {how} {}", shown(column), shown(source)));
+            let derivation = if copied_from.is_some() { "a copy of" } else { "computed from" };
+            let line = format!("{}: {tag}, {derivation} {}", name_of(column), name_of(source));
+            report.classified.insert(line);
             report.copies.insert((column.clone(), tag.clone()));
         }
 
+        // A newly unclassified column gets a line, unless it already has one as a copy.
         for column in self.unclassified.difference(&before.unclassified) {
             let is_copy = report.copies.iter().any(|(copy, _)| copy == column);
             if !is_copy {
-                report
-                    .classified
-                    .insert(format!("{}: masked until it is classified", shown(column)));
+                let line = format!("{}: masked until it is classified", name_of(column));
+                report.classified.insert(line);
             }
         }
-
-        let mut bounded = DeploymentReport::default();
-        bounded.merge(report);
-        bounded
     }
 }
 

@@ -168,6 +168,8 @@ impl PostgresDecision {
         Self { rewritten, qualified: other.qualified.clone(), mask_write_backs, parameters, ..same }
     }
 
+    /// Copies this decision for the SQL `text`, whose audit profile is `profile`. `sent` is the SQL
+    /// to send in its place, if any.
     #[inline]
     fn copy_with_text(
         &self,
@@ -175,6 +177,7 @@ impl PostgresDecision {
         sent: Option<Box<[u8]>>,
         profile: EncodedStatement,
     ) -> Self {
+        // `sent` has the same kind of change as the original: either masks or qualified names.
         let (rewritten, qualified) =
             if self.rewritten.is_some() { (sent, None) } else { (None, sent) };
 

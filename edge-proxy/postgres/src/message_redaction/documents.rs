@@ -106,6 +106,8 @@ impl DocumentParser<'_> {
         Some((name, DocumentNode { range: start..self.position, value }))
     }
 
+    /// Parses the JSON value at the current position, which is nested `depth` levels deep. Returns
+    /// `None` if it is malformed or nested too deeply.
     fn parse_json_value(&mut self, depth: usize) -> Option<DocumentNode> {
         if depth > DEPTH_MAX {
             return None;
@@ -114,21 +116,13 @@ impl DocumentParser<'_> {
         let start = self.position;
         let value = match self.peek()? {
             b'{' => {
-                let fields = self.parse_bracketed_list(b'}', |cursor| {
-                    let name = cursor.parse_string()?;
-                    cursor.skip_whitespace();
-                    if !cursor.consume(b":") {
-                        return None;
-                    }
-                    cursor.skip_whitespace();
-                    let value = cursor.parse_json_value(depth + 1)?;
-                    Some((name, value))
-                })?;
+                let fields =
+                    self.parse_bracketed_list(b'}', |parser| parser.parse_json_field(depth + 1))?;
                 DocumentValue::Object(fields)
             }
             b'[' => {
                 let items =
-                    self.parse_bracketed_list(b']', |cursor| cursor.parse_json_value(depth + 1))?;
+                    self.parse_bracketed_list(b']', |parser| parser.parse_json_value(depth + 1))?;
                 DocumentValue::List(items)
             }
             b'"' => {
@@ -143,6 +137,18 @@ impl DocumentParser<'_> {
         Some(DocumentNode { range: start..self.position, value })
     }
 
+    /// Parses `"name": value` in a JSON object. Returns the range of the name, and the value.
+    fn parse_json_field(&mut self, depth: usize) -> Option<(Range<usize>, DocumentNode)> {
+        let name = self.parse_string()?;
+        self.skip_whitespace();
+        if !self.consume(b":") {
+            return None;
+        }
+        self.skip_whitespace();
+        let value = self.parse_json_value(depth)?;
+        Some((name, value))
+    }
+
     fn parse_number(&mut self) -> Option<DocumentValue> {
         let start = self.position;
         while self
@@ -155,25 +161,28 @@ impl DocumentParser<'_> {
         digits.iter().any(u8::is_ascii_digit).then_some(DocumentValue::Plain)
     }
 
-    /// Parses a comma-separated list in brackets.
+    /// Parses a comma-separated list, from the opening bracket at the current position to
+    /// `closing_bracket`. Returns `None` if it is malformed.
     fn parse_bracketed_list<M>(
         &mut self,
-        close: u8,
-        mut member: impl FnMut(&mut Self) -> Option<M>,
+        closing_bracket: u8,
+        mut parse_member: impl FnMut(&mut Self) -> Option<M>,
     ) -> Option<Vec<M>> {
+        // The caller has already checked the opening bracket.
         self.position += 1;
         self.skip_whitespace();
 
         let mut members = Vec::new();
-        if self.consume(&[close]) {
+        if self.consume(&[closing_bracket]) {
             return Some(members);
         }
 
         loop {
             self.skip_whitespace();
-            members.push(member(self)?);
+            members.push(parse_member(self)?);
             self.skip_whitespace();
-            if self.consume(&[close]) {
+
+            if self.consume(&[closing_bracket]) {
                 return Some(members);
             }
             if !self.consume(b",") {

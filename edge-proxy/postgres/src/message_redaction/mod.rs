@@ -16,7 +16,7 @@ mod similar_values;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use documents::DocumentNode;
+use documents::{DocumentNode, DocumentValue};
 use writ_model::{ColumnMasks, MaskKind};
 
 use crate::screen::ValueDetector;
@@ -174,18 +174,26 @@ impl MessageRedactor<'_> {
         Self { depth: self.depth + 1, ..self }.redact(text)
     }
 
-    /// Collects the replacements for `text`. Returns false if it cannot be parsed.
-    fn collect_replacements(self, text: &str, places: &mut Vec<Replacement>) -> bool {
+    /// Collects the replacements for `text`, which is prose with embedded structured values.
+    /// Returns false if too many documents in it fail to parse.
+    fn collect_replacements(self, text: &str, replacements: &mut Vec<Replacement>) -> bool {
+        /// The characters that can start JSON, an array, a row, an hstore or XML.
+        const OPENING_CHARS: [char; 5] = ['{', '[', '(', '"', '<'];
+
         let mut search_from = 0;
         let mut prose_start = 0;
         let mut failure_count = 0;
 
-        while let Some(rest) = text.get(search_from..)
-            && let Some(offset) = rest.find(['{', '[', '(', '"', '<'])
+        while let Some(unsearched) = text.get(search_from..)
+            && let Some(offset) = unsearched.find(OPENING_CHARS)
         {
             let start = search_from + offset;
-            let Some(end) = self.redact_structured(text, start, places) else {
-                failure_count += usize::from(may_start_document(text, start));
+            let Some(end) = self.redact_structured(text, start, replacements) else {
+                // The character belongs to the prose. Attempts to parse a document are expensive,
+                // so their failures are limited.
+                if may_start_document(text, start) {
+                    failure_count += 1;
+                }
                 if failure_count > PARSE_FAILURES_MAX {
                     return false;
                 }
@@ -193,12 +201,13 @@ impl MessageRedactor<'_> {
                 continue;
             };
 
-            self.redact_prose(text, prose_start..start, places);
+            // The text between two structured values is prose.
+            self.redact_prose(text, prose_start..start, replacements);
             search_from = end;
             prose_start = end;
         }
 
-        self.redact_prose(text, prose_start..text.len(), places);
+        self.redact_prose(text, prose_start..text.len(), replacements);
         true
     }
 
@@ -208,59 +217,69 @@ impl MessageRedactor<'_> {
         self,
         text: &str,
         start: usize,
-        places: &mut Vec<Replacement>,
+        replacements: &mut Vec<Replacement>,
     ) -> Option<usize> {
-        let first = *text.as_bytes().get(start)?;
-        let node = match first {
+        // Formats with named values are tried first, because a name shows what is sensitive.
+        let first_byte = *text.as_bytes().get(start)?;
+        let document = match first_byte {
             b'"' => documents::parse_hstore(text, start),
-            b'<' => return self.redact_xml_element(text, start, places),
+            b'<' => return self.redact_xml_element(text, start, replacements),
             b'(' => None,
             _ => documents::parse_json(text, start),
         };
-        if let Some(node) = node {
-            self.redact_node(text, &node, false, places);
-            return Some(node.range.end);
+        if let Some(root) = document {
+            let redacts_all = false;
+            self.redact_node(text, &root, redacts_all, replacements);
+            return Some(root.range.end);
         }
 
+        // The fields of a row have no names, so each is redacted unless it looks harmless.
         let row = rows::parse_row_literal(text, start)?;
-        let masked = row.fields.iter().filter(|field| {
-            let value = text.get((*field).clone()).unwrap_or_default();
-            !rows::looks_like_non_personal_data(value)
-        });
-        places.extend(masked.map(|field| Replacement::marker(field.clone())));
+        for field in &row.fields {
+            let value = text.get(field.clone()).unwrap_or_default();
+            if !rows::looks_like_non_personal_data(value) {
+                replacements.push(Replacement::marker(field.clone()));
+            }
+        }
         Some(row.end)
     }
 
-    /// Redacts the value of an XML leaf element, `<name>value`.
+    /// Redacts the value of the XML leaf element `<name>value` at `start`. Returns the end of the
+    /// value, or `None` if no element starts there.
     fn redact_xml_element(
         self,
         text: &str,
         start: usize,
-        places: &mut Vec<Replacement>,
+        replacements: &mut Vec<Replacement>,
     ) -> Option<usize> {
-        let rest = text.get(start + 1..)?;
-        let (name, after) = rest.split_at_checked(rest.find(['>', '<'])?)?;
-        let after = after.strip_prefix('>')?;
-        let name = name.split_whitespace().next()?;
+        // The tag must close before another one opens. Its first word is the element's name.
+        let after_bracket = text.get(start + 1..)?;
+        let tag_length = after_bracket.find(['>', '<'])?;
+        let (tag, from_delimiter) = after_bracket.split_at_checked(tag_length)?;
+        let after_tag = from_delimiter.strip_prefix('>')?;
+        let name = tag.split_whitespace().next()?;
 
-        let is_name = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | ':');
-        if !name.starts_with(char::is_alphabetic) || !name.chars().all(is_name) {
+        let is_name_char = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | ':');
+        if !name.starts_with(char::is_alphabetic) || !name.chars().all(is_name_char) {
             return None;
         }
 
-        let from = text.len() - after.len();
-        let (value, _) = after.split_once('<')?;
-        let range = from..from + value.len();
+        // The value extends to the next tag. It is blank if the element has children.
+        let (value, _) = after_tag.split_once('<')?;
+        let value_start = text.len() - after_tag.len();
+        let value_end = value_start + value.len();
         if value.trim().is_empty() {
-            return Some(range.end);
+            return Some(value_end);
         }
 
-        if self.should_redact(name, value, true) {
-            places.push(Replacement::marker(range.clone()));
+        // The neighboring elements are not examined, so they are assumed to be personal data.
+        let is_beside_personal_data = true;
+        if self.should_redact(name, value, is_beside_personal_data) {
+            replacements.push(Replacement::marker(value_start..value_end));
         } else {
-            self.redact_prose(text, range.clone(), places);
+            self.redact_prose(text, value_start..value_end, replacements);
         }
-        Some(range.end)
+        Some(value_end)
     }
 
     /// Returns true if a value under this name must be redacted. `personal` means that it is next
@@ -277,62 +296,72 @@ impl MessageRedactor<'_> {
             || (personal && self.rules.unclassified_names.contains(&name))
     }
 
-    /// Redacts one node of a document. With `all`, every value in the node is redacted.
+    /// Redacts one node of a document. With `redacts_all`, every value in the node is redacted.
     fn redact_node(
         self,
         text: &str,
         node: &DocumentNode,
-        all: bool,
-        places: &mut Vec<Replacement>,
+        redacts_all: bool,
+        replacements: &mut Vec<Replacement>,
     ) {
-        let source_of = |range: &Range<usize>| text.get(range.clone()).unwrap_or_default();
+        // The marker is quoted, so that the document stays valid.
         let marker =
             || Replacement { range: node.range.clone(), text: format!("\"{REDACTION_MARKER}\"") };
 
         match &node.value {
-            documents::DocumentValue::Null => {}
-            _ if all && node.is_scalar() => places.push(marker()),
-            documents::DocumentValue::Plain => {}
-            documents::DocumentValue::Text => {
-                let Ok(unquoted) = serde_json::from_str::<String>(source_of(&node.range)) else {
-                    places.push(marker());
+            DocumentValue::Plain | DocumentValue::Text if redacts_all => {
+                replacements.push(marker())
+            }
+            DocumentValue::Null | DocumentValue::Plain => {}
+            // A string is scanned as a message of its own, or redacted if it cannot be decoded.
+            DocumentValue::Text => {
+                let source = text.get(node.range.clone()).unwrap_or_default();
+                let Ok(unquoted) = serde_json::from_str::<String>(source) else {
+                    replacements.push(marker());
                     return;
                 };
                 if let Some(redacted) = self.redact_nested(&unquoted) {
                     let quoted = serde_json::Value::String(redacted).to_string();
-                    places.push(Replacement { range: node.range.clone(), text: quoted });
+                    replacements.push(Replacement { range: node.range.clone(), text: quoted });
                 }
             }
-            documents::DocumentValue::List(items) => {
+            DocumentValue::List(items) => {
                 for item in items {
-                    self.redact_node(text, item, all, places);
+                    self.redact_node(text, item, redacts_all, replacements);
                 }
             }
-            documents::DocumentValue::Object(fields) => {
-                let is_sensitive = |key: &Range<usize>,
-                                    field: &DocumentNode,
-                                    is_beside_personal: bool| {
-                    let name = serde_json::from_str::<String>(source_of(key)).unwrap_or_default();
-                    let value = source_of(&field.range).trim_matches('"');
-                    self.should_redact(&name, value, is_beside_personal)
-                };
+            DocumentValue::Object(fields) => {
+                self.redact_fields(text, fields, redacts_all, replacements);
+            }
+        }
+    }
 
-                // As in classification, an unclassified field next to personal data is treated as
-                // sensitive.
-                let has_personal_data =
-                    fields.iter().any(|(key, field)| is_sensitive(key, field, false));
-                for (key, field) in fields {
-                    let hides_field = all || is_sensitive(key, field, has_personal_data);
-                    // A detector may recognize a value only together with its key, as in `"card":
-                    // 4111…`.
-                    let pair = key.start..field.range.end;
-                    let is_detected = field.is_scalar()
-                        && self
-                            .find_sensitive_ranges(text, pair)
-                            .any(|found| found.end > field.range.start);
-                    self.redact_node(text, field, hides_field || is_detected, places);
-                }
-            }
+    /// Redacts the fields of an object. Each is given by the range of its key, and its value.
+    fn redact_fields(
+        self,
+        text: &str,
+        fields: &[(Range<usize>, DocumentNode)],
+        redacts_all: bool,
+        replacements: &mut Vec<Replacement>,
+    ) {
+        let is_sensitive = |key: &Range<usize>, field: &DocumentNode, is_beside_personal: bool| {
+            let quoted_name = text.get(key.clone()).unwrap_or_default();
+            let name = serde_json::from_str::<String>(quoted_name).unwrap_or_default();
+            let value = text.get(field.range.clone()).unwrap_or_default();
+            self.should_redact(&name, value.trim_matches('"'), is_beside_personal)
+        };
+
+        // As in classification, an unclassified field next to personal data is sensitive too.
+        let has_personal_data = fields.iter().any(|(key, field)| is_sensitive(key, field, false));
+        for (key, field) in fields {
+            let hides_field = redacts_all || is_sensitive(key, field, has_personal_data);
+
+            // A detector may recognize a value only together with its key, as in `"card": 4111…`.
+            let pair = key.start..field.range.end;
+            let overlaps_value = |detected: Range<usize>| detected.end > field.range.start;
+            let is_detected =
+                field.is_scalar() && self.find_sensitive_ranges(text, pair).any(overlaps_value);
+            self.redact_node(text, field, hides_field || is_detected, replacements);
         }
     }
 

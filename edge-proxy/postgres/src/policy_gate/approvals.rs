@@ -90,17 +90,22 @@ impl ApprovalSupport for PolicyGate {
 
     fn check_dry_run(&self, decision: &PostgresDecision) -> Result<Vec<DryRunObstacle>, String> {
         if self.evaluator.may_reference_temp_relation(decision) {
-            return Err(
-                "it may use a temporary table, which no other connection can see".to_owned()
-            );
+            let reason = "it may use a temporary table, which no other connection can see";
+            return Err(reason.to_owned());
         }
 
-        let text = String::from_utf8_lossy(&decision.text);
-        let scope = self.evaluator.with_impact_context(|context| {
-            writ_postgres::dry_run_scope(&text, &decision.facts, context)
+        // The scope lists what a dry run would read. It exists only if a rollback undoes the run.
+        let sql = String::from_utf8_lossy(&decision.text);
+        let analyzed = self.evaluator.with_impact_context(|context| {
+            writ_postgres::dry_run_scope(&sql, &decision.facts, context)
         });
-        let scope = scope.ok_or("the requester's masks are not known")?;
-        let scope = scope.map_err(|error| error.to_string())?;
+        let scope = match analyzed {
+            Some(Ok(scope)) => scope,
+            Some(Err(refusal)) => return Err(refusal.to_string()),
+            None => return Err("the requester's masks are not known".to_owned()),
+        };
+
+        // A change that is rolled back can still leak information about masked values.
         if decision.guesses_per_row > 0 {
             return Err("it changes or tests columns that are masked for the requester".to_owned());
         }
@@ -113,11 +118,13 @@ impl ApprovalSupport for PolicyGate {
             extent: WriteExtent::Bounded,
             ..StatementFacts::default()
         };
-
         let inputs = &self.evaluator.inputs;
         let context = inputs.context_at_refresh();
-        let used = self.evaluator.sensitive_columns().used_by_statement(&query);
-        match inputs.state().policies.decide(&inputs.subject(), &context, &query, &used).verdict {
+        let sensitive = self.evaluator.sensitive_columns().used_by_statement(&query);
+        let policy =
+            inputs.state().policies.decide(&inputs.subject(), &context, &query, &sensitive);
+
+        match policy.verdict {
             Verdict::Allow => Ok(scope.obstacles_to_check()),
             _ => Err("its counts would reveal rows that the requester may not read".to_owned()),
         }

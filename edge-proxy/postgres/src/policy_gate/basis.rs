@@ -118,13 +118,15 @@ impl BasisInputs<'_> {
     }
 }
 
-/// Returns a digest of the definitions of these objects. The server may list them in any order.
-fn digest_objects(catalog: &Catalog, reached: &CatalogDependencies<'_>) -> [u8; 32] {
-    let CatalogDependencies { relations, functions, operators, casts, domains } = reached;
+/// Returns a digest of the definitions of the objects that a statement depends on. The server may
+/// list them in any order.
+fn digest_objects(catalog: &Catalog, dependencies: &CatalogDependencies<'_>) -> [u8; 32] {
+    let CatalogDependencies { relations, functions, operators, casts, domains } = dependencies;
     let versions = &catalog.implicit_code().versions;
     let mut parts = UnorderedDigest::default();
 
     for (oid, relation) in relations {
+        // A relation's version has two parts: one for its code, and one for its defaults.
         let version = versions.relations.get(oid).map_or("", String::as_str);
         let (code, defaults) = version.split_once('|').unwrap_or((version, ""));
         parts.insert(DigestBuilder::new("relation").field(relation).field(code).field(defaults));
@@ -132,8 +134,12 @@ fn digest_objects(catalog: &Catalog, reached: &CatalogDependencies<'_>) -> [u8; 
         for hook in catalog.relation_hooks(*oid) {
             parts.insert(DigestBuilder::new("hook").field(hook));
         }
-        for key in catalog.constraints(*oid).filter(|key| key.relation == *oid || key.has_action) {
-            parts.insert(DigestBuilder::new("constraint").field(key));
+
+        // Another table's foreign key counts only if it has an action, such as CASCADE.
+        for constraint in catalog.constraints(*oid) {
+            if constraint.relation == *oid || constraint.has_action {
+                parts.insert(DigestBuilder::new("constraint").field(constraint));
+            }
         }
     }
 

@@ -21,31 +21,32 @@ use crate::policy_gate::StatementEvaluator;
 use crate::{disclosure, secrets, stop_session};
 
 impl StatementEvaluator {
-    /// Decides `text`. `expected` is the planner's answer, if it was asked for a row estimate.
+    /// Decides the SQL `text`. `row_estimate` is the planner's answer, if it was asked for one.
     pub(super) fn decide(
         &self,
         text: &[u8],
-        expected: Option<Option<u64>>,
+        row_estimate: Option<Option<u64>>,
         now: Timestamp,
     ) -> PostgresDecision {
         let masks = match &self.scope.masks {
             Ok(masks) => masks,
             Err(denial) => return self.refuse_for_mask_error(text, denial.clone()),
         };
-
-        let context = self.request_context(text, expected, now);
+        let context = self.request_context(text, row_estimate, now);
         let request = self.decision_request(&context, masks);
 
+        // Invalid text and the edge's own calls are decided without SQL analysis.
         let Ok(sql) = std::str::from_utf8(text) else {
-            let mut facts =
-                opaque_facts(OpaqueReason::Syntax("the statement is not valid UTF-8".into()));
+            let reason = OpaqueReason::Syntax("the statement is not valid UTF-8".into());
+            let mut facts = opaque_facts(reason);
             facts.statements = 1;
-            return self.decide_on_facts(text, facts, None, &request, expected);
+            return self.decide_on_facts(text, facts, None, &request, row_estimate);
         };
-        if let Some(decision) = self.decide_call_answered_by_edge(sql, &request, expected) {
+        if let Some(decision) = self.decide_call_answered_by_edge(sql, &request, row_estimate) {
             return decision;
         }
 
+        // Policy is evaluated on the analyzed facts. `source` says if its answer came from a cache.
         let analysis = request.analyze(sql);
         let mut source = DecisionSource::default();
         let outcome = request.decide_analyzed(sql, &analysis, |facts| {
@@ -54,8 +55,9 @@ impl StatementEvaluator {
             policy
         });
 
-        // Different SQL with the same facts may have a different row estimate.
-        let may_share = expected.is_none()
+        // The cached decision on other SQL with the same facts is reused if the outcomes agree.
+        // Row estimates and hints rule this out, because they can differ for the same facts.
+        let may_share = row_estimate.is_none()
             && !self.inputs.state().policies.needs_row_estimates()
             && request.names.hints == StatementHints::default();
         if may_share
@@ -69,34 +71,41 @@ impl StatementEvaluator {
             }
         }
 
-        self.build_decision(text, Some(&analysis), outcome, source.inputs, &request, expected)
+        self.build_decision(text, Some(&analysis), outcome, source.inputs, &request, row_estimate)
     }
 
-    /// Decides a call that the edge answers itself. The server gets SQL that the edge wrote, and nothing of the client's.
+    /// Decides a call that the edge answers itself, or returns `None` if `text` is no such call.
+    /// The server gets SQL that the edge wrote, and nothing of the client's.
     fn decide_call_answered_by_edge(
         &self,
         text: &str,
-        question: &DecisionRequest<'_>,
-        expected: Option<Option<u64>>,
+        request: &DecisionRequest<'_>,
+        row_estimate: Option<Option<u64>>,
     ) -> Option<PostgresDecision> {
         let stop_request = stop_session::parse_stop_request(text);
         let (facts, replacement) = if let Some(stop) = stop_request {
-            let own_sessions = self.connection.own_sessions.as_ref();
-            let is_own = own_sessions.is_some_and(|is_own| is_own(stop.process_id));
-            (stop_session::policy_facts(stop), stop_session::replacement_sql(stop, is_own))
+            // The call cancels or terminates a session.
+            let is_own_session = match &self.connection.own_sessions {
+                Some(is_own_process) => is_own_process(stop.process_id),
+                None => false,
+            };
+            (stop_session::policy_facts(stop), stop_session::replacement_sql(stop, is_own_session))
         } else if text == CATALOG_SNAPSHOT_QUERY {
+            // The call exports the catalog.
             let actor = self.inputs.authorization().actor();
             let query =
                 catalog_export::export_query_if_allowed(actor, self.inputs.state(), &self.names)?;
             (catalog_export::policy_facts(), query)
         } else {
+            // The only other calls concern the database roles.
             let call = RoleCall::parse(text)?;
             let facts = call.policy_facts();
             let replacement = call.replacement_sql(self.inputs.state(), self.login)?;
             (facts, replacement)
         };
 
-        let mut decision = self.decide_on_facts(text.as_bytes(), facts, None, question, expected);
+        let mut decision =
+            self.decide_on_facts(text.as_bytes(), facts, None, request, row_estimate);
         decision.qualified = Some(sql_bytes(replacement));
         decision.stop_request = stop_request;
         Some(decision)
@@ -177,23 +186,26 @@ impl StatementEvaluator {
     /// Returns policy's decision on these facts, and its source.
     fn evaluate_policy(
         &self,
-        question: &DecisionRequest<'_>,
+        request: &DecisionRequest<'_>,
         text: &[u8],
         facts: &StatementFacts,
     ) -> (Decision, DecisionSource) {
-        let corrected =
-            self.rolled_back_changes(text).and_then(|changes| changes.correct_facts(facts));
-        let facts = corrected.as_ref().unwrap_or(facts);
+        // If an earlier run was rolled back, its measured changes correct the predicted facts.
+        let undone_changes = self.rolled_back_changes(text);
+        let corrected_facts = undone_changes.and_then(|changes| changes.correct_facts(facts));
+        let facts = corrected_facts.as_ref().unwrap_or(facts);
 
+        // These refusals take precedence over policy.
         if let Some(refusal) = self.refuse_if_stale(facts) {
             return (refusal, DecisionSource::default());
         }
-        if let Some(refusal) = self.misconfigured_role_refusal(question, facts) {
+        if let Some(refusal) = self.misconfigured_role_refusal(request, facts) {
             return (refusal, DecisionSource::default());
         }
 
-        // A different estimate or rolled-back row count can change the decision for the same facts.
-        let RequestContext { rows_expected, rows_undone, .. } = question.policy.context;
+        // The same facts get the same decision, unless an estimate or a rolled-back row count is
+        // involved.
+        let RequestContext { rows_expected, rows_undone, .. } = request.policy.context;
         let depends_on_text = rows_expected.is_some() || rows_undone.is_some();
         if !depends_on_text && let Some(cached) = self.scope.get_by_facts(facts) {
             let policy = Decision::clone(&cached.policy);
@@ -201,106 +213,127 @@ impl StatementEvaluator {
             return (policy, source);
         }
 
-        let PolicyContext { context, policies, .. } = question.policy;
-        let inputs = recorded_inputs::encode_inputs(facts, question.sensitive, context, policies);
-        let policy = question.evaluate_policy(facts);
+        // The inputs of a fresh evaluation are kept for the audit record.
+        let PolicyContext { context, policies, .. } = request.policy;
+        let inputs = recorded_inputs::encode_inputs(facts, request.sensitive, context, policies);
+        let policy = request.evaluate_policy(facts);
         (policy, DecisionSource { inputs: Some(inputs), cached: None })
     }
 
-    /// Decides on facts alone. The statement keeps the rewrite of `outer`, if that has one.
+    /// Decides on facts alone, without analyzing `text`. For an EXECUTE, `outer` is the decision on
+    /// its own SQL, whose rewrite is kept.
     fn decide_on_facts(
         &self,
         text: &[u8],
         facts: StatementFacts,
         outer: Option<&PostgresDecision>,
-        question: &DecisionRequest<'_>,
-        expected: Option<Option<u64>>,
+        request: &DecisionRequest<'_>,
+        row_estimate: Option<Option<u64>>,
     ) -> PostgresDecision {
-        let (answer, answered) = self.evaluate_policy(question, text, &facts);
-        // A deployment's guard has read the SQL, which the facts do not replace.
-        let is_guarded = question.policy.context.deployment().is_some()
-            && !matches!(answer.verdict, Verdict::Deny(_));
-        let answer = match outer {
-            Some(outer) if is_guarded => Decision::clone(&outer.policy),
-            _ => answer,
-        };
-        let (policy, sqlstate) = question.apply_session_rules(&facts, answer);
+        let (mut evaluated, source) = self.evaluate_policy(request, text, &facts);
 
-        let mut decided = DecisionOutcome::new(facts, policy, sqlstate);
-        if let Some(PostgresDecision { rewritten: Some(sql), masking, .. }) = outer {
-            decided.rewritten = Some(String::from_utf8_lossy(sql).into_owned());
-            decided.masking = masking.clone();
+        // A deployment's guard has read the SQL, which the facts do not replace. The outer decision
+        // therefore stands, unless the facts are denied.
+        let is_deployment = request.policy.context.deployment().is_some();
+        let is_denied = matches!(evaluated.verdict, Verdict::Deny(_));
+        if is_deployment
+            && !is_denied
+            && let Some(outer) = outer
+        {
+            evaluated = Decision::clone(&outer.policy);
         }
-        self.build_decision(text, None, decided, answered.inputs, question, expected)
+        let (policy, sqlstate) = request.apply_session_rules(&facts, evaluated);
+
+        let mut outcome = DecisionOutcome::new(facts, policy, sqlstate);
+        if let Some(outer) = outer
+            && let Some(sql) = &outer.rewritten
+        {
+            outcome.rewritten = Some(String::from_utf8_lossy(sql).into_owned());
+            outcome.masking = outer.masking.clone();
+        }
+        self.build_decision(text, None, outcome, source.inputs, request, row_estimate)
     }
 
+    /// Completes `outcome` with everything that the session needs to enforce and record it.
+    /// `inputs` are the inputs to policy evaluation, encoded for the audit record.
     fn build_decision(
         &self,
         text: &[u8],
         analysis: Option<&Analysis>,
-        mut decided: DecisionOutcome,
+        mut outcome: DecisionOutcome,
         inputs: Option<Arc<EncodedInputs>>,
-        question: &DecisionRequest<'_>,
-        expected: Option<Option<u64>>,
+        request: &DecisionRequest<'_>,
+        row_estimate: Option<Option<u64>>,
     ) -> PostgresDecision {
-        if staleness::is_stale_refusal(&decided.decision) {
-            decided.sqlstate = sqlstate::UNAVAILABLE;
+        let DecisionRequest { catalog, names, masks, sensitive, .. } = *request;
+        let policies = &self.inputs.state().policies;
+
+        if staleness::is_stale_refusal(&outcome.decision) {
+            outcome.sqlstate = sqlstate::UNAVAILABLE;
         }
 
-        // This build exists to test the second barrier on its own.
-        if cfg!(feature = "test-pass-through") && question.masks.is_for_limited_role() {
-            decided.decision.verdict = Verdict::Allow;
-            decided.rewritten = None;
-            decided.qualified = None;
+        // This build exists to test the second barrier, the database role's privileges, on its own.
+        if cfg!(feature = "test-pass-through") && masks.is_for_limited_role() {
+            outcome.decision.verdict = Verdict::Allow;
+            outcome.rewritten = None;
+            outcome.qualified = None;
         }
 
-        let redacts = self.inputs.state().policies.redacts_record(&decided.decision.rules);
-        let by_triggers =
-            writ_postgres::trigger_writes(&decided.facts, question.catalog, question.names);
-        let mut decision = statement_profile::build_decision(
-            text,
-            decided,
-            &by_triggers,
-            question.masks,
-            question.sensitive,
-        );
+        let redacts_record = policies.redacts_record(&outcome.decision.rules);
+        let trigger_writes = writ_postgres::trigger_writes(&outcome.facts, catalog, names);
+        let mut decision =
+            statement_profile::build_decision(text, outcome, &trigger_writes, masks, sensitive);
+        decision.inputs = inputs;
+        decision.row_estimate = row_estimate;
 
         if !matches!(decision.policy.verdict, Verdict::Deny(_)) {
-            let mut screen = self.screening_rules(&decision.facts, question.policy.context.now);
-            if decision.masking.costs_disabled {
-                screen.get_or_insert_default().adds_costs = true;
-            }
-            decision.screening = screen.map(Arc::new);
-            decision.masking.replaces_screened = super::screening::screened_columns_updated_by(
-                self,
-                &decision.facts,
-                question.policy.context.now,
-            );
-            decision.disclosure = self.disclosure_scope(question).and_then(|scope| {
-                disclosure::plan_disclosures(scope, &decision, analysis, question)
-            });
+            self.plan_result_inspection(&mut decision, analysis, request);
         }
 
+        // A strict record may become durable as late as the commit, if a rollback undoes all of the
+        // statement's effects and no rule demands more (E6).
         decision.may_sync_at_commit = decision.policy.strict
-            && !self.inputs.state().policies.demands_strict_audit(&decision.policy.rules)
-            && writ_postgres::is_undone_by_rollback(
-                &decision.facts,
-                question.catalog,
-                question.names,
-            );
-        // A query string that controls its transaction is split, or else approved without a row limit.
-        decision.is_measured = !decision.facts.mixes_transaction_control()
-            && question.policy.measures_changes(&decision.facts, &decision.policy.limits);
-        decision.inputs = inputs;
-        decision.row_estimate = expected;
+            && !policies.demands_strict_audit(&decision.policy.rules)
+            && writ_postgres::is_undone_by_rollback(&decision.facts, catalog, names);
 
-        if redacts {
+        // A query string that controls its transaction is not measured. It is split, or else
+        // approved without a row limit.
+        decision.is_measured = !decision.facts.mixes_transaction_control()
+            && request.policy.measures_changes(&decision.facts, &decision.policy.limits);
+
+        // A rule can keep the SQL and its values out of the audit record.
+        if redacts_record {
             decision.redact_binds = true;
-            decision.common.profile =
-                decision.profile.without_text().unwrap_or(decision.common.profile);
+            if let Some(redacted_profile) = decision.profile.without_text() {
+                decision.common.profile = redacted_profile;
+            }
         }
 
         decision
+    }
+
+    /// Adds the screening rules and the disclosure plan to a decision that may run.
+    fn plan_result_inspection(
+        &self,
+        decision: &mut PostgresDecision,
+        analysis: Option<&Analysis>,
+        request: &DecisionRequest<'_>,
+    ) {
+        let now = request.policy.context.now;
+
+        // An EXPLAIN whose estimates were turned off gets constant ones during screening.
+        let mut screening = self.screening_rules(&decision.facts, now);
+        if decision.masking.costs_disabled {
+            screening.get_or_insert_default().adds_costs = true;
+        }
+        decision.screening = screening.map(Arc::new);
+        decision.masking.replaces_screened =
+            super::screening::screened_columns_updated_by(self, &decision.facts, now);
+
+        let scope = self.disclosure_scope(request);
+        decision.common.disclosure = scope.and_then(|scope| {
+            disclosure::plan_disclosures(scope, &decision.common, analysis, request)
+        });
     }
 
     fn disclosure_scope(&self, request: &DecisionRequest<'_>) -> Option<&DisclosureScope> {
@@ -367,37 +400,45 @@ struct DecisionSource {
     cached: Option<Arc<PostgresDecision>>,
 }
 
-/// Returns whether `decided` would give the decision `known`, which has the same facts, apart from the text. Every field is named,
-/// so that a new one cannot be left out of the comparison.
+/// Returns true if `outcome` would give the decision `cached`, apart from the SQL text. Both must
+/// have the same facts.
 fn matches_cached_decision(
-    known: &PostgresDecision,
-    decided: &DecisionOutcome,
+    cached: &PostgresDecision,
+    outcome: &DecisionOutcome,
     masks: &ColumnMasks,
 ) -> bool {
+    // Every field is named, so that a new one cannot be left out of the comparison.
     let DecisionOutcome {
         facts,
         decision,
         sqlstate,
-        rewritten: None,
+        rewritten,
         masking,
         qualified: _,
         mask_write_backs,
         may_leak_via_constraint,
         guess_count,
         leaks_after_commit,
-    } = decided
-    else {
-        return false;
-    };
+    } = outcome;
 
-    *known.policy == *decision
-        && crate::gate::MaskingEffect { replaces_screened: None, ..known.masking.clone() }
-            == *masking
-        && mask_write_backs.is_empty()
-        && known.guesses_per_row
-            == masks.leaked_bits_per_changed_row(facts).max(u32::from(*may_leak_via_constraint))
-        && (known.sqlstate, known.values_tested, known.leaks_after_commit)
-            == (*sqlstate, *guess_count, *leaks_after_commit)
+    // Rewrites and write-backs of masks belong to one SQL string.
+    if rewritten.is_some() || !mask_write_backs.is_empty() {
+        return false;
+    }
+
+    // The edge fills in `replaces_screened` later, so an outcome does not have it yet.
+    let mut cached_masking = cached.masking.clone();
+    cached_masking.replaces_screened = None;
+    if *cached.policy != *decision || cached_masking != *masking {
+        return false;
+    }
+
+    let leaked_bits = masks.leaked_bits_per_changed_row(facts);
+    let guesses_per_row = leaked_bits.max(u32::from(*may_leak_via_constraint));
+    cached.guesses_per_row == guesses_per_row
+        && cached.sqlstate == *sqlstate
+        && cached.values_tested == *guess_count
+        && cached.leaks_after_commit == *leaks_after_commit
 }
 
 /// Returns true if the planner can estimate a statement: a single query or DML statement, possibly

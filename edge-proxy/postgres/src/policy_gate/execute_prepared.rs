@@ -8,9 +8,9 @@ use writ_model::{OpaqueReason, StatementFacts, StatementKind};
 use crate::approver_view::PREPARED_SQL_SEPARATOR;
 use crate::gate::PostgresDecision;
 
-/// Adds the effects of `other` to `facts`. Every field is named, so that a new field cannot be
-/// overlooked.
-pub(super) fn merge_facts(facts: &mut StatementFacts, other: &StatementFacts) {
+/// Adds the effects of a prepared statement to the `facts` of the EXECUTE that runs it.
+pub(super) fn merge_facts(facts: &mut StatementFacts, prepared: &StatementFacts) {
+    // Every field is named, so that a new field cannot be overlooked.
     let StatementFacts {
         kinds,
         reads,
@@ -33,48 +33,53 @@ pub(super) fn merge_facts(facts: &mut StatementFacts, other: &StatementFacts) {
                 sets_isolation: _,
             },
         uncounted_changes,
-        ddl: DdlFacts { schemas, kinds: sorts, replaces, code, moves, creates: _ },
+        ddl: DdlFacts { schemas, kinds: object_kinds, replaces, code, moves, creates: _ },
+        settings,
         // These describe the outer SQL, or took effect when the statement was prepared.
         statements: _,
         parameters: _,
         executes: _,
         prepares: _,
         deallocates: _,
-        settings,
-    } = other;
+    } = prepared;
+
+    // The effects of these two kinds of prepared statement cannot be analyzed.
     if settings.contains(writ_postgres::UNBOUND_SETTING) {
-        facts.opaque.insert(OpaqueReason::UnknownNode(
-            "EXECUTE of set_config with a parameter as the name".into(),
-        ));
+        let reason = "EXECUTE of set_config with a parameter as the name";
+        facts.opaque.insert(OpaqueReason::UnknownNode(reason.into()));
     }
-    if !is_query_or_change(other) {
-        facts.opaque.insert(OpaqueReason::UnknownNode(
-            "EXECUTE of a statement that PREPARE would not accept".into(),
-        ));
+    if !is_query_or_change(prepared) {
+        let reason = "EXECUTE of a statement that PREPARE would not accept";
+        facts.opaque.insert(OpaqueReason::UnknownNode(reason.into()));
     }
 
+    // The EXECUTE uses and changes everything that either statement does.
     facts.kinds.extend(kinds.iter().copied());
     facts.reads.extend(reads.iter().cloned());
     facts.writes.extend(writes.iter().cloned());
     facts.defines.extend(defines.iter().cloned());
     facts.functions.extend(functions.iter().cloned());
-    facts.extent = facts.extent.min(*extent);
-    facts.cascade_rows = facts.cascade_rows.max(*cascade_rows);
     facts.opaque.extend(opaque.iter().cloned());
     facts.session.extend(session.iter().copied());
     facts.cursors.extend(cursors.iter().cloned());
     facts.compares.extend(compares.iter().cloned());
+
+    facts.ddl.schemas.extend(schemas.iter().cloned());
+    facts.ddl.kinds.extend(object_kinds.iter().cloned());
+    facts.ddl.replaces.extend(replaces.iter().cloned());
+    facts.ddl.code.extend(code.iter().cloned());
+    facts.ddl.moves.extend(moves.iter().cloned());
+
     facts.rows.upserts |= upserts;
     facts.rows.is_unmeasurable |= is_unmeasurable;
     facts.rows.probes_index_order |= probes_index_order;
     facts.rows.has_returning |= has_returning;
     facts.uncounted_changes |= uncounted_changes;
+
+    // For these fields, the worse value applies. The widest extent sorts first.
+    facts.extent = facts.extent.min(*extent);
+    facts.cascade_rows = facts.cascade_rows.max(*cascade_rows);
     facts.rows.retention = facts.rows.retention.max(*retention);
-    facts.ddl.schemas.extend(schemas.iter().cloned());
-    facts.ddl.kinds.extend(sorts.iter().cloned());
-    facts.ddl.replaces.extend(replaces.iter().cloned());
-    facts.ddl.code.extend(code.iter().cloned());
-    facts.ddl.moves.extend(moves.iter().cloned());
 }
 
 /// Returns true if a prepared statement has a form that SQL's PREPARE accepts. A Parse message can prepare any statement.

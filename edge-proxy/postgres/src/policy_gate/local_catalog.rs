@@ -29,28 +29,27 @@ impl SessionLocalCatalog {
     /// Parses the result of [`crate::catalog::CATALOG_QUERY`]. Relations that exist only in this
     /// catalog have not been classified.
     pub(super) fn parse(
-        read: LocalCatalogResult<'_>,
+        result: LocalCatalogResult<'_>,
         state: &DatabaseState,
     ) -> Result<Self, String> {
-        let text = std::str::from_utf8(read.json).map_err(|e| e.to_string())?;
+        let json = std::str::from_utf8(result.json).map_err(|error| error.to_string())?;
         let shared_catalog = &state.catalog;
         let ParsedCatalog { catalog, created_oids, has_fixed_snapshot, .. } =
-            parse_partial_catalog(text, Some(shared_catalog)).map_err(|e| e.to_string())?;
+            parse_partial_catalog(json, Some(shared_catalog)).map_err(|error| error.to_string())?;
 
-        // Relations that other sessions have just created are treated as unclassified, as in the
-        // shared catalog.
+        // Detect what other sessions have created since the shared catalog was read. Definitions
+        // that this transaction did not change are copied from there, so a new one stays omitted.
         let is_created_here = |relation: &Relation| created_oids.contains(&relation.oid);
         let has_new_tables = catalog.relations().iter().any(|relation| {
             let is_created_elsewhere = has_own_rows(relation.kind)
                 && !is_created_here(relation)
                 && shared_catalog.relation_by_oid(relation.oid).is_none();
-            // Definitions that this transaction did not change are copied from the shared catalog,
-            // which may not have them yet.
-            let definition = relation.definition.as_deref();
-            is_created_elsewhere
-                || definition.is_some_and(|text| text.starts_with(OMITTED_DEFINITION))
+            let definition = relation.definition.as_deref().unwrap_or_default();
+            is_created_elsewhere || definition.starts_with(OMITTED_DEFINITION)
         });
 
+        // A column keeps its classification if this transaction has renamed it. Relations that
+        // other sessions have just created are treated as unclassified, as in the shared catalog.
         let renamed_columns = state.known_columns.follow_renames(shared_catalog, &catalog);
         let known_columns = renamed_columns.as_ref().unwrap_or(&state.known_columns);
         let tagged = sensitive_columns(&catalog, known_columns, is_created_here);
@@ -66,7 +65,7 @@ impl SessionLocalCatalog {
             sensitive,
             has_new_tables,
             shared: (Arc::clone(&state.catalog), Arc::clone(&state.known_columns)),
-            snapshot_at: has_fixed_snapshot.then_some(read.transaction_start),
+            snapshot_at: has_fixed_snapshot.then_some(result.transaction_start),
         })
     }
 

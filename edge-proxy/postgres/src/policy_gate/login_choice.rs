@@ -25,30 +25,40 @@ impl PolicyGate {
 }
 
 impl StatementEvaluator {
-    /// Returns the login with the fewest rights that suffice for what the principal may do without an approval.
+    /// Returns the login with the fewest rights that suffice for what the principal may do without
+    /// an approval.
     pub(super) fn least_privileged_login(&self) -> LoginKind {
         let state = self.inputs.state();
         let authorization = self.inputs.authorization();
-        let is_restricted = state.database.restricted.is_some() && authorization.is_read_only();
-        let has_limited_login = is_restricted || state.database.writer.is_some();
-        if !has_limited_login
-            || authorization.deployment().is_some()
-            || authorization.client().channel.grants_main_login()
-        {
+
+        // The restricted login suits only read-only sessions. Both limited logins are optional.
+        let can_use_restricted =
+            state.database.restricted.is_some() && authorization.is_read_only();
+        let can_use_writer = state.database.writer.is_some();
+        if !can_use_restricted && !can_use_writer {
             return LoginKind::Main;
         }
 
+        // Deployments, and scripts that were approved for it, always get the main login.
+        let is_deployment = authorization.deployment().is_some();
+        if is_deployment || authorization.client().channel.grants_main_login() {
+            return LoginKind::Main;
+        }
+
+        // The choice depends on the masks under the main login, and is cached with them.
         let key = ScopeKey { login: LoginKind::Main, names: Arc::default(), ..self.scope_key() };
         let scope = state.get_or_create_scope(key, authorization, self.inputs.refreshed_at());
         *scope.chosen_login.get_or_init(|| {
-            // If the masks cannot be evaluated, every column counts as hidden.
             let sees_sensitive_data = match scope.masks.as_deref() {
                 Ok(masks) => !masks_all_sensitive(masks, state.sensitive_columns()),
+                // If the masks cannot be evaluated, every column counts as hidden.
                 Err(_) => false,
             };
+
+            // A limited login can neither read sensitive columns nor run DDL.
             if sees_sensitive_data {
                 LoginKind::Main
-            } else if is_restricted {
+            } else if can_use_restricted {
                 LoginKind::Restricted
             } else if self.may_run_ddl_without_approval() {
                 LoginKind::Main

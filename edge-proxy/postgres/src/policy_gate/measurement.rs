@@ -35,25 +35,33 @@ impl StatementEvaluator {
     }
 }
 
-/// Adds up the changed rows, except those that a trigger has added to a table which the statement does not name.
+/// Adds up the rows that a statement has changed, given the server's `counts` for each table.
 fn measure(
     facts: &StatementFacts,
     counts: &RowCounts,
     catalog: &Catalog,
     names: &NameContext,
 ) -> WriteMeasurement {
-    let predicted: BTreeSet<String> =
-        facts.writes.iter().map(|it| counted_table_name(it.oid, catalog)).collect();
+    let predicted_tables: BTreeSet<String> =
+        facts.writes.iter().map(|write| counted_table_name(write.oid, catalog)).collect();
 
     let mut measurement = WriteMeasurement::default();
     for (name, changes) in &counts.0 {
         let table = find_table(name, catalog);
         let existing_rows = changes.updated.saturating_add(changes.deleted);
-        let is_predicted = predicted.contains(name);
-        // Dynamic SQL in a trigger can make a change that the analysis has missed.
-        let is_incomplete = (!is_predicted || has_other_kind(facts, changes))
-            && table
-                .is_some_and(|it| writ_postgres::has_unmeasurable_trigger(it.oid, catalog, names));
+        let is_predicted = predicted_tables.contains(name);
+
+        // Dynamic SQL in a trigger can make a change that the analysis has missed. That change can
+        // fire further triggers, whose effects may not be measurable.
+        let is_unexpected = !is_predicted || has_other_kind(facts, changes);
+        let is_incomplete = match table {
+            Some(table) if is_unexpected => {
+                writ_postgres::has_unmeasurable_trigger(table.oid, catalog, names)
+            }
+            _ => false,
+        };
+
+        // Rows that a trigger only adds to another table, such as a history table, do not count.
         let may_be_history = !is_predicted && !is_incomplete && existing_rows == 0;
         if may_be_history && is_filled_by_trigger(name, facts, counts, catalog) {
             continue;
@@ -63,16 +71,20 @@ fn measure(
         measurement.rows = measurement.rows.saturating_add(changes.total());
         measurement.existing_rows = measurement.existing_rows.saturating_add(existing_rows);
         if !is_predicted {
-            measurement.other_tables.push(RelationUse {
-                oid: table.map_or(0, |it| it.oid),
-                schema: table.map_or("unknown", |it| &it.schema).to_owned(),
-                name: table.map_or(name, |it| &it.name).clone(),
-                columns: BTreeSet::new(),
-                through_view: true,
-            });
+            measurement.other_tables.push(unpredicted_write(name, table));
         }
     }
     measurement
+}
+
+/// Describes a changed table that a statement's facts do not list. `table` is its entry in the
+/// catalog, if it has one.
+fn unpredicted_write(counted_name: &str, table: Option<&Relation>) -> RelationUse {
+    let (oid, schema, name) = match table {
+        Some(table) => (table.oid, table.schema.clone(), table.name.clone()),
+        None => (0, "unknown".to_owned(), counted_name.to_owned()),
+    };
+    RelationUse { oid, schema, name, columns: BTreeSet::new(), through_view: true }
 }
 
 /// Returns true if rows have changed in a way that the statement's own kinds do not explain.

@@ -115,21 +115,20 @@ impl PolicyGate {
         let detector = source.detector();
         let inputs = SessionInputs::<DatabaseState>::connect(source, client, now)?;
 
-        let mut gate = Self {
-            shape: StatementShape::default(),
-            default_path: Arc::default(),
-            evaluator: StatementEvaluator {
-                inputs,
-                login: LoginKind::Main,
-                names: Arc::default(),
-                sql_names: NameContext::default(),
-                scope: DecisionScope::unshared(Ok(Arc::default())),
-                local_catalog: None,
-                earlier_statements: None,
-                detector,
-                connection: ConnectionDetails::default(),
-            },
+        // The login, the names and the scope are placeholders, because they depend on the gate.
+        let evaluator = StatementEvaluator {
+            inputs,
+            login: LoginKind::Main,
+            names: Arc::default(),
+            sql_names: NameContext::default(),
+            scope: DecisionScope::unshared(Ok(Arc::default())),
+            local_catalog: None,
+            earlier_statements: None,
+            detector,
+            connection: ConnectionDetails::default(),
         };
+        let mut gate =
+            Self { shape: StatementShape::default(), default_path: Arc::default(), evaluator };
 
         gate.evaluator.login = gate.evaluator.least_privileged_login();
         gate.set_names(names);
@@ -164,37 +163,42 @@ impl PolicyGate {
     /// Decides `text` without hints, from the cache if possible.
     #[inline]
     fn decide_cached(&mut self, text: &[u8], now: Timestamp) -> Arc<PostgresDecision> {
+        // A retry after a rollback depends on what its first run changed, so it bypasses the cache.
         if self.evaluator.rolled_back_changes(text).is_some() {
             return Arc::new(self.evaluator.decide(text, None, now));
         }
+
+        // Look for the same text, and then for SQL of the same shape: with other literals only.
         if let Some(decision) = self.evaluator.scope.get_by_text(text) {
             return decision;
         }
-
         let has_shape = self.shape.scan(text);
         if has_shape && let Some(decision) = self.evaluator.scope.get_by_shape(&self.shape, text) {
             return decision;
         }
 
         let decision = Arc::new(self.evaluator.decide(text, None, now));
-        // Not cacheable: a rename depends on what the name recently referred to, and stopping a
-        // session depends on whether it exists. A copy of the catalog is too large to keep.
-        let is_momentary = !decision.facts.ddl.moves.is_empty() || decision.stop_request.is_some();
-        if is_momentary
+
+        // Some decisions are never cached. A rename depends on what the name recently referred to,
+        // and stopping a session depends on whether it exists. A copy of the catalog is too large
+        // to keep, and a session's label must not reach other sessions.
+        let is_rename = !decision.facts.ddl.moves.is_empty();
+        if is_rename
+            || decision.stop_request.is_some()
             || text == CATALOG_SNAPSHOT_QUERY.as_bytes()
             || self.evaluator.embeds_session_label(&decision.facts)
         {
             return decision;
         }
-
         self.evaluator.scope.cache_decision(&decision);
+
         // Opaque reasons quote the SQL, and an estimate applies to one SQL string, so neither is
         // cached by shape. Whether a lock timeout is lowered depends on its value.
-        if has_shape
+        let holds_for_other_literals = has_shape
             && !decision.facts.settings.contains(writ_postgres::LOCK_TIMEOUT)
             && decision.facts.opaque.is_empty()
-            && !self.evaluator.inputs.state().policies.needs_row_estimates()
-        {
+            && !self.evaluator.inputs.state().policies.needs_row_estimates();
+        if holds_for_other_literals {
             self.evaluator.scope.cache_by_shape(&self.shape, &decision, || {
                 self.evaluator.build_shape_cache_template(&decision, now)
             });
@@ -299,22 +303,25 @@ impl Gate for PolicyGate {
         prepared: &[Option<Arc<PostgresDecision>>],
         now: Timestamp,
     ) -> Arc<PostgresDecision> {
+        // The EXECUTE has the effects of the statements that it runs. An unknown one is opaque.
         let mut facts = StatementFacts::clone(&outer.facts);
-        for decision in prepared {
-            match decision {
-                Some(decision) => execute_prepared::merge_facts(&mut facts, &decision.facts),
+        for statement in prepared {
+            match statement {
+                Some(statement) => execute_prepared::merge_facts(&mut facts, &statement.facts),
                 None => {
-                    let why = "it was not prepared in this session: PREPARE it again";
-                    facts.opaque.insert(OpaqueReason::Session(why.into()));
+                    let reason = "it was not prepared in this session: PREPARE it again";
+                    facts.opaque.insert(OpaqueReason::Session(reason.into()));
                 }
             }
         }
 
         // The prepared statements were decided with row estimates. Use the largest.
-        let expected =
-            prepared.iter().flatten().filter_map(|decision| decision.row_estimate?).max();
+        let known_statements = prepared.iter().flatten();
+        let largest_estimate =
+            known_statements.filter_map(|statement| statement.row_estimate?).max();
+        let planner_answer = largest_estimate.map(Some);
 
-        let mut decision = self.evaluator.decide_execute(outer, facts, expected.map(Some), now);
+        let mut decision = self.evaluator.decide_execute(outer, facts, planner_answer, now);
         decision.qualified.clone_from(&outer.qualified);
         execute_prepared::inherit_leak_potential(&mut decision, prepared);
         execute_prepared::record_prepared_sql(&mut decision, prepared);
@@ -359,23 +366,27 @@ impl Gate for PolicyGate {
         names: &Arc<SessionNames>,
         now: Timestamp,
     ) -> Arc<PostgresDecision> {
-        let here = Arc::clone(&self.evaluator.names);
-        let version = self.version();
+        // The gate switches to `names` only for this decision.
+        let saved_names = Arc::clone(&self.evaluator.names);
+        let saved_version = self.version();
         self.set_names(SessionNames::clone(names));
 
-        let decision = match (before.parameters.clone(), before.row_estimate) {
-            (parameters @ ParameterValues::Bound(_), _) => {
-                let hints = StatementHints { parameters, ..StatementHints::default() };
-                self.decide_with_hints(&before.text, hints, now)
-            }
-            (_, Some(rows)) => self.decide_with_estimate(&before.text, rows, now),
-            (_, None) => self.decide(&before.text, now),
+        // The SQL is decided with the same bind values or row estimate as before.
+        let decision = if matches!(before.parameters, ParameterValues::Bound(_)) {
+            let parameters = before.parameters.clone();
+            let hints = StatementHints { parameters, ..StatementHints::default() };
+            self.decide_with_hints(&before.text, hints, now)
+        } else if let Some(rows) = before.row_estimate {
+            self.decide_with_estimate(&before.text, rows, now)
+        } else {
+            self.decide(&before.text, now)
         };
         let decision =
             crate::omitted_masks::rewrite_for_bind_values(self, decision, &before.parameters, now);
 
-        self.set_names(SessionNames::clone(&here));
-        self.evaluator.inputs.restore_version(version);
+        // Restoring the version too keeps the session's earlier decisions valid.
+        self.set_names(SessionNames::clone(&saved_names));
+        self.evaluator.inputs.restore_version(saved_version);
         decision
     }
 

@@ -31,38 +31,39 @@ impl StatementEvaluator {
         facts: &StatementFacts,
         now: Timestamp,
     ) -> Option<ScreeningRules> {
-        let detect = self.detector.as_deref()?;
+        let detector = self.detector.as_deref()?;
 
+        // Collect the screened columns that the statement reads, both by number and by name.
         let mut tables: BTreeMap<u32, BTreeSet<i16>> = BTreeMap::new();
         let mut columns = Vec::new();
         for read in &facts.reads {
             let Some(relation) = self.catalog().relation(&read.schema, &read.name) else {
                 continue;
             };
-            if relation.definition.is_some() || relation.is_system() {
-                // A view's columns come from its base tables, which are also listed.
+            // A view's columns come from its base tables, which are also listed.
+            let is_view = relation.definition.is_some();
+            if is_view || relation.is_system() {
                 continue;
             }
 
-            let screened = tables.entry(relation.oid).or_default();
-            for column in relation.columns.iter().filter(|c| read.columns.contains(&c.name)) {
-                if self.screens_column(relation, column) {
-                    screened.insert(column.number);
+            let column_numbers = tables.entry(relation.oid).or_default();
+            for column in &relation.columns {
+                if read.columns.contains(&column.name) && self.screens_column(relation, column) {
+                    column_numbers.insert(column.number);
                     columns.push(column_ref(relation, &column.name));
                 }
             }
         }
-
         if columns.is_empty() {
             return None;
         }
 
-        let masked_tags = self.masked_tags(&columns, detect, now);
-        (!masked_tags.is_empty()).then_some(ScreeningRules {
-            tables,
-            masked_tags,
-            adds_costs: false,
-        })
+        // Screening is needed only if policy would mask some kind of value in those columns.
+        let masked_tags = self.masked_tags(&columns, detector, now);
+        if masked_tags.is_empty() {
+            return None;
+        }
+        Some(ScreeningRules { tables, masked_tags, adds_costs: false })
     }
 
     /// Returns the detector's tags that policy would mask in any of these columns.
@@ -85,18 +86,20 @@ impl StatementEvaluator {
     }
 }
 
-/// Returns the columns that a statement updates and that are screened for the principal.
+/// Returns the columns that a statement updates and that are screened for the principal, or `None`
+/// if there are none.
 pub(super) fn screened_columns_updated_by(
     evaluator: &StatementEvaluator,
     facts: &StatementFacts,
     now: Timestamp,
 ) -> Option<Arc<Vec<ColumnRef>>> {
-    let updates =
-        facts.kinds.contains(&StatementKind::Update) || facts.kinds.contains(&StatementKind::Merge);
-    if !updates && !facts.rows.upserts {
+    let replaces_values = facts.kinds.contains(&StatementKind::Update)
+        || facts.kinds.contains(&StatementKind::Merge)
+        || facts.rows.upserts;
+    if !replaces_values {
         return None;
     }
-    let detect = evaluator.detector.as_deref()?;
+    let detector = evaluator.detector.as_deref()?;
 
     let mut screened = Vec::new();
     for write in &facts.writes {
@@ -110,7 +113,8 @@ pub(super) fn screened_columns_updated_by(
         }
     }
 
-    if screened.is_empty() || evaluator.masked_tags(&screened, detect, now).is_empty() {
+    // Screening hides nothing unless policy would mask some kind of value in those columns.
+    if screened.is_empty() || evaluator.masked_tags(&screened, detector, now).is_empty() {
         return None;
     }
     Some(Arc::new(screened))

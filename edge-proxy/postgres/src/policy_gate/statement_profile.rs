@@ -14,24 +14,27 @@ use writ_postgres::decision::DecisionOutcome;
 
 use crate::gate::{LazyAsciiSql, PostgresDecision};
 
-/// Builds the decision on `text`. `by_triggers` are the relations that triggers may write when it runs.
+/// Builds the decision on `text`, with its profile for the audit record. `trigger_writes` are the
+/// relations that triggers may write when it runs.
 pub(super) fn build_decision(
     text: &[u8],
-    decided: DecisionOutcome,
-    by_triggers: &[RelationUse],
+    outcome: DecisionOutcome,
+    trigger_writes: &[RelationUse],
     masks: &ColumnMasks,
     sensitive: &SensitiveColumns,
 ) -> PostgresDecision {
-    let masked = decided.reads_masked_values();
+    let is_masked = outcome.reads_masked_values();
     let DecisionOutcome {
         facts, decision: policy, sqlstate, rewritten, masking, qualified, ..
-    } = decided;
+    } = outcome;
 
     let tags_of = |column: &ColumnRef| sensitive.tags(column);
+    let is_rewritten = rewritten.is_some();
     let mut profile =
-        new_statement_profile(&facts, &policy, masks, &tags_of, masked, rewritten.is_some());
+        new_statement_profile(&facts, &policy, masks, &tags_of, is_masked, is_rewritten);
     let touched = touched_columns(&profile);
 
+    // The record omits literals and bind values if they may be sensitive.
     let redact_binds =
         may_involve_sensitive_columns(&touched, &facts) || may_copy_sensitive(&policy, &facts);
     profile.text = sql_for_audit_record(text, &facts, redact_binds);
@@ -39,21 +42,25 @@ pub(super) fn build_decision(
         redact_profile(&mut profile, &facts);
     }
 
-    // The client's values do not reach these directly, so they are added after the record has decided what to hide.
-    merge_writes(&mut profile.writes, relations_for_audit_record(by_triggers, masks, &tags_of));
+    // The client's values do not reach the writes of triggers directly, so those are added after
+    // the record has decided what to hide.
+    merge_writes(&mut profile.writes, relations_for_audit_record(trigger_writes, masks, &tags_of));
 
+    // A constraint that can reveal masked values counts as at least one guess for each row.
     let leaked_bits = masks.leaked_bits_per_changed_row(&facts);
+    let guesses_per_row = leaked_bits.max(u32::from(outcome.may_leak_via_constraint));
+
     PostgresDecision {
-        guesses_per_row: leaked_bits.max(u32::from(decided.may_leak_via_constraint)),
-        rewritten: rewritten.map(|sql| sql.into_bytes().into_boxed_slice()),
+        guesses_per_row,
+        rewritten: rewritten.map(super::evaluation::sql_bytes),
         masking,
         qualified: qualified.map(super::evaluation::sql_bytes),
         screening: None,
-        values_tested: decided.guess_count,
-        leaks_after_commit: decided.leaks_after_commit,
+        values_tested: outcome.guess_count,
+        leaks_after_commit: outcome.leaks_after_commit,
         parameters: writ_postgres::ParameterValues::Unknown,
         row_estimate: None,
-        mask_write_backs: decided.mask_write_backs.into(),
+        mask_write_backs: outcome.mask_write_backs.into(),
         stop_request: None,
         ascii_sql: LazyAsciiSql::default(),
         common: StatementDecision {

@@ -44,11 +44,13 @@ impl<G: Gate> Session<G> {
     }
 }
 
+/// Returns what a session is doing, and the decision on its current statement if it has one.
 fn current_activity<'s>(
     replies: &'s ReplyTracker,
     lease: &'s ConnectionLease,
     enforcer: &'s PostgresEnforcer,
 ) -> (SessionState, Option<&'s PostgresDecision>) {
+    // A statement may be waiting for an approval, or for its audit record to become durable.
     if let Some(held) = enforcer.admission.held() {
         return (SessionState::Held { request: held.id().cloned() }, Some(held.decision()));
     }
@@ -56,27 +58,27 @@ fn current_activity<'s>(
         return (SessionState::Recording, Some(&run.decision));
     }
 
-    let running = replies.pending.iter().find_map(|pending| match pending {
-        PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) => {
-            Some(run)
+    // The server is working on the oldest statement that it has not answered.
+    for pending in &replies.pending {
+        if let PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) =
+            pending
+        {
+            return (SessionState::Running { forwarded_at: run.started }, Some(&run.decision));
         }
-        _ => None,
-    });
-    if let Some(run) = running {
-        return (SessionState::Running { forwarded_at: run.started }, Some(&run.decision));
     }
+
     if matches!(*lease, ConnectionLease::None { is_requested: true, .. }) {
         return (SessionState::WaitingForConnection, None);
     }
 
-    let doing = match replies.transaction {
-        // Even Parse and Bind take locks, which a series keeps until the server has answered its Sync.
+    let state = match replies.transaction {
+        // Even Parse and Bind take locks, which last until the server has answered the next Sync.
         TransactionStatus::Idle if !replies.is_idle() => SessionState::InTransaction,
         TransactionStatus::Idle => SessionState::Idle,
         TransactionStatus::Open => SessionState::InTransaction,
         TransactionStatus::Failed => SessionState::FailedTransaction,
     };
-    (doing, None)
+    (state, None)
 }
 
 /// Returns the SQL as recorded. For SQL that is too long to record, returns the original if it

@@ -157,10 +157,10 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
 
     fn can_hold(&mut self, decision: &PostgresDecision) -> HoldCheck {
         let Self { session, cx, bind, .. } = self;
-        if session.protocol.replies.is_transaction_failed()
-            && !decision.facts.session.contains(&SessionEffect::TransactionEnd)
-        {
-            // Do not request approval for a statement that the server would reject.
+
+        // Do not request approval for a statement that the server would reject.
+        let ends_transaction = decision.facts.session.contains(&SessionEffect::TransactionEnd);
+        if session.protocol.replies.is_transaction_failed() && !ends_transaction {
             return HoldCheck::Refuse(DiagnosticMessage::error(
                 sqlstate::FAILED_TRANSACTION,
                 TRANSACTION_ABORTED_MESSAGE,
@@ -168,6 +168,7 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
             ));
         }
 
+        // An approval is also useless if the statement cannot move to the login that it needs.
         let Session { gate, enforcer, changes, protocol, login, .. } = &**session;
         if let Some(error) =
             routing::refuse_if_approval_cannot_help(login, decision, gate, &protocol.replies)
@@ -175,20 +176,20 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
             return HoldCheck::Refuse(error);
         }
 
-        if changes.cannot_wait(decision, gate, &protocol.replies)
+        // A statement that cannot wait must be sent again after its approval, unless a script or a
+        // template covers it. It is refused if that repetition could not be recognized.
+        let needs_retry = changes.cannot_wait(decision, gate, &protocol.replies)
             && !enforcer.admission.runs_script()
-            && template::find_matching_template(changes, decision, *bind, gate, enforcer).is_none()
-            && let Some(error) = changes.refuse_unrepeatable(decision, *bind, gate)
-        {
+            && template::find_matching_template(changes, decision, *bind, gate, enforcer).is_none();
+        if needs_retry && let Some(error) = changes.refuse_unrepeatable(decision, *bind, gate) {
             return HoldCheck::Refuse(error);
         }
 
+        // A deployment may drop tables and columns without an approval if they hold no data.
         let Session { gate, enforcer, protocol, freshness, changes, .. } = session;
         let replies = &mut protocol.replies;
-        match changes
-            .data_check
-            .poll_destroys_no_data(decision, gate, replies, freshness, enforcer, cx)
-        {
+        let data_check = &mut changes.data_check;
+        match data_check.poll_destroys_no_data(decision, gate, replies, freshness, enforcer, cx) {
             None => HoldCheck::Wait,
             Some(true) => HoldCheck::DropsNoData,
             Some(false) => HoldCheck::Hold,
@@ -196,41 +197,39 @@ impl<'a, G: Gate> Engine for CurrentMessage<'a, '_, G> {
     }
 
     fn plan_hold(&mut self, decision: &PostgresDecision, may_reuse: bool) -> HoldPlan {
-        let session = &mut *self.session;
+        let Session { gate, enforcer, changes, protocol, .. } = &*self.session;
         let bind = self.bind;
-        let executes = session.protocol.prepared.prepared_sql_executed_by(decision);
-        let mut shown = approver_view(
-            &decision.text,
-            &executes,
-            bind.unwrap_or_default(),
-            decision.redact_binds,
-        );
-        // Lists move what follows this heading, so only the edge's own may come first.
-        if shown.statement.starts_with(writ_model::approval::SETTINGS_HEADING) {
-            shown.statement.insert(0, ' ');
+        let parameters = bind.unwrap_or_default();
+
+        // Approvers see the session's settings, the SQL, and the prepared statements that it runs.
+        let prepared_sql = protocol.prepared.prepared_sql_executed_by(decision);
+        let mut view =
+            approver_view(&decision.text, &prepared_sql, parameters, decision.redact_binds);
+        // Lists of requests move what follows this heading, so only the edge's own may come first.
+        if view.statement.starts_with(writ_model::approval::SETTINGS_HEADING) {
+            view.statement.insert(0, ' ');
         }
-        shown.statement.insert_str(0, &session.changes.settings.approver_preamble());
+        view.statement.insert_str(0, &changes.settings.approver_preamble());
 
-        let Session { gate, enforcer, changes, protocol, .. } = &*session;
-        let purpose =
-            match template::find_matching_template(changes, decision, bind, gate, enforcer) {
-                Some(template) if may_reuse => ApprovalPurpose::Template(template),
-                _ if changes.cannot_wait(decision, gate, &protocol.replies) => {
-                    ApprovalPurpose::Retry
-                }
-                _ => ApprovalPurpose::Waits,
-            };
-        let blocks_others = session.gate.deployment().is_some() && session.changes.may_hold_locks;
+        let matching_template =
+            template::find_matching_template(changes, decision, bind, gate, enforcer);
+        let purpose = match matching_template {
+            Some(template) if may_reuse => ApprovalPurpose::Template(template),
+            _ if changes.cannot_wait(decision, gate, &protocol.replies) => ApprovalPurpose::Retry,
+            _ => ApprovalPurpose::Waits,
+        };
 
-        // Approvers see neither the types of parameters nor a usual time zone, but both can change the meaning.
-        let types = bind.unwrap_or_default().types;
-        let time_zone = session.changes.settings.startup_time_zone();
+        // Approvers see neither the types of parameters nor a usual time zone, but both can change
+        // the meaning. The digest binds the approval to them.
+        let time_zone = changes.settings.startup_time_zone();
         let mut context = DigestBuilder::new("writ postgres hold context v1");
-        context.field(&decision.joined_rule_ids()).field(types).field(time_zone);
+        context.field(&decision.joined_rule_ids()).field(parameters.types).field(time_zone);
 
+        // A deployment waits even while it holds locks, but only for a limited time.
+        let blocks_others = gate.deployment().is_some() && changes.may_hold_locks;
         HoldPlan {
             purpose,
-            approver_view: shown,
+            approver_view: view,
             context: context.finish(),
             expires_after: blocks_others.then_some(deployment::HOLD_TIMEOUT_WITH_LOCKS),
         }

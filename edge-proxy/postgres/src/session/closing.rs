@@ -13,7 +13,7 @@ use super::protocol::replies::{CopyInState, TransactionStatus};
 use super::{PostgresUsage, Session, StepContext};
 use crate::gate::Gate;
 use crate::session::protocol::replies::ReplyTracker;
-use crate::wire::frame::{self, FrameScan};
+use crate::wire::frame::{self, FrameScan, server_tag};
 
 /// The largest answer that a closing session waits for, in bytes.
 const CLOSING_REPLY_BYTES_MAX: usize = 64 * 1024;
@@ -60,47 +60,53 @@ pub(super) fn ends_query_or_series(pending: &PendingReply) -> bool {
     matches!(pending, PendingReply::Query(_) | PendingReply::Sync)
 }
 
-/// Replaces [`Session::on_upstream_bytes`] in a closing session. It passes on only the completed statements of the first query
-/// or series. Returns the number of bytes consumed, and true once the session should end.
+/// Replaces [`Session::on_upstream_bytes`] in a closing session. It passes on only the completed
+/// statements of the first query or series. Returns the number of bytes consumed, and true once the
+/// session should end.
 pub fn on_upstream_while_closing<G: Gate>(
     session: &mut Session<G>,
     input: &[u8],
     cx: &mut StepContext<'_>,
 ) -> (usize, bool) {
+    // The session waits only to learn the outcome of a change that may commit.
     if !may_commit_in_flight_write(session) {
         return (0, true);
     }
 
+    // Scan the complete frames for that outcome, starting after any frame that is being streamed.
     let frames = &session.protocol.frames;
     let mut scanned = frames.upstream_forward + frames.upstream_discard;
     let scan_limit = input.len().min(CLOSING_REPLY_BYTES_MAX);
     let mut completed_until = 0;
-    while let FrameScan::Frame(header) =
-        frame::scan_header(input.get(scanned..).unwrap_or_default())
-        && scanned + header.total_len <= scan_limit
-    {
+    loop {
+        let unscanned = input.get(scanned..).unwrap_or_default();
+        let FrameScan::Frame(header) = frame::scan_header(unscanned) else { break };
         scanned += header.total_len;
+        if scanned > scan_limit {
+            break;
+        }
+
         match header.tag {
-            // CommandComplete.
-            b'C' => completed_until = scanned,
-            // ReadyForQuery.
-            b'Z' => {
+            server_tag::COMMAND_COMPLETE => completed_until = scanned,
+            // The answer is complete, so the client gets all of it.
+            server_tag::READY_FOR_QUERY => {
                 let replies = input.get(..scanned).unwrap_or_default();
                 let consumed = session.on_upstream_bytes(replies, cx);
-                return (consumed, consumed == scanned);
+                let is_fully_consumed = consumed == scanned;
+                return (consumed, is_fully_consumed);
             }
-            // ErrorResponse.
-            b'E' if completed_until > 0 => {
+            // The statements before an error are passed on first. A later call handles the error.
+            server_tag::ERROR if completed_until > 0 => {
                 let replies = input.get(..completed_until).unwrap_or_default();
                 let consumed = session.on_upstream_bytes(replies, cx);
                 return (consumed, false);
             }
-            b'E' => {
+            server_tag::ERROR => {
                 note_series_failed(&mut session.protocol.replies);
                 return (0, true);
             }
-            // CopyInResponse.
-            b'G' => {
+            // A COPY that waits for the client's data cannot commit.
+            server_tag::COPY_IN_RESPONSE => {
                 session.protocol.replies.copy_in = CopyInState::Running;
                 return (0, true);
             }
@@ -108,7 +114,9 @@ pub fn on_upstream_while_closing<G: Gate>(
         }
     }
 
-    (0, input.len() >= CLOSING_REPLY_BYTES_MAX)
+    // The session keeps waiting, unless the answer is too large to buffer.
+    let is_too_large = input.len() >= CLOSING_REPLY_BYTES_MAX;
+    (0, is_too_large)
 }
 
 /// Records that the first query or series in flight has failed.
@@ -127,8 +135,9 @@ fn note_series_failed(replies: &mut ReplyTracker) {
 }
 
 impl ReplyTracker {
-    /// See [`may_commit_in_flight_write`].
+    /// Returns true if the server can commit a change without a further message from the edge.
     pub(super) fn may_commit_in_flight_write(&self, usage: &PostgresUsage) -> bool {
+        // The edge's own transaction commits only if its COMMIT was sent and nothing has failed.
         if let Some(meter) = &usage.meter {
             match &meter.engine.implicit_tx {
                 ImplicitTransaction::No => {}
@@ -141,14 +150,18 @@ impl ReplyTracker {
                 | ImplicitTransaction::Rollback(_) => return false,
             }
         }
+
+        // The server is waiting for the end of the COPY data.
         if self.copy_in == CopyInState::Running {
             return false;
         }
 
+        // Follow the pending messages in order, looking for a commit that comes after a change.
         let SeriesProgress { mut has_written, has_ended_transaction } = self.series;
         let was_in_transaction = self.transaction != TransactionStatus::Idle;
-        let mut is_idle = !was_in_transaction || has_ended_transaction;
+        let mut is_autocommit = !was_in_transaction || has_ended_transaction;
         for pending in &self.pending {
+            // A statement that was refused or has failed has no effect.
             if let Some(run) = pending.running_statement()
                 && run.refusal.is_none()
                 && run.sqlstate.is_none()
@@ -164,10 +177,11 @@ impl ReplyTracker {
                 if commits && (has_written || was_in_transaction) {
                     return true;
                 }
-                is_idle |= is_rollback;
+                is_autocommit |= is_rollback;
             }
 
-            if is_idle && has_written && ends_query_or_series(pending) {
+            // Outside a transaction block, the end of a query or a Sync commits implicitly.
+            if is_autocommit && has_written && ends_query_or_series(pending) {
                 return true;
             }
         }

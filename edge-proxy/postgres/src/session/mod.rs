@@ -41,6 +41,7 @@ use crate::session::login_change::LoginState;
 use crate::session::masking::MaskingState;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::replies::ReplyTracker;
+use crate::wire::frame::server_tag;
 
 /// The largest Query or Parse message, in bytes.
 pub const STATEMENT_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -318,24 +319,30 @@ impl<G: Gate> Session<G> {
             return;
         }
 
+        // Tell the client why the session ends.
         let charset = self.protocol.charset;
         let reason = match end {
             SessionEnd::Silent(reason) => reason,
             SessionEnd::ProtocolViolation(message) => {
-                cx.out.send_diagnostic(&message, charset, b'E');
+                cx.out.send_diagnostic(&message, charset, server_tag::ERROR);
                 EndReason::Protocol
             }
             SessionEnd::Error(message, reason) => {
                 let code = message.code;
-                let unknown =
+                // If a change in flight may still commit, the error says that the outcome is
+                // unknown.
+                let unknown_outcome =
                     self.protocol.replies.unknown_outcome_error(&message, &self.enforcer.usage);
-                cx.out.send_diagnostic(&unknown.unwrap_or(*message), charset, b'E');
+                let error = unknown_outcome.unwrap_or(*message);
+                cx.out.send_diagnostic(&error, charset, server_tag::ERROR);
                 self.lease.abort_wait(code);
                 reason
             }
         };
 
         self.end_reason = Some(reason);
+
+        // Account for the work that is still waiting or in flight.
         self.lease.clear_wait_if_admitting(&self.enforcer);
         self.abandon_admission("the session ended", cx);
         self.masking.guesses.charge_at_session_end(&self.gate, &self.protocol.replies, cx);

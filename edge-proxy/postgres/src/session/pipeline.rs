@@ -26,7 +26,8 @@ use crate::session::pooling::lease::ConnectionLease;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::client_encoding::refuse_non_ascii_name;
 use crate::session::protocol::replies::{CopyInState, ReplyTracker};
-use crate::wire::{frame, write};
+use crate::wire::frame::{self, client_tag};
+use crate::wire::write;
 
 /// The result of checking that a statement's limits can be enforced.
 pub(crate) enum LimitCheck {
@@ -116,25 +117,25 @@ impl<G: Gate> Session<G> {
     ) -> MessageOutcome {
         let body = frame::body(whole);
         match tag {
-            b'Q' => {
+            client_tag::QUERY => {
                 if let Some(text) = frame::query_text(body) {
                     let outcome = self.run_pipeline(QueryMessage::Whole(text), whole, cx);
-                    // A query string that is split has been copied.
+                    // A query string that is split has been copied, so its message is consumed.
                     let is_split = self.protocol.split_query.is_some();
                     return if is_split { MessageOutcome::Taken } else { outcome };
                 }
             }
-            b'P' => {
+            client_tag::PARSE => {
                 if let Some(parse) = frame::read_parse_message(body) {
                     return self.run_pipeline(parse, whole, cx);
                 }
             }
-            b'B' => {
+            client_tag::BIND => {
                 if let Some(bind) = frame::read_bind(body) {
                     return self.run_pipeline(bind, whole, cx);
                 }
             }
-            b'E' => {
+            client_tag::EXECUTE => {
                 if let Some(execute) = ExecuteMessage::parse(body) {
                     return self.run_pipeline(execute, whole, cx);
                 }
@@ -146,23 +147,28 @@ impl<G: Gate> Session<G> {
             }
         }
 
+        // The message could not be parsed. The session ends once the pending replies have arrived.
         if let Some(end) = end_on_malformed_message(tag, &mut self.protocol.replies, cx) {
             self.end(end, cx);
         }
         MessageOutcome::Wait
     }
 
-    /// Runs the next query of a split query string, if it can. Returns true if the client's further messages must
-    /// wait for the query string to end.
+    /// Runs the next query of a split query string, if it can. Returns true if the client's further
+    /// messages must wait for the query string to end.
     #[cold]
     pub(crate) fn must_wait_for_split_query(&mut self, cx: &mut StepContext<'_>) -> bool {
         let Session { enforcer, protocol, lease, .. } = self;
         let Some(split) = &mut protocol.split_query else { return false };
         let Some(sql) = split.sql_to_send(protocol.replies.transaction) else {
-            return protocol.replies.copy_in != CopyInState::Running
-                && !protocol.frames.is_inside_client_frame();
+            // A query is still running. Only its COPY data, and the remainder of a partly handled
+            // message, may pass.
+            let is_copying = protocol.replies.copy_in == CopyInState::Running;
+            return !is_copying && !protocol.frames.is_inside_client_frame();
         };
         let forced_error = split.forced_error();
+
+        // A query cannot be sent in the middle of another message.
         if protocol.frames.is_inside_client_frame() {
             return false;
         }
@@ -171,13 +177,14 @@ impl<G: Gate> Session<G> {
         write::query_frame(sql.as_bytes(), &mut message);
         if lease.must_await_connection(&protocol.replies, enforcer, cx) {
             // Without a connection no transaction is open, so an error ends the query string.
-            let has_failed = self.answer_aborted_wait(b'Q', &message, cx);
+            let has_failed = self.answer_aborted_wait(client_tag::QUERY, &message, cx);
             if has_failed {
                 self.protocol.split_query = None;
             }
             return !has_failed;
         }
 
+        // A query that must fail, as after a cancel request, is refused once nothing is in flight.
         let outcome = if let Some((code, reason)) = forced_error
             && !enforcer.admission.is_pending()
             && protocol.replies.pending.is_empty()
@@ -187,6 +194,7 @@ impl<G: Gate> Session<G> {
         } else {
             self.run_pipeline(QueryMessage::Part(&sql), &message, cx)
         };
+
         if outcome == MessageOutcome::Taken
             && let Some(split) = &mut self.protocol.split_query
         {
@@ -196,29 +204,32 @@ impl<G: Gate> Session<G> {
         true
     }
 
-    /// Runs a request through the pipeline.
+    /// Runs a request through the checks that every statement must pass, and then forwards it.
+    /// `whole` is its encoded message. If a step must wait, all steps run again after the next
+    /// event.
     fn run_pipeline<R: StatementMessage<G>>(
         &mut self,
         request: R,
         whole: &[u8],
         cx: &mut StepContext<'_>,
     ) -> MessageOutcome {
+        // A statement or portal name that is not ASCII could be confused with another.
         if !request.defined_name().is_ascii() {
             let refused = refuse_non_ascii_name(&mut self.gate);
             return self.refuse_extended_query(&refused, ProtocolKind::Parse, cx);
         }
 
-        // No pending reply can affect the message,
+        // Wait until no pending reply can affect the message.
         if !request.is_unblocked(&mut self.protocol, &self.lease, cx) {
             return MessageOutcome::Wait;
         }
 
-        // names and the encoding are those that the server has now,
+        // Name resolution and the encoding must be those that the server has now.
         if !request.ensure_fresh(self, cx) {
             return MessageOutcome::Wait;
         }
 
-        // and the session has its turn, the latest configuration and a current catalog.
+        // The session needs its turn, the latest configuration and a current catalog.
         let Session { gate, enforcer, protocol, freshness, .. } = self;
         let mut inputs =
             GateInputs { gate, ddl_race: &mut freshness.ddl_race, replies: &protocol.replies };
@@ -234,8 +245,8 @@ impl<G: Gate> Session<G> {
                 return self.refuse_request::<R>(&refused, whole, cx);
             }
             RequestStart::End(error) => {
-                let why = error.to_string();
-                self.end_with_error(sqlstate::AUTHENTICATION, &why, EndReason::Revoked, cx);
+                let reason = error.to_string();
+                self.end_with_error(sqlstate::AUTHENTICATION, &reason, EndReason::Revoked, cx);
                 return MessageOutcome::Wait;
             }
         };
@@ -243,14 +254,14 @@ impl<G: Gate> Session<G> {
             return MessageOutcome::Wait;
         }
 
-        // The gate decides on exactly these bytes,
+        // The gate decides on exactly these bytes.
         let mut decided = match request.decide(self, cx) {
             None => return MessageOutcome::Wait,
             Some(Err(refused)) => return self.refuse_request::<R>(&refused, whole, cx),
             Some(Ok(decided)) => decided,
         };
 
-        // and the statement's limits can be enforced.
+        // The statement runs only if its limits can be enforced.
         match request.check_limits(self, &mut decided, cx) {
             LimitCheck::Kept => {}
             LimitCheck::Wait => return MessageOutcome::Wait,
@@ -259,7 +270,8 @@ impl<G: Gate> Session<G> {
             }
         }
 
-        // It is approved where it has to be, and its record is as durable as its class asks for (C4, E6).
+        // Admission obtains any approval, and makes the audit record as durable as the statement's
+        // class requires (C4, E6).
         match request.admit(self, &decided, ready, cx) {
             AdmissionOutcome::Wait => return MessageOutcome::Wait,
             AdmissionOutcome::Refuse(run) => {

@@ -17,6 +17,34 @@ const EPOCH_JULIAN_DAY: i32 = 2_451_545;
 /// The maximum number of dimensions of an array.
 const DIMENSIONS_MAX: usize = 6;
 
+/// The OIDs of PostgreSQL's built-in types.
+mod type_oid {
+    pub(super) const BOOL: u32 = 16;
+    pub(super) const INT8: u32 = 20;
+    pub(super) const INT2: u32 = 21;
+    pub(super) const INT4: u32 = 23;
+    pub(super) const OID: u32 = 26;
+    pub(super) const CIDR: u32 = 650;
+    pub(super) const FLOAT4: u32 = 700;
+    pub(super) const FLOAT8: u32 = 701;
+    pub(super) const INET: u32 = 869;
+    pub(super) const DATE: u32 = 1082;
+    pub(super) const TIME: u32 = 1083;
+    pub(super) const TIMESTAMP: u32 = 1114;
+    pub(super) const TIMESTAMPTZ: u32 = 1184;
+    pub(super) const INTERVAL: u32 = 1186;
+    pub(super) const NUMERIC: u32 = 1700;
+    pub(super) const UUID: u32 = 2950;
+    pub(super) const JSONB: u32 = 3802;
+    /// The types that are sent as text: `"char"`, name, text, json, xml, char and varchar.
+    pub(super) const STRINGS: &[u32] = &[18, 19, 25, 114, 142, 1042, 1043];
+    /// The array types that can be rendered.
+    pub(super) const ARRAYS: &[u32] = &[
+        199, 1000, 1003, 1005, 1007, 1009, 1014, 1015, 1016, 1021, 1022, 1028, 1041, 1115, 1182,
+        1183, 1185, 1187, 1231, 2951, 3807,
+    ];
+}
+
 /// Returns the value in PostgreSQL's text format, or `None` if the type is unknown or the bytes are
 /// not a valid value of it.
 pub(crate) fn to_text(oid: u32, bytes: &[u8]) -> Option<String> {
@@ -25,21 +53,29 @@ pub(crate) fn to_text(oid: u32, bytes: &[u8]) -> Option<String> {
     Some(out)
 }
 
+/// Appends the text form of a binary value of the type `oid`. Returns `None` if the type is unknown
+/// or the value is invalid.
 fn write_value(oid: u32, bytes: &[u8], out: &mut String) -> Option<()> {
-    let mut rest = bytes;
     let written = match oid {
-        16 => write!(out, "{}", if bytes == [0] { "f" } else { "t" }),
-        20 => write!(out, "{}", i64::from_be_bytes(to_fixed_array(bytes)?)),
-        21 => write!(out, "{}", i16::from_be_bytes(to_fixed_array(bytes)?)),
-        23 => write!(out, "{}", i32::from_be_bytes(to_fixed_array(bytes)?)),
-        26 => write!(out, "{}", u32::from_be_bytes(to_fixed_array(bytes)?)),
-        700 => write!(out, "{}", f32::from_be_bytes(to_fixed_array(bytes)?)),
-        701 => write!(out, "{}", f64::from_be_bytes(to_fixed_array(bytes)?)),
-        1082 => return write_date(i32::from_be_bytes(to_fixed_array(bytes)?), out),
-        1083 => write!(out, "{}", time_of_day(i64::from_be_bytes(to_fixed_array(bytes)?))?),
-        1114 => return write_timestamp(i64::from_be_bytes(to_fixed_array(bytes)?), "", out),
-        1184 => return write_timestamp(i64::from_be_bytes(to_fixed_array(bytes)?), "+00", out),
-        1186 => {
+        type_oid::BOOL => out.write_str(if bytes == [0] { "f" } else { "t" }),
+        type_oid::INT8 => write!(out, "{}", i64::from_be_bytes(to_fixed_array(bytes)?)),
+        type_oid::INT2 => write!(out, "{}", i16::from_be_bytes(to_fixed_array(bytes)?)),
+        type_oid::INT4 => write!(out, "{}", i32::from_be_bytes(to_fixed_array(bytes)?)),
+        type_oid::OID => write!(out, "{}", u32::from_be_bytes(to_fixed_array(bytes)?)),
+        type_oid::FLOAT4 => write!(out, "{}", f32::from_be_bytes(to_fixed_array(bytes)?)),
+        type_oid::FLOAT8 => write!(out, "{}", f64::from_be_bytes(to_fixed_array(bytes)?)),
+        type_oid::DATE => return write_date(i32::from_be_bytes(to_fixed_array(bytes)?), out),
+        type_oid::TIME => {
+            let micros = i64::from_be_bytes(to_fixed_array(bytes)?);
+            write!(out, "{}", time_of_day(micros)?)
+        }
+        type_oid::TIMESTAMP | type_oid::TIMESTAMPTZ => {
+            let micros = i64::from_be_bytes(to_fixed_array(bytes)?);
+            let zone = if oid == type_oid::TIMESTAMPTZ { "+00" } else { "" };
+            return write_timestamp(micros, zone, out);
+        }
+        type_oid::INTERVAL => {
+            let mut rest = bytes;
             let micros = i64::from_be_bytes(take_array(&mut rest)?);
             let days = i32::from_be_bytes(take_array(&mut rest)?);
             let months = i32::from_be_bytes(to_fixed_array(rest)?);
@@ -50,30 +86,13 @@ fn write_value(oid: u32, bytes: &[u8], out: &mut String) -> Option<()> {
             let fraction = micros % 1_000_000;
             write!(out, "P{months}M{days}DT{sign}{seconds}.{fraction:06}S")
         }
-        1700 => return write_numeric(bytes, out),
-        2950 => return write_uuid(to_fixed_array(bytes)?, out),
-        3802 => return write_string(bytes.strip_prefix(&[1])?, out),
-        650 | 869 => return write_inet(bytes, out),
-        18 | 19 | 25 | 114 | 142 | 1042 | 1043 => return write_string(bytes, out),
-        199
-        | 1000
-        | 1003
-        | 1005
-        | 1007
-        | 1009
-        | 1014..=1016
-        | 1021
-        | 1022
-        | 1028
-        | 1041
-        | 1115
-        | 1182
-        | 1183
-        | 1185
-        | 1187
-        | 1231
-        | 2951
-        | 3807 => return write_array(bytes, out),
+        type_oid::NUMERIC => return write_numeric(bytes, out),
+        type_oid::UUID => return write_uuid(to_fixed_array(bytes)?, out),
+        // The text of a `jsonb` value follows a version number, which is 1.
+        type_oid::JSONB => return write_string(bytes.strip_prefix(&[1])?, out),
+        type_oid::CIDR | type_oid::INET => return write_inet(bytes, out),
+        _ if type_oid::STRINGS.contains(&oid) => return write_string(bytes, out),
+        _ if type_oid::ARRAYS.contains(&oid) => return write_array(bytes, out),
         // Enums, citext and domains over text types are sent as text.
         FIRST_USER_OID.. => {
             let text = std::str::from_utf8(bytes).ok()?;
@@ -137,41 +156,53 @@ fn write_timestamp(micros: i64, zone: &str, out: &mut String) -> Option<()> {
 /// Renders a `numeric`. Its digits are in base 10,000, and the first is multiplied by 10,000 to the
 /// power of `weight`.
 fn write_numeric(bytes: &[u8], out: &mut String) -> Option<()> {
+    const POSITIVE: u16 = 0;
     const NEGATIVE: u16 = 0x4000;
-    let mut rest = bytes;
-    let count = u16::from_be_bytes(take_array(&mut rest)?);
-    let weight = i32::from(i16::from_be_bytes(take_array(&mut rest)?));
-    let sign = u16::from_be_bytes(take_array(&mut rest)?);
-    let scale = usize::from(u16::from_be_bytes(take_array(&mut rest)?));
+    const NAN: u16 = 0xC000;
+    const INFINITY: u16 = 0xD000;
+    const NEGATIVE_INFINITY: u16 = 0xF000;
+
+    // The header has four 16-bit fields. `scale` is the number of decimal digits after the point.
+    let mut unread = bytes;
+    let digit_count = u16::from_be_bytes(take_array(&mut unread)?);
+    let weight = i32::from(i16::from_be_bytes(take_array(&mut unread)?));
+    let sign = u16::from_be_bytes(take_array(&mut unread)?);
+    let scale = usize::from(u16::from_be_bytes(take_array(&mut unread)?));
 
     match sign {
-        0 => {}
+        POSITIVE => {}
         NEGATIVE => out.push('-'),
-        0xC000 => return write_string(b"NaN", out),
-        0xD000 => return write_string(b"Infinity", out),
-        0xF000 => return write_string(b"-Infinity", out),
+        NAN => return write_string(b"NaN", out),
+        INFINITY => return write_string(b"Infinity", out),
+        NEGATIVE_INFINITY => return write_string(b"-Infinity", out),
         _ => return None,
     }
 
-    if rest.len() != usize::from(count) * 2 {
+    if unread.len() != usize::from(digit_count) * 2 {
         return None;
     }
-    let digits: Vec<u16> = rest.chunks_exact(2).map(|d| u16::from_be_bytes([d[0], d[1]])).collect();
-    let digit = |place: i32| {
+    let digits: Vec<u16> =
+        unread.chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]])).collect();
+    // Returns the digit that is multiplied by 10,000 to the power of `place`. The digits that are
+    // not stored are zero.
+    let digit_at = |place: i32| {
         let index = usize::try_from(weight - place).ok();
         index.and_then(|index| digits.get(index)).copied().unwrap_or(0)
     };
 
-    write!(out, "{}", digit(weight.max(0))).ok()?;
-    for place in (0..weight.max(0)).rev() {
-        write!(out, "{:04}", digit(place)).ok()?;
+    // Write the integer part. Each digit but the first is padded to four decimal digits.
+    let highest_place = weight.max(0);
+    write!(out, "{}", digit_at(highest_place)).ok()?;
+    for place in (0..highest_place).rev() {
+        write!(out, "{:04}", digit_at(place)).ok()?;
     }
 
+    // Write the fraction in groups of four decimal digits, and cut it to the scale.
     if scale > 0 {
         let groups = i32::try_from(scale.div_ceil(4)).ok()?;
         let mut fraction = String::new();
         for place in 1..=groups {
-            write!(fraction, "{:04}", digit(-place)).ok()?;
+            write!(fraction, "{:04}", digit_at(-place)).ok()?;
         }
         write!(out, ".{}", fraction.get(..scale)?).ok()?;
     }

@@ -6,6 +6,78 @@ pub const HEADER_BYTES: usize = 5;
 /// The largest frame that the protocol can express and the server accepts, in bytes (1 GiB).
 pub const FRAME_BYTES_MAX: usize = 1 << 30;
 
+/// The types of the messages that a client sends.
+pub(crate) mod client_tag {
+    pub(crate) const BIND: u8 = b'B';
+    pub(crate) const CLOSE: u8 = b'C';
+    pub(crate) const COPY_DATA: u8 = b'd';
+    pub(crate) const COPY_DONE: u8 = b'c';
+    pub(crate) const COPY_FAIL: u8 = b'f';
+    pub(crate) const DESCRIBE: u8 = b'D';
+    pub(crate) const EXECUTE: u8 = b'E';
+    pub(crate) const FLUSH: u8 = b'H';
+    pub(crate) const FUNCTION_CALL: u8 = b'F';
+    pub(crate) const PARSE: u8 = b'P';
+    pub(crate) const QUERY: u8 = b'Q';
+    pub(crate) const SYNC: u8 = b'S';
+    pub(crate) const TERMINATE: u8 = b'X';
+}
+
+/// The kinds of object that a Describe or a Close refers to.
+pub(crate) mod target_kind {
+    pub(crate) const PORTAL: u8 = b'P';
+    pub(crate) const STATEMENT: u8 = b'S';
+}
+
+/// The types of the messages that the server sends.
+pub(crate) mod server_tag {
+    pub(crate) const BIND_COMPLETE: u8 = b'2';
+    pub(crate) const CLOSE_COMPLETE: u8 = b'3';
+    pub(crate) const COMMAND_COMPLETE: u8 = b'C';
+    pub(crate) const COPY_DATA: u8 = b'd';
+    pub(crate) const COPY_DONE: u8 = b'c';
+    pub(crate) const COPY_IN_RESPONSE: u8 = b'G';
+    pub(crate) const COPY_OUT_RESPONSE: u8 = b'H';
+    pub(crate) const DATA_ROW: u8 = b'D';
+    pub(crate) const ERROR: u8 = b'E';
+    pub(crate) const FUNCTION_CALL_RESPONSE: u8 = b'V';
+    pub(crate) const NO_DATA: u8 = b'n';
+    pub(crate) const NOTICE: u8 = b'N';
+    pub(crate) const NOTIFICATION: u8 = b'A';
+    pub(crate) const PARAMETER_DESCRIPTION: u8 = b't';
+    pub(crate) const PARAMETER_STATUS: u8 = b'S';
+    pub(crate) const PARSE_COMPLETE: u8 = b'1';
+    pub(crate) const PORTAL_SUSPENDED: u8 = b's';
+    pub(crate) const READY_FOR_QUERY: u8 = b'Z';
+    pub(crate) const ROW_DESCRIPTION: u8 = b'T';
+}
+
+/// The types of the fields of an error or a notice.
+pub(crate) mod field_tag {
+    pub(crate) const COLUMN: u8 = b'c';
+    pub(crate) const CONSTRAINT: u8 = b'n';
+    pub(crate) const CONTEXT: u8 = b'W';
+    pub(crate) const DATA_TYPE: u8 = b'd';
+    pub(crate) const DETAIL: u8 = b'D';
+    pub(crate) const HINT: u8 = b'H';
+    pub(crate) const INTERNAL_POSITION: u8 = b'p';
+    pub(crate) const INTERNAL_QUERY: u8 = b'q';
+    pub(crate) const MESSAGE: u8 = b'M';
+    pub(crate) const POSITION: u8 = b'P';
+    pub(crate) const SCHEMA: u8 = b's';
+    /// The severity that is never localized.
+    pub(crate) const SEVERITY: u8 = b'V';
+    pub(crate) const SQLSTATE: u8 = b'C';
+    pub(crate) const TABLE: u8 = b't';
+}
+
+/// The transaction statuses in ReadyForQuery.
+pub(crate) mod tx_status {
+    pub(crate) const FAILED: u8 = b'E';
+    pub(crate) const IDLE: u8 = b'I';
+    pub(crate) const OPEN: u8 = b'T';
+}
+
 /// One frame's header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FrameHeader {
@@ -205,23 +277,32 @@ pub fn for_each_bind_value<'a>(
     (rest.len() == results * 2).then_some(count)
 }
 
-/// Takes formats and values off the front of `rest`. Returns how many values there are.
+/// Takes formats and values off the front of `rest`. Calls `each` for every value, with a flag for
+/// binary format and the bytes (`None` for NULL). Returns how many values there are.
 fn take_bind_values<'a>(
     rest: &mut &'a [u8],
     mut each: impl FnMut(bool, Option<&'a [u8]>),
 ) -> Option<u32> {
-    let formats = usize::from(u16::from_be_bytes(take_array(rest)?));
-    let format_codes = rest.get(..formats * 2)?;
-    *rest = rest.get(formats * 2..)?;
-    let is_binary = |index: usize| {
-        let at = if formats == 1 { 0 } else { index };
-        format_codes.get(at * 2 + 1) == Some(&1)
+    const FORMAT_CODE_BYTES: usize = 2;
+    const BINARY_FORMAT: u8 = 1;
+    const NULL_LENGTH: i32 = -1;
+
+    let format_count = usize::from(u16::from_be_bytes(take_array(rest)?));
+    let format_codes = rest.get(..format_count * FORMAT_CODE_BYTES)?;
+    *rest = rest.get(format_codes.len()..)?;
+
+    // A single format code applies to all values. Without any code, all values are text.
+    let is_binary = |value_index: usize| {
+        let code_index = if format_count == 1 { 0 } else { value_index };
+        let low_byte = format_codes.get(code_index * FORMAT_CODE_BYTES + 1);
+        low_byte == Some(&BINARY_FORMAT)
     };
 
-    let count = usize::from(u16::from_be_bytes(take_array(rest)?));
-    for index in 0..count {
+    // Each value is a length followed by that many bytes.
+    let value_count = usize::from(u16::from_be_bytes(take_array(rest)?));
+    for index in 0..value_count {
         let length = i32::from_be_bytes(take_array(rest)?);
-        if length == -1 {
+        if length == NULL_LENGTH {
             each(is_binary(index), None);
             continue;
         }
@@ -231,7 +312,7 @@ fn take_bind_values<'a>(
         *rest = rest.get(length..)?;
     }
 
-    u32::try_from(count).ok()
+    u32::try_from(value_count).ok()
 }
 
 /// A FunctionCall message's parts.

@@ -5,6 +5,8 @@ use writ_enforcement::DiagnosticMessage;
 use writ_model::sqlstate::{self};
 use writ_postgres::Charset;
 
+use crate::wire::frame::{self, field_tag, server_tag};
+
 /// The SQL sent in place of a refused statement (E4). It is a syntax error in every session state,
 /// so the server itself raises the error, fails the transaction and skips to Sync.
 pub const FAILING_SUBSTITUTE_SQL: &[u8] = b"writ_refused";
@@ -156,19 +158,26 @@ const REDACTED_ROW_DETAIL: &[u8] = b"The row is not shown: some of its columns a
 
 /// Appends an ErrorResponse with this body, minus the parts in `left_out`.
 pub fn redacted_error(body: &[u8], left_out: ErrorRedaction, out: &mut BytesMut) {
-    framed(b'E', out, |out| {
-        let mut rest = body;
-        while let Some([code]) = crate::wire::frame::take_array(&mut rest) {
+    framed(server_tag::ERROR, out, |out| {
+        // Each field is a type code and a null-terminated value. A zero code ends the list.
+        let mut unread = body;
+        while let Some([code]) = frame::take_array(&mut unread) {
             if code == 0 {
                 break;
             }
-            let Some(value) = crate::wire::frame::take_cstr(&mut rest) else { break };
+            let Some(value) = frame::take_cstr(&mut unread) else { break };
 
-            let value =
-                if code == b'D' && left_out.redacts_row { REDACTED_ROW_DETAIL } else { value };
+            // The detail of a constraint violation quotes the row.
+            let hides_row = code == field_tag::DETAIL && left_out.redacts_row;
+            let value = if hides_row { REDACTED_ROW_DETAIL } else { value };
+
             match (left_out.positions, code) {
-                (ErrorPositions::LeftOut, b'P' | b'p' | b'q') => {}
-                (ErrorPositions::At(position), b'P') => {
+                // These fields refer to SQL that the client has not seen.
+                (
+                    ErrorPositions::LeftOut,
+                    field_tag::POSITION | field_tag::INTERNAL_POSITION | field_tag::INTERNAL_QUERY,
+                ) => {}
+                (ErrorPositions::At(position), field_tag::POSITION) => {
                     out.put_u8(code);
                     cstr(position.to_string().as_bytes(), out);
                 }

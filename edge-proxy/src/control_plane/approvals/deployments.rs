@@ -74,13 +74,16 @@ pub(crate) struct FollowedDeployment {
 }
 
 impl ApprovalClient {
-    /// Reads the database if this is the deployment's first session here, and reports the changes after its end.
+    /// Returns the state that a deployment's sessions share. The first session at this edge reads
+    /// the database as a baseline, and starts a task that reports the changes after the
+    /// deployment's end.
     pub(crate) async fn start_tracking_deployment(
         &self,
         deployment: &Delegation,
         served: &Arc<dyn ServedDatabase>,
         databases: &Arc<DatabaseRegistry>,
     ) -> Result<Arc<FollowedDeployment>, String> {
+        // An earlier process may have saved the baseline and the used columns to disk.
         let mut saved_baseline = None;
         let load_or_create = || {
             let saved = load_deployment(self.deployments.state_path(&deployment.id));
@@ -98,14 +101,13 @@ impl ApprovalClient {
                 used_columns: Arc::new(used_columns),
             })
         };
-        let followed = Arc::clone(
-            self.deployments
-                .running
-                .lock()
-                .entry(deployment.id.clone())
-                .or_insert_with(load_or_create),
-        );
+        let followed = {
+            let mut running = self.deployments.running.lock();
+            let entry = running.entry(deployment.id.clone()).or_insert_with(load_or_create);
+            Arc::clone(entry)
+        };
 
+        // This succeeds only once for a deployment. Concurrent sessions wait for it.
         let read_baseline = || async {
             let baseline = match saved_baseline {
                 Some(baseline) => baseline,
@@ -170,6 +172,8 @@ impl ApprovalClient {
         }
     }
 
+    /// Waits for a deployment to end, and then reports to the control plane how the database
+    /// differs from the snapshot `before`.
     async fn report_when_deployment_ends(
         self,
         deployment: Delegation,
@@ -178,26 +182,31 @@ impl ApprovalClient {
         databases: Arc<DatabaseRegistry>,
     ) {
         let id = deployment.id.as_str();
-        let mut stored_uses = 0;
+
+        // Until the deployment expires or is revoked, save newly used columns in case of a restart.
+        let mut saved_use_count = 0;
         let mut is_running = true;
         while is_running {
             tokio::time::sleep(POLL_INTERVAL).await;
-            is_running = (self.clock)() < deployment.expires_at
-                && !databases.config().is_some_and(|config| config.is_revoked(id));
+            let has_expired = (self.clock)() >= deployment.expires_at;
+            is_running =
+                !has_expired && !databases.config().is_some_and(|config| config.is_revoked(id));
 
-            let uses = followed.used_columns.use_count();
-            if uses > stored_uses {
+            let use_count = followed.used_columns.use_count();
+            if use_count > saved_use_count {
                 let saved = self
                     .deployments
                     .save_deployment(&deployment, &before, &followed.used_columns)
                     .await;
                 if saved.is_ok() {
-                    stored_uses = uses;
+                    saved_use_count = use_count;
                 }
             }
         }
 
         self.deployments.running.lock().remove(&deployment.id);
+
+        // The report reads the database again, which may take several attempts.
         let mut backoff = RETRY_BACKOFF;
         for _ in 0..ATTEMPTS_MAX {
             let Some(target) = &deployment.deployment else { return };
@@ -235,6 +244,7 @@ impl ApprovalClient {
             let answer = call_with_timeout(client.report_deployment(request.clone())).await;
             let Err(status) = answer else { return };
 
+            // An outage is retried soon. A refusal is logged, and retried after a longer delay.
             let is_outage = matches!(
                 status.code(),
                 Code::Unavailable | Code::DeadlineExceeded | Code::Unknown | Code::Cancelled
@@ -243,6 +253,7 @@ impl ApprovalClient {
                 outage_backoff.wait().await;
                 continue;
             }
+
             tracing::error!(
                 deployment = id,
                 reason = status.message(),

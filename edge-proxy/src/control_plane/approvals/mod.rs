@@ -207,31 +207,36 @@ impl ApprovalClient {
     /// Submits an approval request, and reports its status to the session until the request ends.
     pub fn request_approval(
         &self,
-        mut ask: ApprovalSubmission,
+        mut submission: ApprovalSubmission,
         requester: ApprovalRequester,
         rows_estimate: impl Future<Output = Option<f64>> + Send + 'static,
-        news: ApprovalNotifier,
+        notifier: ApprovalNotifier,
     ) -> Box<ApprovalHandle> {
+        // The session uses the handle to tell the background task when to stop.
         let (instruction, instructions) = watch::channel(WatchInstruction::Follow);
         let handle = Box::new(ApprovalHandle {
-            number: ask.number,
-            key: ask.statement_id.clone(),
+            number: submission.number,
+            key: submission.statement_id.clone(),
             instruction,
         });
 
+        // Identical statements share one estimate, even if they come from different sessions.
+        let digest = submission.binding.digest_without_session();
+        let shared_estimate = self.estimates.join_or_start(digest, rows_estimate);
+
         let approvals = self.clone();
-        let rows_estimate =
-            self.estimates.join_or_start(ask.binding.digest_without_session(), rows_estimate);
         self.runtime.spawn(async move {
-            let estimate = rows_estimate.await;
+            let estimate = shared_estimate.await;
+            // The session may have given up while the estimate was running.
             if *instructions.borrow() != WatchInstruction::Follow {
                 return;
             }
-            ask.limit_to_estimate(estimate);
-            let request = request::build_approval_request(&ask, &requester, estimate);
-            let ended = approvals.submit_and_watch(request, instructions, &news).await;
-            if let Err(reason) = ended {
-                news.notify(ApprovalUpdate::Ended(reason));
+
+            submission.limit_to_estimate(estimate);
+            let request = request::build_approval_request(&submission, &requester, estimate);
+            let outcome = approvals.submit_and_watch(request, instructions, &notifier).await;
+            if let Err(reason) = outcome {
+                notifier.notify(ApprovalUpdate::Ended(reason));
             }
         });
 
@@ -244,34 +249,41 @@ impl ApprovalClient {
         call_rpc_with_text_error(client.request_approval(request)).await
     }
 
+    /// Submits a request, and reports its progress to the session until the request ends or the
+    /// session stops waiting. The error is the reason why the request ended, which the caller must
+    /// report.
     async fn submit_and_watch(
         &self,
         request: v1::ApprovalRequest,
-        mut wishes: watch::Receiver<WatchInstruction>,
-        news: &ApprovalNotifier,
+        mut instructions: watch::Receiver<WatchInstruction>,
+        notifier: &ApprovalNotifier,
     ) -> Result<(), String> {
         let key = request.idempotency_key.clone();
-        let for_later = request.runs_later();
+        let runs_later = request.runs_later();
         let mut deployment_blocks =
             Box::pin(self.wait_until_deployment_blocks(request.delegation.clone()));
+
+        // A request may be granted at once. Otherwise the session learns that it is pending.
         let ticket = self.submit(request).await?;
         let id = parse_approval_id(&ticket.id)?;
         let expires = self.time_until(ticket.expires_at_micros);
         let granted = ticket.is_granted;
         if granted {
-            news.notify(ApprovalUpdate::Covered(id.clone()));
+            notifier.notify(ApprovalUpdate::Covered(id.clone()));
         } else {
-            news.announce(id.clone(), expires, for_later.then_some(ticket));
+            let details = runs_later.then_some(ticket);
+            notifier.announce(id.clone(), expires, details);
         }
 
         let deadline = tokio::time::sleep(Duration::from_millis(expires.0) + DEADLINE_GRACE);
         let hold_timeout = tokio::time::sleep(BLOCKING_HOLD_TIME_MAX);
         tokio::pin!(deadline, hold_timeout);
-        let mut must_report_delay = for_later;
+        let mut must_report_delay = runs_later;
         let mut followed = WatchedApproval { id, key, granted, states: None };
         loop {
             tokio::select! {
-                instruction = wait_for_stop_instruction(&mut wishes) => {
+                // The session has given up, or its statement has finished.
+                instruction = wait_for_stop_instruction(&mut instructions) => {
                     if let WatchInstruction::GiveUp(reason) = instruction {
                         self.withdraw_from_watched_request(&followed, reason).await;
                     }
@@ -280,30 +292,34 @@ impl ApprovalClient {
                     }
                     return Ok(());
                 }
+                // The control plane has sent a new state, or does not know the request.
                 state = self.receive_next_approval_state(&mut followed) => {
                     let Some(state) = state else {
-                        if for_later && !followed.granted {
+                        if runs_later && !followed.granted {
                             // An earlier session has made the same request.
-                            news.notify(ApprovalUpdate::NotAtOnce);
+                            notifier.notify(ApprovalUpdate::NotAtOnce);
                             return Ok(());
                         }
                         return handle_approval_not_found(&followed);
                     };
-                    if state.confirmed_at_micros != 0 || !state.votes.is_empty() {
+                    let has_progress = state.confirmed_at_micros != 0 || !state.votes.is_empty();
+                    if has_progress {
                         // A confirmation or a completed step gives the next approvers more time.
                         let left = Duration::from_millis(self.time_until(state.expires_at_micros).0);
                         deadline.as_mut().reset(tokio::time::Instant::now() + left + DEADLINE_GRACE);
                     }
-                    let has_ended = self.forward_status_to_session(&mut followed, &state, news)?;
+                    let has_ended = self.forward_status_to_session(&mut followed, &state, notifier)?;
                     if has_ended {
-                        self.finish_ended_request(&followed, &mut wishes).await;
+                        self.finish_ended_request(&followed, &mut instructions).await;
                         return Ok(());
                     }
                 }
+                // A request for later use is reported as delayed if it is not granted soon.
                 () = &mut hold_timeout, if must_report_delay && !followed.granted => {
                     must_report_delay = false;
-                    news.notify(ApprovalUpdate::NotAtOnce);
+                    notifier.notify(ApprovalUpdate::NotAtOnce);
                 }
+                // A deployment must not keep other clients blocked while it waits for approval.
                 reason = &mut deployment_blocks, if !followed.granted => {
                     self.withdraw_from_watched_request(&followed, reason).await;
                     return Err(reason.into());
@@ -334,12 +350,13 @@ impl ApprovalClient {
         Timestamp(at_micros).since((self.clock)())
     }
 
-    /// Forwards a status change to the session. Returns true if the request has ended.
+    /// Forwards a status change to the session. Returns true if the request has ended. The error is
+    /// the reason why the session cannot use the request.
     fn forward_status_to_session(
         &self,
         followed: &mut WatchedApproval,
         state: &v1::Approval,
-        news: &ApprovalNotifier,
+        notifier: &ApprovalNotifier,
     ) -> Result<bool, String> {
         let id = parse_approval_id(&state.id)?;
         if id != followed.id {
@@ -347,22 +364,23 @@ impl ApprovalClient {
             // request.
             followed.id = id.clone();
             let expires = self.time_until(state.expires_at_micros);
-            news.notify(ApprovalUpdate::Pending { id, expires });
+            notifier.notify(ApprovalUpdate::Pending { id, expires });
         }
 
         match approval_progress(state) {
             ApprovalProgress::Nothing => Ok(false),
+            // The session is told about its grant only once.
             ApprovalProgress::Granted if followed.granted => Ok(false),
             ApprovalProgress::Granted => {
                 followed.granted = true;
-                news.notify(ApprovalUpdate::Granted);
+                notifier.notify(ApprovalUpdate::Granted);
                 Ok(false)
             }
             // This session used it: no other session has its key.
             ApprovalProgress::Used if followed.granted => Ok(false),
             ApprovalProgress::Used => Err("its grant was used already".into()),
             ApprovalProgress::Ended(reason) => {
-                news.notify(ApprovalUpdate::Ended(reason));
+                notifier.notify(ApprovalUpdate::Ended(reason));
                 Ok(true)
             }
         }
@@ -555,6 +573,7 @@ enum ApprovalProgress {
     Ended(String),
 }
 
+/// Translates the status of a request into the progress that its session is told about.
 fn approval_progress(approval: &v1::Approval) -> ApprovalProgress {
     let deniers: Vec<&str> = approval
         .votes
@@ -563,9 +582,11 @@ fn approval_progress(approval: &v1::Approval) -> ApprovalProgress {
         .map(|vote| vote.approver.as_str())
         .collect();
     let denied_by = deniers.join(", ");
-    let because = |what: &str| match approval.ended_reason.as_str() {
-        "" => ApprovalProgress::Ended(what.to_owned()),
-        reason => ApprovalProgress::Ended(format!("{what}: {reason}")),
+
+    // The message has the control plane's reason, if it gave one.
+    let ended = |outcome: &str| match approval.ended_reason.as_str() {
+        "" => ApprovalProgress::Ended(outcome.to_owned()),
+        reason => ApprovalProgress::Ended(format!("{outcome}: {reason}")),
     };
 
     match approval.status() {
@@ -576,10 +597,10 @@ fn approval_progress(approval: &v1::Approval) -> ApprovalProgress {
         v1::ApprovalStatus::Denied if denied_by.is_empty() => {
             ApprovalProgress::Ended(approval.ended_reason.clone())
         }
-        v1::ApprovalStatus::Denied => because(&format!("denied by {denied_by}")),
+        v1::ApprovalStatus::Denied => ended(&format!("denied by {denied_by}")),
         v1::ApprovalStatus::Expired => ApprovalProgress::Ended("it expired".into()),
-        v1::ApprovalStatus::Cancelled => because("it was cancelled"),
-        v1::ApprovalStatus::Revoked => because("it was revoked"),
+        v1::ApprovalStatus::Cancelled => ended("it was cancelled"),
+        v1::ApprovalStatus::Revoked => ended("it was revoked"),
         v1::ApprovalStatus::Unspecified => ApprovalProgress::Ended(
             "the control plane sent an approval status that this edge version does not support"
                 .into(),

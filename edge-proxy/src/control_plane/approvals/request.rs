@@ -41,14 +41,19 @@ impl ApprovalRequester {
     }
 }
 
+/// Builds the message that asks the control plane to approve a held statement.
 pub(super) fn build_approval_request(
-    ask: &ApprovalSubmission,
+    submission: &ApprovalSubmission,
     requester: &ApprovalRequester,
     rows_estimate: Option<f64>,
 ) -> v1::ApprovalRequest {
     let profile = &requester.profile;
+    let delegation = profile.delegation.as_ref();
+    let delegation_id = delegation.map(|delegation| delegation.id.to_string());
+    let purpose = delegation.map(|delegation| delegation.purpose.clone());
+
     let request = v1::ApprovalRequest {
-        idempotency_key: ask.statement_id.clone(),
+        idempotency_key: submission.statement_id.clone(),
         principal: profile.principal.to_string(),
         on_behalf_of: profile.on_behalf_of.iter().map(ToString::to_string).collect(),
         session: profile.session.to_string(),
@@ -57,30 +62,30 @@ pub(super) fn build_approval_request(
         database_owner: requester.database_owner.clone(),
         client_address: profile.client_address.clone(),
         application_name: profile.application_name.clone(),
-        statement_text: ask.approver_view.statement.clone(),
-        bind_summary: ask.approver_view.values.clone(),
-        kinds: ask.kinds.iter().map(ToString::to_string).collect(),
-        columns: ask.columns.iter().cloned().map(column_to_proto).collect(),
+        statement_text: submission.approver_view.statement.clone(),
+        bind_summary: submission.approver_view.values.clone(),
+        kinds: submission.kinds.iter().map(ToString::to_string).collect(),
+        columns: submission.columns.iter().cloned().map(column_to_proto).collect(),
         rows_estimate,
-        approvers: ask.terms.approvers.iter().map(ToString::to_string).collect(),
-        quorum: ask.terms.quorum,
-        timeout_ms: ask.terms.expires.0,
-        reason: ask.terms.reason.clone(),
-        rules: ask.rules.clone(),
-        epoch: ask.epoch.0,
-        binding_digest: ask.digest.0.to_vec(),
-        step_up: ask.terms.step_up,
+        approvers: submission.terms.approvers.iter().map(ToString::to_string).collect(),
+        quorum: submission.terms.quorum,
+        timeout_ms: submission.terms.expires.0,
+        reason: submission.terms.reason.clone(),
+        rules: submission.rules.clone(),
+        epoch: submission.epoch.0,
+        binding_digest: submission.digest.0.to_vec(),
+        step_up: submission.terms.step_up,
         table_rows: requester.table_rows,
-        objects: ask.objects.clone(),
-        confirm: ask.terms.confirm,
-        delegation: profile.delegation.as_ref().map(|it| it.id.to_string()).unwrap_or_default(),
-        purpose: profile.delegation.as_ref().map(|it| it.purpose.clone()).unwrap_or_default(),
-        earlier_steps: ask.terms.earlier_steps.iter().map(Into::into).collect(),
-        ticket_patterns: ask.terms.ticket_patterns.clone(),
-        approve_in_slack: ask.terms.approve_in_slack,
-        ..subject_fields(ask)
+        objects: submission.objects.clone(),
+        confirm: submission.terms.confirm,
+        delegation: delegation_id.unwrap_or_default(),
+        purpose: purpose.unwrap_or_default(),
+        earlier_steps: submission.terms.earlier_steps.iter().map(Into::into).collect(),
+        ticket_patterns: submission.terms.ticket_patterns.clone(),
+        approve_in_slack: submission.terms.approve_in_slack,
+        ..subject_fields(submission)
     };
-    request.with_impact(ask.impact.as_ref())
+    request.with_impact(submission.impact.as_ref())
 }
 
 /// Returns a request that has only the fields which say what it is for.

@@ -17,8 +17,10 @@ use crate::database::registry::served::refresh_database;
 const TEMPLATE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl ApprovalClient {
-    /// Checks each template whenever its database's catalog changes. Never returns.
+    /// Checks each template whenever its database's catalog changes, and suspends those that are no
+    /// longer intact. Never returns.
     pub(crate) async fn suspend_changed_templates(self, databases: Arc<DatabaseRegistry>) {
+        // For each template, this has the catalog against which it last passed the check.
         let mut intact: HashMap<ApprovalId, Arc<Catalog>> = HashMap::new();
         loop {
             tokio::time::sleep(TEMPLATE_CHECK_INTERVAL).await;
@@ -27,6 +29,7 @@ impl ApprovalClient {
             for template in databases.templates().iter() {
                 let Some(database) = databases.get(&template.database) else { continue };
                 let Some(catalog) = database.template_catalog() else { continue };
+
                 let is_already_checked = previously_intact
                     .get(&template.id)
                     .is_some_and(|checked| Arc::ptr_eq(checked, &catalog));
@@ -35,7 +38,8 @@ impl ApprovalClient {
                     continue;
                 }
 
-                // This edge's catalog may be older than the template.
+                // This edge's catalog may be older than the template, so it is refreshed and the
+                // check is repeated.
                 let is_refreshed = refresh_database(&*database).await;
                 if !is_refreshed {
                     continue;

@@ -152,6 +152,7 @@ impl DatabaseRegistry {
 
     /// Applies a configuration to all databases at once (E5). Fails if its policies do not compile.
     pub fn apply_config(&self, config: &Arc<EdgeConfig>) -> Result<(), PolicyError> {
+        // Policies are compiled again only if their files have changed.
         let mut applied = self.applied.lock();
         let (policies, files) = match applied.as_ref() {
             Some(previous) if *previous.files == config.policies => {
@@ -165,6 +166,7 @@ impl DatabaseRegistry {
         *applied = Some(AppliedConfig { config: Arc::clone(config), policies, files });
         drop(applied);
 
+        // Stop serving the databases that were removed or changed, which ends their sessions.
         let mut served = self.databases.lock();
         served.retain(|name, entry| {
             let is_unchanged = config.databases.get(name) == Some(entry.database());
@@ -173,12 +175,15 @@ impl DatabaseRegistry {
             }
             is_unchanged
         });
+
+        // Start serving the databases that are new or were changed.
         for (name, database) in &config.databases {
             if !served.contains_key(name) {
                 served.insert(name.clone(), self.start_serving(database.clone()));
             }
         }
 
+        // Rebuild every database's state from the new configuration, without holding the lock.
         let entries: Vec<_> = served.values().cloned().collect();
         drop(served);
         for entry in entries {
@@ -187,6 +192,8 @@ impl DatabaseRegistry {
         Ok(())
     }
 
+    /// Starts the engine for `database`, and a background task that follows its catalog. The task
+    /// ends when the returned database is dropped.
     fn start_serving(&self, database: Database) -> Arc<dyn ServedDatabase> {
         let name = database.name.clone();
         let census = self.census.get();
@@ -203,16 +210,19 @@ impl DatabaseRegistry {
             registry: self,
         });
 
+        // Each new view of the catalog rebuilds the state, and may have new classifications to
+        // report.
         let views = served.catalog_watcher().subscribe_to_catalog_view();
-        let rebuilt = rebuild_state_on_catalog_change(Arc::downgrade(&served), views.clone());
-        let reported =
+        let rebuilding = rebuild_state_on_catalog_change(Arc::downgrade(&served), views.clone());
+        let reporting =
             reports::report_classification_changes(name, views, Arc::clone(&self.report));
 
         // Rebuild and report concurrently, so that an unresponsive control plane cannot keep a
         // stale catalog in use.
-        served.abort_on_drop(tokio::spawn(async move {
-            tokio::join!(rebuilt, reported);
-        }));
+        let task = tokio::spawn(async move {
+            tokio::join!(rebuilding, reporting);
+        });
+        served.abort_on_drop(task);
         served
     }
 

@@ -22,22 +22,25 @@ pub(super) async fn report_classification_changes(
     mut views: watch::Receiver<Option<Arc<DatabaseView>>>,
     report: ReportPort,
 ) {
-    let mut reported: Option<Arc<Vec<ColumnClassification>>> = None;
+    let mut last_reported: Option<Arc<Vec<ColumnClassification>>> = None;
     loop {
-        let view = views.borrow_and_update().clone().filter(|view| view.is_classified);
-        let findings = view.map(|view| Arc::clone(&view.findings));
+        let latest_view = views.borrow_and_update().clone();
+        let classified_view = latest_view.filter(|view| view.is_classified);
+        let findings = classified_view.map(|view| Arc::clone(&view.findings));
         if let Some(findings) = findings
-            && reported.as_ref() != Some(&findings)
+            && last_reported.as_ref() != Some(&findings)
         {
             let request = report(database.clone(), findings.to_vec());
             let answer = match tokio::time::timeout(REPORT_TIMEOUT, request).await {
                 Ok(answer) => answer,
                 Err(_) => Err("the control plane did not answer in time".into()),
             };
+
             match answer {
-                Ok(()) => reported = Some(findings),
+                Ok(()) => last_reported = Some(findings),
                 Err(reason) => {
                     tracing::warn!(%database, %reason, "the classification could not be reported yet");
+                    // Retry after a delay, or as soon as there is a newer view.
                     tokio::select! {
                         () = tokio::time::sleep(REPORT_RETRY_DELAY) => {}
                         changed = views.changed() => if changed.is_err() { return },
@@ -47,6 +50,7 @@ pub(super) async fn report_classification_changes(
             }
         }
 
+        // Wait for the next view. The channel closes when the database is no longer watched.
         if views.changed().await.is_err() {
             return;
         }

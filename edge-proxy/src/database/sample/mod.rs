@@ -128,11 +128,12 @@ impl TableFindings {
 
     /// Merges this result with an earlier one for the same table.
     fn merge_earlier_findings(mut self, before: &Self) -> Self {
-        // An earlier empty sample says nothing about rows that cannot be read now. The exception is
-        // a locked table, to which only the lock holder can write.
-        if self.outcome.needs_retry()
-            && (before.outcome != SampleOutcome::Empty || self.outcome == SampleOutcome::Locked)
-        {
+        // If the table could not be read this time, the earlier findings stay. An earlier empty
+        // sample says nothing about rows that cannot be read now. The exception is a locked table,
+        // to which only the lock holder can write.
+        let is_earlier_sample_usable =
+            before.outcome != SampleOutcome::Empty || self.outcome == SampleOutcome::Locked;
+        if self.outcome.needs_retry() && is_earlier_sample_usable {
             for (finding, column) in self.findings.iter_mut().zip(&self.columns) {
                 if let Some(earlier) = before.finding_for(column) {
                     *finding = with_column_name_of(finding, earlier);
@@ -145,19 +146,24 @@ impl TableFindings {
             return self;
         }
 
+        // If the table is or was empty, the new findings replace the earlier ones.
         if self.outcome == SampleOutcome::Empty || before.outcome == SampleOutcome::Empty {
             return self;
         }
 
+        // Earlier tags may be kept, so that a writer cannot hide sensitive values among harmless
+        // rows.
         let was_conclusive = before.schedule.row_count_at_sample() >= CONCLUSIVE_SAMPLE_ROWS_MIN;
         for (column, finding) in self.columns.iter().zip(&mut self.findings) {
             let Some(earlier) = before.finding_for(column) else { continue };
+            // An unclassified column of a table that could not be read is not a real finding.
             let was_seen = !before.outcome.needs_retry() || !is_unclassified(earlier);
             if was_seen && keeps_earlier_finding(earlier, finding, was_conclusive) {
                 *finding = with_added_tags_of(finding, earlier);
             }
         }
 
+        // A table whose findings do not change is sampled less often.
         if self.findings == before.findings {
             self.schedule = self.schedule.with_longer_backoff_than(&before.schedule);
         }
@@ -264,6 +270,7 @@ impl DatabaseFindings {
 
         let mut due: Vec<&Relation> =
             catalog.relations().iter().filter(|relation| can_be_sampled(relation)).collect();
+        // The tables that exist at the first call make up the first pass.
         if self.pending_since_start.is_none() {
             self.pending_since_start = Some(due.iter().map(|relation| relation.oid).collect());
         }
@@ -271,12 +278,14 @@ impl DatabaseFindings {
             self.to_resample.contains(&relation.oid) || !self.has_current_findings_for(relation)
         });
 
-        // In a large database the first pass takes a while. Tables that are known to have rows are needed soonest.
+        // Tables without current findings come first. In a large database the first pass takes a
+        // while, so its tables that are not known to have rows can wait. A higher OID is newer.
         let first_pass = self.pending_since_start.as_ref();
         due.sort_by_cached_key(|relation| {
             let is_in_first_pass = first_pass.is_some_and(|tables| tables.contains(&relation.oid));
             let can_wait = is_in_first_pass && relation.row_estimate <= 0.0;
-            (self.has_current_findings_for(relation), can_wait, Reverse(relation.oid))
+            let has_findings = self.has_current_findings_for(relation);
+            (has_findings, can_wait, Reverse(relation.oid))
         });
         due
     }
@@ -341,8 +350,8 @@ impl DatabaseFindings {
     }
 
     /// Schedules tables that have doubled in size, and unreadable tables whose backoff has elapsed,
-    /// to be sampled again.
-    /// Unless the edge `was_away`, only a few at a time.
+    /// to be sampled again. `was_away` means that the edge has been disconnected from the database.
+    /// All such tables are then scheduled at once, and otherwise only a few at a time.
     pub(crate) fn schedule_grown_table_resampling(
         &mut self,
         counts: &RowCounts,
@@ -355,7 +364,7 @@ impl DatabaseFindings {
         let was_reset = self.resets != counts.resets;
         self.resets.clone_from(&counts.resets);
 
-        let mut outgrown = Vec::new();
+        let mut due_tables = Vec::new();
         for (oid, table) in &self.by_table {
             let is_due = match table.outcome {
                 SampleOutcome::Busy
@@ -371,19 +380,19 @@ impl DatabaseFindings {
                 }
             };
             if is_due {
-                outgrown.push((table.schedule.sampled_at(), *oid));
+                due_tables.push((table.schedule.sampled_at(), *oid));
             }
         }
 
         // The oldest samples come first, so that every table gets its turn.
-        outgrown.sort_unstable();
+        due_tables.sort_unstable();
 
         if was_away {
-            self.maybe_grown.extend(outgrown.iter().map(|(_, oid)| *oid));
+            self.maybe_grown.extend(due_tables.iter().map(|(_, oid)| *oid));
         } else {
-            outgrown.truncate(GROWN_TABLES_PER_ROUND_MAX);
+            due_tables.truncate(GROWN_TABLES_PER_ROUND_MAX);
         }
-        self.to_resample.extend(outgrown.into_iter().map(|(_, oid)| oid));
+        self.to_resample.extend(due_tables.into_iter().map(|(_, oid)| oid));
     }
 
     /// Schedules the empty tables whose samples are oldest to be sampled again.
@@ -448,23 +457,26 @@ pub(crate) async fn sample_due_tables<C: SampleConnection>(
     let counts = upstream.row_counts(catalog).await?;
     for relation in due {
         let row_stats = counts.stats_for(catalog, relation.oid);
-        let sampled = upstream.read_sample(catalog, relation, &counts).await;
+        let sample = upstream.read_sample(catalog, relation, &counts).await;
         // If sampling a table breaks the connection, back off as for a locked table, so that it
         // does not always come first.
-        let (outcome, sampled, connection_error) = match sampled {
-            Ok((outcome, sampled)) => (outcome, sampled, None),
+        let (outcome, rows, connection_error) = match sample {
+            Ok((outcome, rows)) => (outcome, rows, None),
             Err(error) => (SampleOutcome::Busy, Vec::new(), Some(error)),
         };
 
-        if outcome.needs_retry() && !findings.lock().had_same_sample_outcome(relation.oid, outcome)
-        {
+        // A failure is not logged again if the table's previous sample failed in the same way.
+        let is_new_failure = outcome.needs_retry()
+            && !findings.lock().had_same_sample_outcome(relation.oid, outcome);
+        if is_new_failure {
             let table = format_args!("{}.{}", relation.schema, relation.name);
             tracing::warn!(%table, why = ?outcome, "could not sample table; columns not identified by name or type are treated as sensitive");
         }
 
         let table_findings =
-            classify_sample(relation, outcome, &sampled, row_stats, classifier).await?;
+            classify_sample(relation, outcome, &rows, row_stats, classifier).await?;
         findings.lock().record_sample(relation.oid, table_findings);
+
         if let Some(error) = connection_error {
             return Err(error);
         }
@@ -486,19 +498,22 @@ fn can_be_sampled(relation: &Relation) -> bool {
     kind && !relation.is_system() && !relation.columns.is_empty()
 }
 
+/// Classifies the columns of `relation` from its sampled `rows`. `row_stats` has the server's
+/// statistics at the time of the sample.
 async fn classify_sample(
     relation: &Relation,
     outcome: SampleOutcome,
     rows: &[ResultRow],
-    counted: TableRowStats,
+    row_stats: TableRowStats,
     classifier: &ColumnClassifierFn,
 ) -> Result<TableFindings, ClassifierFailed> {
-    let mut schedule = SampleSchedule::new(counted, rows.len());
+    let mut schedule = SampleSchedule::new(row_stats, rows.len());
     let table = table_sample_from_rows(relation, rows);
     let classifier = ColumnClassifierFn::clone(classifier);
     let classified = tokio::task::spawn_blocking(move || classifier(&[table]));
     let mut findings = classified.await.map_err(|_| ClassifierFailed)?;
 
+    // Note whether an unmasked column had no values in the sample.
     let is_unmasked =
         |index: &usize| findings.get(*index).is_some_and(|finding| finding.tag.is_none());
     schedule.has_empty_column =
@@ -511,7 +526,9 @@ async fn classify_sample(
                 continue;
             }
 
-            *finding = classify_unsampled_column(relation, column, true);
+            let assume_personal_data = true;
+            *finding = classify_unsampled_column(relation, column, assume_personal_data);
+            // Keys and flags stay readable, so that the table can still be joined and counted.
             if outcome != SampleOutcome::Locked && is_key_or_flag(column) {
                 finding.tag = None;
             }

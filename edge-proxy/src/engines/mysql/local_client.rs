@@ -50,18 +50,21 @@ impl MysqlClient {
         Self { packets: PacketStream::new(stream, 0), reports, cancel, is_running: false }
     }
 
+    /// Sends a query, and passes its result to `sink`. Returns a command tag such as `SELECT 3`, or
+    /// the statement's error. The outer error means that the connection has failed.
     async fn exchange(
         &mut self,
         sql: &str,
         sink: &mut dyn ResultSink,
     ) -> io::Result<Result<String, StatementError>> {
+        // Each command starts a new sequence of packets.
         self.packets.sequence = 0;
         let query = [&[command::QUERY], sql.as_bytes()].concat();
         self.packets.write(&query).await?;
 
         let mut reader = ReplyReader::Result;
         let mut columns = Vec::new();
-        let mut count = 0;
+        let mut row_count = 0;
         let mut edge_error = None;
         while reader != ReplyReader::Done {
             // The session reports an error before it sends the packet.
@@ -69,6 +72,7 @@ impl MysqlClient {
                 biased;
                 Some(report) = self.reports.recv() => {
                     match report.severity {
+                        // A notice may say that the statement is held for approval.
                         "NOTICE" => {
                             if let Some(decision) = &report.decision
                                 && let Some(request) = &decision.request
@@ -88,7 +92,7 @@ impl MysqlClient {
             match part {
                 ReplyPart::ColumnCount => {
                     columns = Vec::new();
-                    count = 0;
+                    row_count = 0;
                 }
                 ReplyPart::Column => {
                     let column = parse_column(&payload).ok_or(io::ErrorKind::InvalidData)?;
@@ -96,11 +100,12 @@ impl MysqlClient {
                 }
                 ReplyPart::Metadata => sink.set_columns(columns.clone()),
                 ReplyPart::Row => {
-                    count += 1;
+                    row_count += 1;
                     sink.add_row(&parse_row(&payload, columns.len()));
                 }
-                ReplyPart::End { changed_rows, .. } => count += changed_rows,
+                ReplyPart::End { changed_rows, .. } => row_count += changed_rows,
                 ReplyPart::Error => {
+                    // The edge's own report takes precedence over the error in the packet.
                     let edge_error = edge_error.or_else(|| self.reports.try_recv().ok());
                     let error = match edge_error {
                         Some(report) => report.into(),
@@ -114,7 +119,7 @@ impl MysqlClient {
 
         let keyword = first_keyword(sql);
         let verb = if keyword.is_empty() { "OK" } else { &keyword };
-        Ok(Ok(format!("{verb} {count}")))
+        Ok(Ok(format!("{verb} {row_count}")))
     }
 }
 

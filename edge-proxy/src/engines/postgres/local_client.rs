@@ -97,12 +97,16 @@ impl PostgresClient {
         Ok((tag, body))
     }
 
-    /// Sends messages that end with Sync, and passes the replies to `sink`. Returns the command tag, if there is one.
+    /// Sends messages that end with Sync, and passes the replies to `sink`. Returns the command
+    /// tag, if there is one. The outer error is a failure of the connection, and the inner error
+    /// a failure of the statement.
     async fn exchange(
         &mut self,
         messages: io::Result<BytesMut>,
         sink: &mut dyn ResultSink,
     ) -> io::Result<Result<String, StatementError>> {
+        const MESSAGE_FIELD: u8 = b'M';
+
         let messages = messages?;
         self.stream.write_all(&messages).await?;
 
@@ -112,16 +116,19 @@ impl PostgresClient {
             let (tag, body) = self.read_message().await?;
             self.had_notice |= tag == b'N';
             match tag {
+                // RowDescription, DataRow and CommandComplete make up the result.
                 b'T' => sink.set_columns(parse_row_description(&body)),
                 b'D' => sink.add_row(&parse_data_row(&body)),
                 b'C' => command = take_cstring(&mut &body[..]),
+                // A NoticeResponse may announce that the statement is held for approval.
                 b'N' => {
                     let decision = self.decisions.take_for(&body);
                     match decision.and_then(|decision| decision.request) {
                         Some(request) => sink.note_hold(request.as_str()),
-                        None => sink.add_notice(&Diagnostic(&body).field(b'M')),
+                        None => sink.add_notice(&Diagnostic(&body).field(MESSAGE_FIELD)),
                     }
                 }
+                // ReadyForQuery follows an ErrorResponse, unless the session has ended.
                 b'E' => {
                     let decision = self.decisions.take_for(&body);
                     let failure = Diagnostic(&body).to_error(decision);
@@ -134,7 +141,7 @@ impl PostgresClient {
                 }
                 // The start of COPY. Its data would be missing from the result.
                 b'G' | b'H' | b'W' => return Err(io::ErrorKind::Unsupported.into()),
-                // The transaction commits at Sync, so only now is the outcome certain.
+                // ReadyForQuery. The transaction commits at Sync, so only now is the outcome known.
                 b'Z' => match first_error {
                     Some(failure) => return Ok(Err(failure)),
                     None => return Ok(Ok(command)),

@@ -95,12 +95,14 @@ pub(crate) fn verify_chain_and_principal(
     user: &str,
     now: Timestamp,
 ) -> Result<PrincipalId, ClientRefusal> {
+    // The chain must lead to a CA that the login rule trusts.
     let (end_entity, intermediates) = presented
         .split_first()
         .ok_or_else(|| certificate_refusal("is missing", RENEW_CERTIFICATE_HINT))?;
     let trusted_cas = ClientCas::from_rule(rule)?;
     trusted_cas.verify_chain(end_entity, intermediates, now)?;
 
+    // The names in the certificate must identify a known principal.
     let names = subject_names(end_entity)
         .ok_or_else(|| certificate_refusal("cannot be parsed", RENEW_CERTIFICATE_HINT))?;
     let hint = format!(
@@ -108,8 +110,9 @@ pub(crate) fn verify_chain_and_principal(
     );
     let principal = names
         .principal(rule.names, config)
-        .map_err(|e| ClientRefusal::new(sqlstate::AUTHENTICATION, e.to_string(), hint))?;
+        .map_err(|error| ClientRefusal::new(sqlstate::AUTHENTICATION, error.to_string(), hint))?;
 
+    // The client may give the principal's bare name or its full id as the user name.
     if user == principal.name() || user == principal.to_string() {
         return Ok(principal);
     }
@@ -182,6 +185,8 @@ fn build_verifier(rule: &CertificateLogin) -> Result<Arc<dyn ClientCertVerifier>
         .map_err(|e| unusable(e.to_string()))
 }
 
+/// Converts a failed certificate verification into a refusal. Each description completes a
+/// sentence about the client's certificate, and is followed by a hint.
 fn refusal_from_tls_error(error: Error) -> ClientRefusal {
     let Error::InvalidCertificate(error) = error else {
         return certificate_refusal(&format!("cannot be checked: {error}"), RENEW_CERTIFICATE_HINT);

@@ -244,20 +244,21 @@ impl SessionRegistry {
         statement: &str,
         now: Timestamp,
     ) -> bool {
-        let open = self.open.lock();
-        let Some(RegistryEntry { handle, cancels }) = open.get(&stop.process_id) else {
+        let open_sessions = self.open.lock();
+        let Some(RegistryEntry { handle, cancels }) = open_sessions.get(&stop.process_id) else {
             return false;
         };
         if !handle.identity.depends_on_principal(principal) {
             return false;
         }
 
+        // A termination ends the session. Otherwise, only its running statement is cancelled.
         if stop.terminates {
             let ended_by = principal.to_string();
             let reason = statement.to_owned();
             let next_step = "connect again";
-            let killed = TerminationNotice { ended_by, reason, event: None, next_step };
-            return handle.events.send(SessionEvent::Killed(Arc::new(killed))).is_ok();
+            let notice = TerminationNotice { ended_by, reason, event: None, next_step };
+            return handle.events.send(SessionEvent::Killed(Arc::new(notice))).is_ok();
         }
 
         // If the rate limit is exceeded, an earlier request is already cancelling the statement.
@@ -265,6 +266,7 @@ impl SessionRegistry {
             return true;
         }
 
+        // The caller does not wait for the cancellation, so the receiver is dropped.
         let (done, _) = oneshot::channel();
         handle.events.send(SessionEvent::Cancel(done)).is_ok()
     }

@@ -132,11 +132,14 @@ pub async fn ship_orphaned_spools(
     route: LakeRoute,
     shutdown: CancellationToken,
 ) {
-    let mut failed = BTreeSet::new();
-    let mut shipping = JoinSet::new();
+    let mut failed_spools = BTreeSet::new();
+    let mut shipping_tasks = JoinSet::new();
 
     loop {
-        while shipping.try_join_next().is_some() {}
+        // Discard the tasks that have finished.
+        while shipping_tasks.try_join_next().is_some() {}
+
+        // Opening a spool takes its lock, so each spool gets at most one task.
         for number in spools.unshipped_spools() {
             let config = spools.spool_config(number);
             let dir = config.dir.clone();
@@ -144,15 +147,20 @@ pub async fn ship_orphaned_spools(
             let Ok(opened) = opening.await else { continue };
             match opened {
                 Ok((spool, recovered)) => {
-                    let records =
-                        recovered.last_seq.saturating_sub(spool.acknowledged_position().seq);
+                    let acked_seq = spool.acknowledged_position().seq;
+                    let records = recovered.last_seq.saturating_sub(acked_seq);
                     tracing::info!(dir = %dir.display(), records, "shipping records left behind by a previous process");
-                    shipping.spawn(ship_and_close(spool, route.clone(), shutdown.child_token()));
+                    shipping_tasks.spawn(ship_and_close(
+                        spool,
+                        route.clone(),
+                        shutdown.child_token(),
+                    ));
                 }
                 // A live process owns it, or it is already being shipped.
                 Err(SpoolError::Locked(_)) => {}
                 Err(error) => {
-                    let is_first_failure = failed.insert(number);
+                    // Every scan retries the spool, but only its first failure is logged.
+                    let is_first_failure = failed_spools.insert(number);
                     if is_first_failure {
                         tracing::error!(%error, "could not ship records left behind by a previous process");
                     }
@@ -181,11 +189,13 @@ async fn ship_and_close(spool: Spool, route: LakeRoute, shutdown: CancellationTo
         }
     };
 
+    // The shipper returns only on shutdown. The spool is then left for a later process.
     tokio::select! {
         () = shipper::run(spool.clone(), ports, shutdown) => return,
         () = fully_shipped => {}
     }
 
+    // Closing syncs the files, which blocks.
     let closing = tokio::task::spawn_blocking(move || spool.close());
     let Ok(closed) = closing.await else { return };
     match closed {

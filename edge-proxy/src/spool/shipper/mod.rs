@@ -255,6 +255,7 @@ async fn request_resume_point(
 
 /// Ships records over one connection, until it ends.
 async fn ship_over_connection(spool: &Spool, ports: &ShipPorts) -> Result<(), ShipError> {
+    // Ask all lakes at once where their chain for this source ends. Only the writer answers.
     let lakes = (ports.route.connect)().map_err(ShipError::Connection)?;
     let source = spool.source_name();
     let attempts = lakes
@@ -264,7 +265,9 @@ async fn ship_over_connection(spool: &Spool, ports: &ShipPorts) -> Result<(), Sh
     let (mut client, reply) = endpoints::first_to_answer(attempts)
         .await
         .map_err(|error| ShipError::Connection(error.to_string()))?;
-    let from = match find_resume_point(spool, source, &reply) {
+
+    // Continue after that record, provided that the lake's chain matches the spool's.
+    let resume_after = match find_resume_point(spool, source, &reply) {
         Ok(seq) => seq,
         // The spool switched to a new stream in the meantime, so the reply does not apply.
         Err(_) if spool.source_name() != source => return Ok(()),
@@ -273,22 +276,23 @@ async fn ship_over_connection(spool: &Spool, ports: &ShipPorts) -> Result<(), Sh
     ports.metrics.connections.add(1);
     ports.status.send_replace(ShipStatus::Shipping);
 
-    let (send, batches) = mpsc::channel(1);
+    // Stream the batches. Each one holds a permit until the lake acknowledges it.
+    let (batch_sender, batches) = mpsc::channel(1);
     let permits = Semaphore::new(BATCHES_IN_FLIGHT_MAX);
-    let flight = InFlightBatches { permits, sent: Mutex::new(VecDeque::new()) };
+    let in_flight = InFlightBatches { permits, sent: Mutex::new(VecDeque::new()) };
     let receive_acks = async {
         let response = client.ship(ReceiverStream::new(batches)).await?;
         let mut acks = response.into_inner();
         while let Some(ack) = acks.next().await {
             let v1::ShipAck { seq } = ack?;
-            handle_ack(spool, ports, seq, &flight)?;
+            handle_ack(spool, ports, seq, &in_flight)?;
         }
         Ok::<(), ShipError>(())
     };
 
-    // The lake may answer only after the first batch: both run at once.
+    // The lake may answer only after the first batch, so sending and receiving run concurrently.
     tokio::select! {
-        ended = send_batches(spool, ports, from, &send, &flight) => ended,
+        ended = send_batches(spool, ports, resume_after, &batch_sender, &in_flight) => ended,
         ended = receive_acks => ended,
     }
 }
@@ -303,10 +307,12 @@ fn find_resume_point(
     let v1::ResumeReply { seq, chain } = reply;
     let lake = match ChainHash::from_slice(chain) {
         Some(chain) => ChainState { seq: *seq, chain },
+        // A lake without records of this source has no hash to report.
         None if *seq == 0 => ChainState::default(),
         None => return Err(ChainDivergence::Forked { seq: *seq }.into()),
     };
 
+    // A spool that has never held a record adopts the lake's position.
     if spool.last_seq() == 0 && lake.seq > 0 {
         spool.resume_from(source, lake.seq, lake.chain)?;
         tracing::info!(
@@ -316,6 +322,8 @@ fn find_resume_point(
         return Ok(lake.seq);
     }
 
+    // Otherwise, the lake's last record must lie between the last acknowledged one and the last
+    // written one, and both sides must have the same hash for it.
     let acked = spool.acknowledged_position().seq;
     let last = spool.last_seq();
     if lake.seq < acked {
@@ -338,26 +346,27 @@ async fn send_batches(
     spool: &Spool,
     ports: &ShipPorts,
     from: u64,
-    send: &mpsc::Sender<v1::ShipBatch>,
-    flight: &InFlightBatches,
+    batch_sender: &mpsc::Sender<v1::ShipBatch>,
+    in_flight: &InFlightBatches,
 ) -> Result<(), ShipError> {
     let mut durable = spool.watch_durable();
-    let mut sent = from;
+    let mut sent_seq = from;
 
     loop {
-        let up_to = wait_for_durable(spool, sent, &mut durable).await;
-        while sent < up_to {
-            let Ok(permit) = flight.permits.acquire().await else { return Ok(()) };
-            permit.forget(); // given back by the acknowledgement
+        let up_to = wait_for_durable(spool, sent_seq, &mut durable).await;
+        while sent_seq < up_to {
+            // Limit the number of unacknowledged batches. `handle_ack` gives the permit back.
+            let Ok(permit) = in_flight.permits.acquire().await else { return Ok(()) };
+            permit.forget();
             let limits =
                 ReadLimits { up_to, bytes_max: BATCH_BYTES_MAX, records_max: BATCH_RECORDS_MAX };
-            let records = spool.read_after_with_limits(sent, limits)?;
+            let records = spool.read_after_with_limits(sent_seq, limits)?;
             let Some(last) = records.last() else { break };
 
-            sent = last.seq;
-            flight.sent.lock().push_back(sent);
+            sent_seq = last.seq;
+            in_flight.sent.lock().push_back(sent_seq);
             let batch = build_batch(spool.source_name(), records, &ports.metrics);
-            if send.send(batch).await.is_err() {
+            if batch_sender.send(batch).await.is_err() {
                 return Err(ShipError::Connection("the lake ended the stream".to_owned()));
             }
         }

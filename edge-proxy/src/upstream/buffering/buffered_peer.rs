@@ -77,6 +77,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
         }
     }
 
+    /// Writes all of `bytes` and flushes the stream. Bytes are removed from the buffer as they are
+    /// written, so the call can be repeated after `Pending`.
     pub(crate) fn poll_send(
         &mut self,
         bytes: &mut BytesMut,
@@ -97,6 +99,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
         }
         bytes.clear();
 
+        // TLS buffers its output, so a write is complete only after a flush.
         if self.unflushed {
             match Pin::new(&mut self.stream).poll_flush(cx) {
                 Poll::Ready(Ok(())) => self.unflushed = false,
@@ -112,12 +115,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
         !self.eof && self.poll_receive(cx).map_err(|_| self.eof = true).is_ready()
     }
 
+    /// Reads once from the stream, and appends the bytes to `inbox`. Sets `eof` at the end of the
+    /// input.
     pub(crate) fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         acquire_buffer(&mut self.inbox);
-        let room = self.read_bytes as usize;
-        self.inbox.reserve(room);
+
+        // Read directly into the buffer's spare capacity, up to the current read size.
+        let wanted_bytes = self.read_bytes as usize;
+        self.inbox.reserve(wanted_bytes);
         let spare = self.inbox.spare_capacity_mut();
-        let room = spare.len().min(room);
+        let room = spare.len().min(wanted_bytes);
         let Some(spare) = spare.get_mut(..room) else { return Poll::Pending };
 
         let mut buffer = ReadBuf::uninit(spare);
@@ -128,6 +135,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BufferedPeer<S> {
                 let count = buffer.filled().len();
                 self.eof = count == 0;
                 self.extend_receive_buffer(count);
+
+                // The read size doubles after a full read, and halves after a small one.
                 if count == room {
                     self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
                 } else if count < room / 4 {

@@ -93,9 +93,10 @@ pub(super) async fn fetch_cloud_sql_token() -> StoreAnswer {
 
 /// Gets a token with a workload identity or a client secret, or else with the machine's managed identity.
 pub(super) async fn fetch_azure_token() -> StoreAnswer {
-    let authority = non_empty_env("AZURE_AUTHORITY_HOST")
+    // The authority's top-level domain tells which of Azure's clouds is in use.
+    let authority_host = non_empty_env("AZURE_AUTHORITY_HOST")
         .unwrap_or_else(|| "https://login.microsoftonline.com".to_owned());
-    let authority = authority.trim_end_matches('/');
+    let authority = authority_host.trim_end_matches('/');
     let resource = match authority.rsplit('.').next() {
         Some("us") => AZURE_GOVERNMENT_RESOURCE,
         Some("cn") => AZURE_CHINA_RESOURCE,
@@ -107,6 +108,7 @@ pub(super) async fn fetch_azure_token() -> StoreAnswer {
         fields.push(("client_id", client_id));
     }
 
+    // Use the first kind of credential that the environment provides.
     if let Some(file) = non_empty_env("AZURE_FEDERATED_TOKEN_FILE") {
         let assertion = read_credential_file(&file).await?;
         let assertion_type = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
@@ -115,10 +117,12 @@ pub(super) async fn fetch_azure_token() -> StoreAnswer {
     } else if let Some(secret) = non_empty_env("AZURE_CLIENT_SECRET") {
         fields.push(("client_secret", secret));
     } else {
+        // A managed identity gets its token from a local endpoint instead of the authority.
         let request = managed_identity_request()?.query(&fields).query(&[("resource", resource)]);
         return request_token(request).await;
     }
 
+    // Exchange the credential for a token with the OAuth client credentials grant.
     let tenant = non_empty_env("AZURE_TENANT_ID").ok_or_else(|| {
         StoreError::Refused("needs AZURE_TENANT_ID in the edge's environment".to_owned())
     })?;

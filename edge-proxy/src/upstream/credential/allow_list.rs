@@ -60,8 +60,10 @@ impl CredentialAllowList {
         })
     }
 
-    /// Checks a database's credential and all of its servers.
+    /// Checks that a database's credential and all of its servers are on the allow lists. The error
+    /// tells the operator which entries to add.
     pub(super) fn check_database(&self, database: &Database) -> Result<(), String> {
+        // An entry that ends with `*` matches every name with that prefix.
         let is_listed = |name: &str| {
             self.sources.iter().any(|source| match source.strip_suffix('*') {
                 Some(prefix) => name.starts_with(prefix),
@@ -70,6 +72,7 @@ impl CredentialAllowList {
         };
 
         let mut missing = Vec::new();
+        // Files and variables have no name to list. Their hosts are checked only if any are listed.
         match credential_allow_list_name(&database.credential) {
             None if self.hosts.is_empty() => return Ok(()),
             Some(name) if !is_listed(&name) => {

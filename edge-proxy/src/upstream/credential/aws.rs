@@ -138,17 +138,20 @@ impl AwsIdentity {
         ))
     }
 
-    /// Reads a version of a secret. `id` is a name or an ARN.
+    /// Reads the version `stage` of a secret from Secrets Manager. `id` is a name or an ARN.
     pub(super) async fn fetch_secret(&self, id: &str, stage: &str) -> StoreAnswer {
-        let region = resolve_region(id.split(':').nth(3)).map_err(StoreError::Refused)?;
+        // An ARN has the form `arn:partition:service:region:...`, so it names the region.
+        let arn_region = id.split(':').nth(3);
+        let region = resolve_region(arn_region).map_err(StoreError::Refused)?;
         let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
         let endpoint = non_empty_env("AWS_ENDPOINT_URL_SECRETS_MANAGER")
-            .or_else(|| non_empty_env("AWS_ENDPOINT_URL"));
+            .or_else(|| non_empty_env("AWS_ENDPOINT_URL"))
+            .unwrap_or_else(|| format!("https://secretsmanager.{region}.{domain}"));
         let url: reqwest::Url = endpoint
-            .unwrap_or_else(|| format!("https://secretsmanager.{region}.{domain}"))
             .parse()
             .map_err(|why| StoreError::Refused(format!("has an invalid endpoint URL ({why})")))?;
 
+        // Sign the request with AWS Signature Version 4.
         let keys = self.load_access_keys().await.map_err(StoreError::Unavailable)?;
         let signer =
             RequestSigner::new(&keys, &region, "secretsmanager", OffsetDateTime::now_utc());
@@ -162,12 +165,14 @@ impl AwsIdentity {
             headers.insert("x-amz-security-token", token);
         }
         let body = json!({ "SecretId": id, "VersionStage": stage }).to_string();
-        let (names, signature) = signer.sign("POST", "", &headers, &body);
+        let query = "";
+        let (signed_headers, signature) = signer.sign("POST", query, &headers, &body);
         let authorization = format!(
-            "{ALGORITHM} Credential={}, SignedHeaders={names}, Signature={signature}",
+            "{ALGORITHM} Credential={}, SignedHeaders={signed_headers}, Signature={signature}",
             signer.key_id_with_scope()
         );
 
+        // Send it with the headers that were signed.
         let client = store::build_http_client(url.as_str())?;
         let mut request =
             client.post(url.clone()).header("authorization", authorization).body(body);
@@ -178,7 +183,10 @@ impl AwsIdentity {
 
         let secret = if status.is_success() { answer["SecretString"].as_str() } else { None };
         let text = secret.ok_or_else(|| store::provider_error(status, &answer["__type"]))?;
-        if !text.is_empty() && !text.trim_start().starts_with('{') {
+
+        // The secret is either the password itself, or a JSON object with a `password` field.
+        let is_bare_password = !text.is_empty() && !text.trim_start().starts_with('{');
+        if is_bare_password {
             return Ok((StoredLogin::new(None, text), SecretLifetime::Unlimited));
         }
 

@@ -72,35 +72,31 @@ impl CredentialSources {
         })
     }
 
+    /// Returns the login that a cloud provider issues or stores for `database`.
     async fn fetch_cloud_login(
         &self,
         source: &CloudCredential,
         database: &Database,
-        again: bool,
+        bypass_cache: bool,
     ) -> Result<StoredLogin, String> {
-        let name = source.to_string();
+        let cache_key = source.to_string();
+        let cache = &self.cloud_cache;
         match source {
+            // An RDS token is signed for one server, so it is generated for each login.
             CloudCredential::RdsIam(region) => {
                 self.aws.generate_rds_iam_login(database, region.as_deref()).await
             }
             CloudCredential::AwsSecret(id) => {
-                self.cloud_cache
-                    .get_or_fetch(
-                        &name,
-                        again,
-                        self.aws.fetch_secret(id, aws::CURRENT_VERSION_STAGE),
-                    )
-                    .await
+                let fetch = self.aws.fetch_secret(id, aws::CURRENT_VERSION_STAGE);
+                cache.get_or_fetch(&cache_key, bypass_cache, fetch).await
             }
             CloudCredential::CloudSql => {
-                self.cloud_cache
-                    .get_or_fetch(&name, again, access_tokens::fetch_cloud_sql_token())
-                    .await
+                let fetch = access_tokens::fetch_cloud_sql_token();
+                cache.get_or_fetch(&cache_key, bypass_cache, fetch).await
             }
             CloudCredential::Azure => {
-                self.cloud_cache
-                    .get_or_fetch(&name, again, access_tokens::fetch_azure_token())
-                    .await
+                let fetch = access_tokens::fetch_azure_token();
+                cache.get_or_fetch(&cache_key, bypass_cache, fetch).await
             }
         }
     }
@@ -109,30 +105,30 @@ impl CredentialSources {
     /// directory. The error is a phrase that starts with a verb, to follow the file's name.
     pub(super) async fn read_credential_file(&self, name: &str) -> Result<Vec<u8>, String> {
         let dir = &self.dir;
-        let outside = || {
+        let outside_error = || {
             format!(
                 "is outside {}, the only directory from which the edge reads credentials (option credentials_dir)",
                 dir.display()
             )
         };
-        let unreadable = |error: io::Error| format!("cannot be read ({error})");
+        let unreadable_error = |error: io::Error| format!("cannot be read ({error})");
 
         let path = dir.join(name);
         // Check the path first, so that errors do not reveal whether files outside the directory
         // exist.
-        let below = path.strip_prefix(dir).map_err(|_| outside())?;
-        if below.components().any(|part| part == Component::ParentDir) {
-            return Err(outside());
+        let relative_path = path.strip_prefix(dir).map_err(|_| outside_error())?;
+        if relative_path.components().any(|part| part == Component::ParentDir) {
+            return Err(outside_error());
         }
 
-        // Symbolic links are followed, and may not lead out.
-        let home = tokio::fs::canonicalize(dir).await.map_err(unreadable)?;
-        let path = tokio::fs::canonicalize(path).await.map_err(unreadable)?;
-        if !path.starts_with(home) {
-            return Err(outside());
+        // Symbolic links are followed, but must not lead out of the directory.
+        let real_dir = tokio::fs::canonicalize(dir).await.map_err(unreadable_error)?;
+        let real_path = tokio::fs::canonicalize(path).await.map_err(unreadable_error)?;
+        if !real_path.starts_with(real_dir) {
+            return Err(outside_error());
         }
 
-        tokio::fs::read(path).await.map_err(unreadable)
+        tokio::fs::read(real_path).await.map_err(unreadable_error)
     }
 }
 
@@ -241,28 +237,38 @@ impl UsedCredentials {
         }
     }
 
+    /// Rereads the credential after the server has rejected it. Returns a login that has not been
+    /// rejected yet, if the source has one.
     async fn fetch_untried_credential(&self, target: ConnectTarget<'_>) -> Option<StoredLogin> {
         let ConnectTarget { database: Database { credential, .. }, credentials } = target;
+        let bypass_cache = true;
+
+        // Decide how many times the source is worth reading.
         let read_count = match credential {
+            // The rejected token was generated for that very attempt.
             CredentialRef::Cloud(CloudCredential::RdsIam(_)) => 0,
+            // Only the first rejected token can have come from the cache.
             CredentialRef::Cloud(CloudCredential::CloudSql | CloudCredential::Azure) => {
                 if self.rejected.len() == 1 { 1 } else { 0 }
             }
+            // A rotation changes the database before the store, so the store may need time.
             other if other.is_rotated_automatically() => ROTATION_PAUSES_MS.len(),
             _ => 1,
         };
 
         for pause in ROTATION_PAUSES_MS.into_iter().take(read_count) {
             tokio::time::sleep(Duration::from_millis(pause)).await;
-            let current = read_stored_credential(target, true).await.ok()?;
+            let current = read_stored_credential(target, bypass_cache).await.ok()?;
             if !self.rejected.contains(&current) {
                 return Some(current);
             }
 
+            // During a rotation, AWS keeps the new password in the secret's pending version.
             let CredentialRef::Cloud(CloudCredential::AwsSecret(id)) = credential else { continue };
             let cache_key = format!("{id} (pending)");
             let fetch = credentials.aws.fetch_secret(id, aws::PENDING_VERSION_STAGE).boxed();
-            let pending = credentials.cloud_cache.get_or_fetch(&cache_key, true, fetch).await;
+            let pending =
+                credentials.cloud_cache.get_or_fetch(&cache_key, bypass_cache, fetch).await;
             if let Ok(pending) = pending
                 && !self.rejected.contains(&pending)
             {
@@ -280,21 +286,25 @@ pub(crate) async fn read_password(
     Ok(read_stored_credential(target, true).await?.password)
 }
 
-/// Reads the source that the database's `credential` names. If `again` is true, the cache is bypassed.
+/// Reads the login from the source that the database's `credential` names.
 async fn read_stored_credential(
     target: ConnectTarget<'_>,
-    again: bool,
+    bypass_cache: bool,
 ) -> Result<StoredLogin, ConnectError> {
     check_target_on_allow_list(target)?;
     let ConnectTarget { database, credentials } = target;
-    let (location, found) = match &database.credential {
+
+    // If the read fails, `location` and the reason are joined into one sentence.
+    let (location, outcome) = match &database.credential {
         CredentialRef::File(name) => {
-            let text =
-                |bytes| String::from_utf8(bytes).map_err(|_| "is not valid UTF-8".to_owned());
-            let read = credentials.read_credential_file(name).await.and_then(text);
+            let read = match credentials.read_credential_file(name).await {
+                Ok(bytes) => String::from_utf8(bytes).map_err(|_| "is not valid UTF-8".to_owned()),
+                Err(reason) => Err(reason),
+            };
             (format!("file {name}"), read.map(|text| StoredLogin::new(None, text.trim())))
         }
         CredentialRef::Variable(name) => {
+            // The edge's other environment variables must never be sent to a server.
             let read = if name.starts_with(VARIABLE_PREFIX) {
                 std::env::var(name).map_err(|_| "is not set, or not UTF-8".to_owned())
             } else {
@@ -304,7 +314,7 @@ async fn read_stored_credential(
         }
         CredentialRef::Vault(reference) => {
             let read = match &credentials.vault {
-                Some(vault) => vault.read_secret(reference, again).boxed().await,
+                Some(vault) => vault.read_secret(reference, bypass_cache).boxed().await,
                 None => {
                     Err("cannot be queried: the edge's configuration has no vault_address".into())
                 }
@@ -312,7 +322,7 @@ async fn read_stored_credential(
             (format!("the Vault for {reference}"), read)
         }
         CredentialRef::Cloud(source) => {
-            let read = credentials.fetch_cloud_login(source, database, again).boxed().await;
+            let read = credentials.fetch_cloud_login(source, database, bypass_cache).boxed().await;
             (format!("the source {source}"), read)
         }
         CredentialRef::None => {
@@ -320,7 +330,7 @@ async fn read_stored_credential(
         }
     };
 
-    let reason = match found {
+    let reason = match outcome {
         Ok(secret) if secret.password.expose().is_empty() => "is empty".to_owned(),
         Ok(secret) => return Ok(secret),
         Err(reason) => reason,

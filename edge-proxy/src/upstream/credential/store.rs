@@ -72,15 +72,16 @@ pub(in crate::upstream) struct SecretCache(
 );
 
 impl SecretCache {
-    /// Returns a secret. Runs `read` if the cached copy is stale or `again` is true. Concurrent callers share one read.
+    /// Returns a secret. Runs `read` if the cached copy is stale or `bypass_cache` is true.
+    /// Concurrent callers share one read.
     pub(in crate::upstream) async fn get_or_fetch(
         &self,
         name: &str,
-        again: bool,
+        bypass_cache: bool,
         read: impl Future<Output = StoreAnswer>,
     ) -> Result<StoredLogin, String> {
         let asked_at = Instant::now();
-        let slot = {
+        let shared_slot = {
             let mut slots = self.0.lock();
             if slots.len() >= SECRETS_MAX {
                 slots.clear();
@@ -88,25 +89,29 @@ impl SecretCache {
             Arc::clone(slots.entry(name.to_owned()).or_default())
         };
 
-        let mut slot = slot.lock().await;
+        // The slot stays locked during a read. A caller that waited for the lock uses that answer.
+        let mut slot = shared_slot.lock().await;
         if let Some(entry) = slot.as_ref() {
             let was_read_meanwhile = entry.answered_at > asked_at;
             let is_fresh = entry.is_usable() && entry.answered_at.elapsed() < entry.ttl;
-            if was_read_meanwhile || (is_fresh && !again) {
+            if was_read_meanwhile || (is_fresh && !bypass_cache) {
                 return entry.login.clone();
             }
         }
 
-        let timed_out =
-            |_| StoreError::Unavailable(format!("did not answer within {RESPONSE_WAIT_MAX:?}"));
-        let answer =
-            tokio::time::timeout(RESPONSE_WAIT_MAX, read).await.map_err(timed_out).flatten();
-        let ttl = if let Ok((_, SecretLifetime::Rotates(after))) = answer {
-            after.min(SECRET_CACHE_TTL)
-        } else {
-            SECRET_CACHE_TTL
+        // Ask the store. An answer is cached at most until the secret's next rotation.
+        let answer = match tokio::time::timeout(RESPONSE_WAIT_MAX, read).await {
+            Ok(answer) => answer,
+            Err(_) => {
+                Err(StoreError::Unavailable(format!("did not answer within {RESPONSE_WAIT_MAX:?}")))
+            }
+        };
+        let ttl = match answer {
+            Ok((_, SecretLifetime::Rotates(after))) => after.min(SECRET_CACHE_TTL),
+            _ => SECRET_CACHE_TTL,
         };
 
+        // The cached copy survives an outage of the store, but not a refusal.
         let usable_entry = slot.take().filter(CacheEntry::is_usable);
         let (login, expires_at) = match (answer, usable_entry) {
             (Ok((login, SecretLifetime::Expires(after))), _) => {

@@ -168,20 +168,26 @@ impl LoginThrottle {
         now: Timestamp,
     ) -> LoginVerdict {
         let [name_and_network_key, network_key, name_key] = self.counter_keys(name, address);
+        // This returns the time for which a counter stays at its limit, if it has reached it.
         let remaining_block = |key, failures_max| {
             let (failures, time_left) = self.failures.get(key, now)?;
             (failures >= failures_max).then_some(time_left)
         };
 
+        // Only failures under this name and from this network can refuse a login outright.
         if let Some(time_left) =
             remaining_block(name_and_network_key, FAILURES_PER_USER_AND_NETWORK_MAX)
         {
             return LoginVerdict::Refuse(time_left);
         }
+
+        // A recent successful login exempts the name from the wider limits below.
         let has_logged_in_from_here = self.successes.get(name_and_network_key, now).is_some();
         if has_logged_in_from_here {
             return LoginVerdict::Go;
         }
+
+        // These failures may be someone else's, so a right credential is still accepted.
         if let Some(time_left) = remaining_block(network_key, FAILURES_PER_NETWORK_MAX) {
             return LoginVerdict::RefuseIfWrong(time_left);
         }

@@ -186,7 +186,9 @@ impl ExpectClientFirst {
         message: &[u8],
     ) -> Result<(ExpectClientFinal, String), DiagnosticMessage> {
         let Self { salt, channel_binding, nonce: server_nonce } = self;
-        let end_point = match (mechanism, &channel_binding) {
+
+        // The PLUS mechanism binds the exchange to the TLS certificate, so it requires one.
+        let certificate_hash = match (mechanism, &channel_binding) {
             (SCRAM, _) => None,
             (SCRAM_PLUS, ChannelBindingData::EndPoint(hash)) => Some(hash.as_slice()),
             _ => {
@@ -194,23 +196,26 @@ impl ExpectClientFirst {
                 return Err(fatal_error(sqlstate::PROTOCOL_VIOLATION, reason, ""));
             }
         };
+        let is_plus = certificate_hash.is_some();
 
         let text = validate_message_text(message)?;
-        let (header, bare) = split_gs2_header(text)?;
-        check_channel_binding_flag(header, end_point.is_some(), &channel_binding)?;
+        let (header, bare_message) = split_gs2_header(text)?;
+        check_channel_binding_flag(header, is_plus, &channel_binding)?;
 
-        let mut attributes = bare.split(',');
-        let first = attributes.next().unwrap_or_default();
-        if first.starts_with("m=") {
+        // The attributes are `n=<user>,r=<nonce>`, followed by optional extensions. A leading `m=`
+        // is a mandatory extension.
+        let mut attributes = bare_message.split(',');
+        let first_attribute = attributes.next().unwrap_or_default();
+        if first_attribute.starts_with("m=") {
             let reason = "client requires an unsupported SCRAM extension";
             return Err(fatal_error(sqlstate::NOT_SUPPORTED, reason, ""));
         }
-        if !first.starts_with("n=") {
+        if !first_attribute.starts_with("n=") {
             return Err(malformed_error("Attribute expected, but another one was found."));
         }
 
-        let second = attributes.next().unwrap_or_default();
-        let client_nonce = match second.strip_prefix("r=") {
+        let nonce_attribute = attributes.next().unwrap_or_default();
+        let client_nonce = match nonce_attribute.strip_prefix("r=") {
             Some(nonce) if is_printable_nonce(nonce) => nonce,
             _ => return Err(malformed_error("The nonce is missing or not printable.")),
         };
@@ -219,12 +224,13 @@ impl ExpectClientFirst {
         }
 
         let nonce = format!("{client_nonce}{server_nonce}");
-        let salt = STANDARD.encode(salt);
-        let server_first = format!("r={nonce},s={salt},i={ITERATIONS}");
+        let encoded_salt = STANDARD.encode(salt);
+        let server_first = format!("r={nonce},s={encoded_salt},i={ITERATIONS}");
 
-        let binding_data = [header.as_bytes(), end_point.unwrap_or_default()].concat();
+        // The client's final message must repeat the binding and the nonce, and sign both messages.
+        let binding_data = [header.as_bytes(), certificate_hash.unwrap_or_default()].concat();
         let expected_binding = STANDARD.encode(binding_data);
-        let auth_message_prefix = format!("{bare},{server_first}");
+        let auth_message_prefix = format!("{bare_message},{server_first}");
         let next_state = ExpectClientFinal { expected_binding, nonce, auth_message_prefix };
         Ok((next_state, server_first))
     }
@@ -239,22 +245,28 @@ impl ExpectClientFinal {
         user: &str,
         message: &[u8],
     ) -> Result<ScramSuccess, DiagnosticMessage> {
+        // The message is `c=<binding>,r=<nonce>`, optional extensions, and finally `p=<proof>`.
         let text = validate_message_text(message)?;
-        let (unproven, proof) = text
-            .rsplit_once(",p=")
-            .ok_or_else(|| malformed_error("The proof is missing or is not the last attribute."))?;
-        let proof: ScramKey = decode_base64(proof)
+        let Some((without_proof, encoded_proof)) = text.rsplit_once(",p=") else {
+            return Err(malformed_error("The proof is missing or is not the last attribute."));
+        };
+        let proof: ScramKey = decode_base64(encoded_proof)
             .ok_or_else(|| malformed_error("Malformed proof in client-final-message."))?;
 
-        let mut attributes = unproven.split(',');
-        let binding = attributes.next().and_then(|first| first.strip_prefix("c="));
-        let binding = binding.ok_or_else(|| malformed_error("The channel binding is missing."))?;
-        let nonce = attributes.next().and_then(|second| second.strip_prefix("r="));
-        let nonce = nonce.ok_or_else(|| malformed_error("The nonce is missing."))?;
+        let mut attributes = without_proof.split(',');
+        let binding_attribute = attributes.next().unwrap_or_default();
+        let Some(binding) = binding_attribute.strip_prefix("c=") else {
+            return Err(malformed_error("The channel binding is missing."));
+        };
+        let nonce_attribute = attributes.next().unwrap_or_default();
+        let Some(nonce) = nonce_attribute.strip_prefix("r=") else {
+            return Err(malformed_error("The nonce is missing."));
+        };
         if !attributes.all(is_extension_attribute) {
             return Err(malformed_error("Malformed attribute after the nonce."));
         }
 
+        // The binding and the nonce tie the message to this connection and this exchange.
         if !constant_time_eq(binding.as_bytes(), self.expected_binding.as_bytes()) {
             return Err(fatal_error(
                 sqlstate::AUTHENTICATION,
@@ -270,12 +282,14 @@ impl ExpectClientFinal {
             ));
         }
 
-        let auth_message = [self.auth_message_prefix.as_bytes(), b",", unproven.as_bytes()];
+        // The client's proof and the server's signature both cover all three messages.
+        let auth_message = [self.auth_message_prefix.as_bytes(), b",", without_proof.as_bytes()];
         let Some(server_key) = verifier.matching_server_key(&proof, &auth_message) else {
-            let text = format!("password authentication failed for user \"{user}\"");
-            return Err(fatal_error(sqlstate::BAD_PASSWORD, text, ""));
+            let reason = format!("password authentication failed for user \"{user}\"");
+            return Err(fatal_error(sqlstate::BAD_PASSWORD, reason, ""));
         };
-        Ok(ScramSuccess(format!("v={}", STANDARD.encode(hmac(&server_key, &auth_message)))))
+        let server_signature = STANDARD.encode(hmac(&server_key, &auth_message));
+        Ok(ScramSuccess(format!("v={server_signature}")))
     }
 }
 
@@ -296,37 +310,51 @@ fn split_gs2_header(text: &str) -> Result<(&str, &str), DiagnosticMessage> {
     text.split_at_checked(flag + 2).ok_or_else(|| malformed_error("Comma expected."))
 }
 
-/// Checks the channel binding flag against the mechanism. This detects a downgrade attack that
-/// strips the offer of channel binding.
+/// Checks the channel binding flag in `header` against the mechanism. `is_plus` is true if the
+/// client selected SCRAM-SHA-256-PLUS.
 fn check_channel_binding_flag(
     header: &str,
-    plus: bool,
-    link: &ChannelBindingData,
+    is_plus: bool,
+    channel_binding: &ChannelBindingData,
 ) -> Result<(), DiagnosticMessage> {
     let flag = header.trim_end_matches(',');
-    match (flag.split_once('='), flag) {
-        (Some(("p", kind)), _) if plus && kind == CHANNEL_BINDING_TYPE => Ok(()),
-        (Some(("p", _)), _) if plus => Err(fatal_error(
-            sqlstate::PROTOCOL_VIOLATION,
-            "unsupported SCRAM channel-binding type",
-            "",
-        )),
-        (Some(("p", _)), _) => Err(malformed_error(
-            "The client selected SCRAM-SHA-256 without channel binding, but the SCRAM message includes channel binding \
-             data.",
-        )),
-        (None, "n" | "y") if plus => Err(malformed_error(
+
+    // With `p=<type>`, the client uses channel binding, which requires the PLUS mechanism.
+    if let Some(binding_type) = flag.strip_prefix("p=") {
+        if !is_plus {
+            return Err(malformed_error(
+                "The client selected SCRAM-SHA-256 without channel binding, but the SCRAM message includes channel binding \
+                 data.",
+            ));
+        }
+        if binding_type != CHANNEL_BINDING_TYPE {
+            let reason = "unsupported SCRAM channel-binding type";
+            return Err(fatal_error(sqlstate::PROTOCOL_VIOLATION, reason, ""));
+        }
+        return Ok(());
+    }
+
+    // With `n` or `y`, the client does not use channel binding.
+    if !matches!(flag, "n" | "y") {
+        return Err(malformed_error("Unexpected channel-binding flag."));
+    }
+    if is_plus {
+        return Err(malformed_error(
             "The client selected SCRAM-SHA-256-PLUS, but the SCRAM message does not include channel binding data.",
-        )),
-        (None, "y") if *link != ChannelBindingData::Unbound => Err(fatal_error(
+        ));
+    }
+
+    // With `y`, the client saw no offer of channel binding. If the edge made one, a downgrade
+    // attack has stripped it.
+    if flag == "y" && *channel_binding != ChannelBindingData::Unbound {
+        return Err(fatal_error(
             sqlstate::AUTHENTICATION,
             "SCRAM channel binding negotiation error",
             "The client supports SCRAM channel binding but thinks the server does not. However, this server does \
              support channel binding.",
-        )),
-        (None, "n" | "y") => Ok(()),
-        _ => Err(malformed_error("Unexpected channel-binding flag.")),
+        ));
     }
+    Ok(())
 }
 
 fn validate_message_text(message: &[u8]) -> Result<&str, DiagnosticMessage> {

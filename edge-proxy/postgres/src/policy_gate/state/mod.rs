@@ -72,19 +72,25 @@ impl DatabaseState {
         policies: Arc<Policies>,
         database: Database,
         catalog: Arc<Catalog>,
-        known: KnownColumns,
+        known_columns: KnownColumns,
     ) -> Self {
-        let known = known.extend_overrides_to_partitions(&catalog);
-        let sensitive = SensitiveColumns::new(sensitive_columns(&catalog, &known, |_| false));
-        let sensitive =
-            sensitive.with_untrusted_text_columns(&catalog, &known, &derived_columns(&catalog));
+        let known_columns = known_columns.extend_overrides_to_partitions(&catalog);
+
+        // All sessions share this state, so no relation counts as a session's own.
+        let tagged = sensitive_columns(&catalog, &known_columns, |_relation| false);
+        let derived = derived_columns(&catalog);
+        let sensitive = SensitiveColumns::new(tagged).with_untrusted_text_columns(
+            &catalog,
+            &known_columns,
+            &derived,
+        );
 
         Self {
             config,
             policies,
             database,
             catalog,
-            known_columns: Arc::new(known),
+            known_columns: Arc::new(known_columns),
             roles: LimitedRoles::default(),
             catalog_changed_at: Timestamp(0),
             recent_renames: RecentRenames::default(),
@@ -219,21 +225,23 @@ impl DatabaseState {
             return Arc::clone(scope);
         }
 
-        // Evict scopes of past periods, which are never used again, and of outdated chains, which
-        // rarely are.
-        let is_over = |known: &ScopeKey| {
-            let is_same_actor = known.client.principal == key.client.principal
-                && known.client.delegating_person() == key.client.delegating_person();
-            known.period < key.period || (is_same_actor && known.chain_digest != key.chain_digest)
-        };
-        scopes.retain(|known, _| !is_over(known));
+        // Evict scopes of past periods, which are never used again, and of this actor's outdated
+        // chains, which rarely are.
+        scopes.retain(|cached, _| {
+            let is_expired = cached.period < key.period;
+            let is_same_actor = cached.client.principal == key.client.principal
+                && cached.client.delegating_person() == key.client.delegating_person();
+            let is_outdated = is_same_actor && cached.chain_digest != key.chain_digest;
+            !is_expired && !is_outdated
+        });
         if scopes.len() >= SCOPES_MAX {
             scopes.clear();
         }
 
+        // Scopes with equal masks share one copy of them.
         let masks = self.masks(key.login, authorization, now, self.sensitive.list(), &self.catalog);
-        let masks = masks.map(|masks| intern_masks(scopes.values(), masks));
-        let scope = Arc::new(DecisionScope::new(masks, &self.scope_cache.cache_usage));
+        let shared_masks = masks.map(|masks| intern_masks(scopes.values(), masks));
+        let scope = Arc::new(DecisionScope::new(shared_masks, &self.scope_cache.cache_usage));
         scopes.insert(key, Arc::clone(&scope));
         scope
     }

@@ -22,7 +22,8 @@ use crate::session::protocol::prepared_names::PreparedNames;
 use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
 use crate::session::protocol::transaction_block::is_multi_statement_ending_tx;
 use crate::session::{PostgresEnforcer, Session, StepContext};
-use crate::wire::{frame, write};
+use crate::wire::frame::{self, client_tag, target_kind};
+use crate::wire::write;
 
 /// Returns true if the server resolves the statement's names at Bind. Utility statements such as
 /// TRUNCATE resolve them when they run.
@@ -54,74 +55,74 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Advances the final check. Returns `Some(Ok(()))` once the statement's objects can no longer
-    /// change, and `None` while the check is pending.
+    /// Advances the final check of an approved statement, which locks the statement's objects and
+    /// then reads their definitions. Returns `Some(Ok(()))` once the objects can no longer change,
+    /// and `None` while the check is pending.
     pub(crate) fn advance_approval_recheck(
         &mut self,
-        seal: &mut RecheckState,
+        state: &mut RecheckState,
         decision: &PostgresDecision,
         protocol: ProtocolKind,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<(), String>> {
-        let state = std::mem::take(seal);
         match state {
             RecheckState::Open => {
-                let Some(texts) = self.gate.locking_statements(decision) else {
+                // A statement that references nothing that could change needs no check.
+                let Some(locking_sql) = self.gate.locking_statements(decision) else {
                     return Some(Ok(()));
                 };
-                // A query or DML statement in a portal holds its locks once its Bind is answered.
                 if !self.protocol.replies.check_all_answered_or_flush(cx) {
                     return None;
                 }
-
-                let has_locks =
-                    protocol == ProtocolKind::Execute && resolves_names_at_bind(&decision.facts);
                 let Some(permit) = PreparePermit::new(decision) else {
                     return Some(Err("policy now refuses the statement".to_owned()));
                 };
+
+                // A query or DML statement in a portal holds its locks once its Bind is answered.
+                let has_locks =
+                    protocol == ProtocolKind::Execute && resolves_names_at_bind(&decision.facts);
                 if !has_locks {
                     let awaits_replies = self.freshness.lock_objects_by_preparing(
                         permit,
-                        &texts,
+                        &locking_sql,
                         &mut self.protocol,
                         cx,
                     );
                     if awaits_replies {
-                        *seal = RecheckState::Locking;
+                        *state = RecheckState::Locking;
                         return None;
                     }
                 }
             }
-            RecheckState::Locking => {
-                if self.freshness.probe.is_some() {
-                    *seal = RecheckState::Locking;
-                    return None;
-                }
-            }
+            // The locks are held once the probe that takes them has finished.
+            RecheckState::Locking if self.freshness.probe.is_some() => return None,
+            RecheckState::Locking => {}
             RecheckState::Reading => {
-                let mut is_reading =
-                    self.freshness.stale.awaiting_reload || self.freshness.probe.is_some();
-                if !is_reading && self.freshness.stale.catalog {
-                    let readiness = self.refresh_names_and_catalog(None, cx);
-                    is_reading = readiness == DecisionReadiness::Wait;
-                }
-                if is_reading {
-                    *seal = RecheckState::Reading;
+                if self.freshness.stale.awaiting_reload || self.freshness.probe.is_some() {
                     return None;
+                }
+                // A catalog that is still stale must be read once more.
+                if self.freshness.stale.catalog {
+                    let readiness = self.refresh_names_and_catalog(None, cx);
+                    if readiness == DecisionReadiness::Wait {
+                        return None;
+                    }
                 }
 
-                *seal = RecheckState::Done;
+                *state = RecheckState::Done;
                 return Some(Ok(()));
             }
-            RecheckState::Done => {
-                *seal = RecheckState::Done;
-                return Some(Ok(()));
+            RecheckState::Done => return Some(Ok(())),
+            // A failure is reported once, and the next check starts from the beginning.
+            RecheckState::Failed(reason) => {
+                let reason = std::mem::take(reason);
+                *state = RecheckState::Open;
+                return Some(Err(reason));
             }
-            RecheckState::Failed(reason) => return Some(Err(reason)),
         }
 
         // All locks have been taken, so the catalog can be read.
-        *seal = RecheckState::Reading;
+        *state = RecheckState::Reading;
         let reload = self.freshness.reload_catalog(cx);
         if reload == CatalogReload::NeedsProbe {
             let _ = self.refresh_names_and_catalog(None, cx);
@@ -137,13 +138,15 @@ impl<G: Gate> Session<G> {
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
         let Session { gate, protocol, freshness, .. } = self;
-        if !(is_multi_statement_ending_tx(&decision.facts)
-            && protocol.replies.may_need_ddl_race_rollback(&decision.facts, gate, freshness))
-        {
+        let facts = &decision.facts;
+        let needs_check = is_multi_statement_ending_tx(facts)
+            && protocol.replies.may_need_ddl_race_rollback(facts, gate, freshness);
+        if !needs_check {
             return LimitCheck::Kept;
         }
 
-        if decision.facts.rows.retention == ValueRetention::KeptBehindEnd {
+        // The check's locks last only until the transaction ends, so they protect nothing later.
+        if facts.rows.retention == ValueRetention::KeptBehindEnd {
             return LimitCheck::Refused(gate.refuse(
                 sqlstate::REFUSED,
                 "the query string ends a transaction and then stores data that it reads",
@@ -151,17 +154,18 @@ impl<G: Gate> Session<G> {
             ));
         }
 
+        // The state is moved out during the check, which borrows the whole session.
         let rechecks = freshness.rechecks.get_or_insert_default();
-        let mut seal = std::mem::take(&mut rechecks.recheck);
-        let outcome = self.advance_approval_recheck(&mut seal, decision, ProtocolKind::Simple, cx);
-        self.freshness.rechecks.get_or_insert_default().recheck = seal;
+        let mut state = std::mem::take(&mut rechecks.recheck);
+        let outcome = self.advance_approval_recheck(&mut state, decision, ProtocolKind::Simple, cx);
+        self.freshness.rechecks.get_or_insert_default().recheck = state;
 
         match outcome {
             None => LimitCheck::Wait,
             Some(Ok(())) => LimitCheck::Kept,
             Some(Err(reason)) => {
-                let next = "run it again, statement by statement";
-                LimitCheck::Refused(self.gate.refuse(sqlstate::REFUSED, &reason, next))
+                let hint = "run it again, statement by statement";
+                LimitCheck::Refused(self.gate.refuse(sqlstate::REFUSED, &reason, hint))
             }
         }
     }
@@ -191,6 +195,7 @@ impl FreshnessTracker {
         protocol: &mut ProtocolState,
         cx: &mut StepContext<'_>,
     ) -> bool {
+        // A server that expects another encoding than UTF-8 can be sent only ASCII.
         let reads_utf8 = protocol.server_reads_utf8();
         let mut readable_texts = Vec::new();
         for text in texts {
@@ -207,16 +212,16 @@ impl FreshnessTracker {
         let out = cx.out.prepare_buffer(permit);
         for text in &readable_texts {
             write::parse_frame(PROBE_STATEMENT_NAME, text.as_bytes(), &[], out);
-            write::close_frame(b'S', PROBE_STATEMENT_NAME, out);
+            write::close_frame(target_kind::STATEMENT, PROBE_STATEMENT_NAME, out);
         }
         // Use Flush, because Sync would end an implicit transaction.
-        write::empty_frame(b'H', out);
+        write::empty_frame(client_tag::FLUSH, out);
 
         // Each Parse and each Close has a reply.
         let reply_count = 2 * readable_texts.len();
-        let replies =
-            (1..=reply_count).map(|number| PendingReply::Own { last: number == reply_count });
-        protocol.replies.pending.extend(replies);
+        for number in 1..=reply_count {
+            protocol.replies.pending.push_back(PendingReply::Own { last: number == reply_count });
+        }
         self.probe = Some(Probe::for_locks());
         true
     }

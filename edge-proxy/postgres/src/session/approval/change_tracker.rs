@@ -96,17 +96,18 @@ impl ChangeTracker {
         is_in_transaction && self.may_hold_locks && can_be_repeated
     }
 
-    /// Refuses a statement that cannot wait, if no later statement could be recognized as identical.
+    /// Refuses a statement that cannot wait for its approval, if no later statement could be
+    /// recognized as identical. That is the case if its meaning depends on the session's state.
     pub(crate) fn refuse_unrepeatable(
         &self,
         decision: &PostgresDecision,
         bind: Option<BindParameters<'_>>,
         gate: &impl Gate,
     ) -> Option<DiagnosticMessage> {
+        // Settings do no harm if their values are literals, or if they do not affect the statement.
+        let may_use_time_settings = || gate.may_use_time_settings(decision);
         let has_known_settings = self.settings.are_literal()
-            || self.settings.preserves_statement_meaning(decision, bind, || {
-                gate.may_use_time_settings(decision)
-            });
+            || self.settings.preserves_statement_meaning(decision, bind, may_use_time_settings);
 
         let dependency = if gate.uses_uncommitted_definitions(decision) {
             "DDL that the transaction has not committed"
@@ -128,43 +129,43 @@ impl ChangeTracker {
 
 /// Returns true if a statement may leave row or relation locks that block other sessions.
 fn may_hold_blocking_locks(facts: &StatementFacts) -> bool {
-    use StatementKind as K;
+    /// The kinds of statement that lock existing rows or relations, or that run code which may.
+    const BLOCKING_KINDS: [StatementKind; 12] = [
+        StatementKind::Update,
+        StatementKind::Delete,
+        StatementKind::Merge,
+        StatementKind::Truncate,
+        StatementKind::Alter,
+        StatementKind::Drop,
+        StatementKind::AlterNew,
+        StatementKind::Lock,
+        StatementKind::Maintenance,
+        StatementKind::Do,
+        StatementKind::Call,
+        StatementKind::Unknown,
+    ];
+
+    // FOR UPDATE and ON CONFLICT lock existing rows.
     if facts.session.contains(&SessionEffect::RowLocks) || facts.rows.upserts {
         return true;
     }
 
+    // No other session can use this session's temporary tables.
     let writes_only_temporary_tables = !facts.writes.is_empty()
         && facts.writes.iter().all(|write| write.schema.starts_with("pg_temp"));
     if writes_only_temporary_tables {
         return false;
     }
 
-    let has_blocking_kind = facts.kinds.iter().any(|kind| {
-        matches!(
-            kind,
-            K::Update
-                | K::Delete
-                | K::Merge
-                | K::Truncate
-                | K::Alter
-                | K::Drop
-                | K::AlterNew
-                | K::Lock
-                | K::Maintenance
-                | K::Do
-                | K::Call
-                | K::Unknown
-        )
-    });
-
     // Creating an object that references existing relations, such as a foreign key, locks those
     // relations.
     let is_standalone_table =
         facts.reads.is_empty() && facts.ddl.kinds.iter().all(|kind| kind == "table");
-    let locks_referenced_relations = facts.kinds.contains(&K::Create)
-        && !facts.kinds.contains(&K::Select)
+    let locks_referenced_relations = facts.kinds.contains(&StatementKind::Create)
+        && !facts.kinds.contains(&StatementKind::Select)
         && !is_standalone_table;
 
+    let has_blocking_kind = facts.kinds.iter().any(|kind| BLOCKING_KINDS.contains(kind));
     let takes_advisory_lock =
         facts.functions.iter().any(|name| name.starts_with("pg_catalog.pg_advisory"));
     has_blocking_kind || locks_referenced_relations || takes_advisory_lock

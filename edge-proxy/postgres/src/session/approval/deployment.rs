@@ -26,8 +26,8 @@ impl DataCheck {
             Some(row.and_then(frame::read_data_row).is_some_and(|row| row == [Some(&b"f"[..])]));
     }
 
-    /// Returns true if a held statement destroys no data after all. Returns `None` while
-    /// the check is pending.
+    /// Returns true if the tables and columns that a held statement drops are known to be empty.
+    /// Returns `None` while the check is pending.
     pub(in crate::session) fn poll_destroys_no_data(
         &mut self,
         decision: &PostgresDecision,
@@ -37,10 +37,11 @@ impl DataCheck {
         enforcer: &PostgresEnforcer,
         cx: &mut StepContext<'_>,
     ) -> Option<bool> {
-        let Some(query) = gate.destroyed_data(decision).map(|it| it.data_exists_sql()) else {
-            return Some(false);
-        };
+        // Without data to check, the statement stays held.
+        let Some(destroyed) = gate.destroyed_data(decision) else { return Some(false) };
+        let query = destroyed.data_exists_sql();
 
+        // The query needs a connection without pending replies, and a transaction that can run it.
         if freshness.probe.is_some() || !replies.check_all_answered_or_flush(cx) {
             return None;
         }
@@ -48,9 +49,10 @@ impl DataCheck {
             return Some(false);
         }
 
-        let check = std::mem::take(self);
-        if let Some(is_empty) = check.is_empty
-            && check.query == query
+        // A stored answer is used only once, and only for the query that produced it.
+        let last_check = std::mem::take(self);
+        if let Some(is_empty) = last_check.is_empty
+            && last_check.query == query
         {
             return Some(is_empty);
         }

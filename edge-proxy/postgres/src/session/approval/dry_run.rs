@@ -71,31 +71,36 @@ pub(crate) fn advance_dry_run(
     enforcer: &mut PostgresEnforcer,
     cx: &mut StepContext<'_>,
 ) -> Option<DryRunResult> {
-    let next = match changes.dry_run.take().map(|step| *step) {
-        Some(DryRunStep::Done(result)) => return Some(result),
+    let current_step = changes.dry_run.take().map(|step| *step);
+    let next_step = match current_step {
+        // The dry run uses another connection, which cannot see uncommitted work.
         None if has_open_transaction(changes, protocol) => {
             return Some(DryRunResult::not_measured("the client has an open transaction"));
         }
+        // First, the catalog is read again.
         None => {
             stale.awaiting_reload = true;
             cx.out.effects.push(Effect::RefreshDatabase);
             DryRunStep::Refreshing
         }
+        // Next, the dry run is checked against that catalog and recorded.
         Some(DryRunStep::Refreshing) if !stale.awaiting_reload => {
             match record_dry_run_intent(changes, subject, gate, enforcer, cx) {
                 Ok(step) => step,
                 Err(reason) => return Some(DryRunResult::not_measured(reason)),
             }
         }
+        // It starts only when its record is durable (E6).
         Some(DryRunStep::Recording { seq, request }) if enforcer.recorder.is_durable(seq) => {
             let number = request.number;
             cx.out.effects.push(Effect::DryRun(request));
             DryRunStep::Running { number, started: cx.now }
         }
-        Some(unchanged) => unchanged,
+        Some(DryRunStep::Done(result)) => return Some(result),
+        Some(unfinished_step) => unfinished_step,
     };
 
-    changes.dry_run = Some(Box::new(next));
+    changes.dry_run = Some(Box::new(next_step));
     None
 }
 
@@ -106,6 +111,8 @@ fn has_open_transaction(changes: &ChangeTracker, protocol: &ProtocolState) -> bo
         || protocol.prepared.portals.values().any(|portal| portal.grant.is_some())
 }
 
+/// Writes the audit record that must precede a dry run. Returns the step that waits for that
+/// record, or the reason why the statement gets no dry run.
 fn record_dry_run_intent(
     changes: &ChangeTracker,
     subject: DryRunSubject<'_>,
@@ -116,8 +123,8 @@ fn record_dry_run_intent(
     let DryRunSubject { decision, bind, digest, is_recheck } = subject;
     let obstacles = gate.check_dry_run(decision)?;
 
+    // A dry run is recorded as a statement of its own.
     let number = enforcer.recorder.next_statement_number();
-    let values = bind.unwrap_or_default();
     let protocol = if bind.is_some() { ProtocolKind::Execute } else { ProtocolKind::Simple };
     let parts = IntentParts {
         number,
@@ -127,16 +134,18 @@ fn record_dry_run_intent(
         values: bind,
         is_masked: decision.is_masked(),
     };
-
-    let seq = enforcer.recorder.write_intent(decision, &parts, cx.journal, cx.now);
-    let seq = seq.map_err(|_full| "the edge's audit spool is full")?;
+    let Ok(seq) = enforcer.recorder.write_intent(decision, &parts, cx.journal, cx.now) else {
+        return Err("the edge's audit spool is full".to_owned());
+    };
     cx.out.effects.push(Effect::Sync(seq));
 
-    let count = frame::for_each_bind_value(values.tail, |_, _| {}).unwrap_or(0);
+    // The request has everything that another connection needs to run the same statement.
+    let parameters = bind.unwrap_or_default();
+    let parameter_count = frame::for_each_bind_value(parameters.tail, |_, _| {}).unwrap_or(0);
     let request = DryRunRequest {
         sql: String::from_utf8_lossy(decision.sql_to_send()).into_owned(),
-        bind: values.tail.to_vec(),
-        types: (0..count).map(|index| values.type_at(index)).collect(),
+        bind: parameters.tail.to_vec(),
+        types: (0..parameter_count).map(|index| parameters.type_at(index)).collect(),
         names: std::sync::Arc::clone(gate.names()),
         settings: changes.settings.plain_set_statements(),
         number,

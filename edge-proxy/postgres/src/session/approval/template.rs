@@ -55,38 +55,30 @@ pub(crate) fn find_matching_template(
     may_match.then(|| gate.matching_template(decision))?
 }
 
-/// Checks a proposed template. Its approvers are those that its statement would need.
+/// Checks the template that `json` proposes, and returns the content of its approval request.
 pub(crate) fn evaluate_proposed_template(
     gate: &mut impl Gate,
     json: &str,
     now: Timestamp,
     enforcer: &PostgresEnforcer,
 ) -> Result<RequestContent, DiagnosticMessage> {
-    let invalid = |why: String| {
-        let reason = format!("invalid template: {why}");
-        DiagnosticMessage::error(
-            sqlstate::REFUSED,
-            reason,
-            "correct the file, and propose it again",
-        )
-    };
     if enforcer.recorder.profile().principal.kind() == PrincipalKind::Agent {
         let reason = "an agent cannot propose a template";
-        return Err(DiagnosticMessage::error(
-            sqlstate::REFUSED,
-            reason,
-            "ask the person you act for",
-        ));
+        let hint = "ask the person you act for";
+        return Err(DiagnosticMessage::error(sqlstate::REFUSED, reason, hint));
     }
 
+    // The proposal must be well formed, and short enough for approvers to see all of it.
     let TemplateProposal { sql, mut template } =
-        serde_json::from_str(json).map_err(|error| invalid(error.to_string()))?;
-    let shown = approver_view(sql.as_bytes(), &[], BindParameters::default(), false);
-    if let Some(refusal) = shown.too_long_refusal() {
+        serde_json::from_str(json).map_err(invalid_template_error)?;
+    let redacts_values = false;
+    let view = approver_view(sql.as_bytes(), &[], BindParameters::default(), redacts_values);
+    if let Some(refusal) = view.too_long_refusal() {
         return Err(refusal);
     }
-    template.validate().map_err(|error| invalid(error.to_string()))?;
+    template.validate().map_err(invalid_template_error)?;
 
+    // The approvers are those that the statement would need, or else the default ones.
     let decision = gate.decide(sql.as_bytes(), now);
     let (terms, rules) = match &decision.policy.verdict {
         Verdict::Deny(denial) => {
@@ -102,12 +94,13 @@ pub(crate) fn evaluate_proposed_template(
         }
     };
 
+    // The meaning of the statement must follow from its text and its parameters alone.
     if !can_be_template(&decision.facts) {
-        let why = "its SQL must be one query or row change that Writ can fully analyze, and must not use session settings";
-        return Err(invalid(why.to_owned()));
+        let problem = "its SQL must be one query or row change that Writ can fully analyze, and must not use session settings";
+        return Err(invalid_template_error(problem));
     }
     writ_postgres::check_template(&sql, template.parameters.len())
-        .map_err(|error| invalid(error.to_string()))?;
+        .map_err(invalid_template_error)?;
     gate.bind_template(&sql, &mut template);
 
     Ok(RequestContent {
@@ -118,8 +111,14 @@ pub(crate) fn evaluate_proposed_template(
         impact: gate.impact(&[&decision]),
         terms,
         rules,
-        approver_view: shown,
+        approver_view: view,
     })
+}
+
+/// Returns the refusal of a proposed template that has this problem.
+fn invalid_template_error(problem: impl std::fmt::Display) -> DiagnosticMessage {
+    let reason = format!("invalid template: {problem}");
+    DiagnosticMessage::error(sqlstate::REFUSED, reason, "correct the file, and propose it again")
 }
 
 /// Returns the terms for a template whose statement needs no approver by itself.

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use writ_enforcement::{CutoffReason, DiagnosticMessage, StatementDecision};
-use writ_model::facts::ValueRetention;
+use writ_model::facts::{SessionEffect, ValueRetention};
 use writ_model::{DurationMs, StatementFacts, StatementKind, Timestamp, Verdict};
 
 use crate::gate::{CatalogFreshness, Gate, PostgresDecision};
@@ -23,7 +23,7 @@ use crate::session::protocol::prepared_names::PreparedNames;
 use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
 use crate::session::protocol::transaction_block::is_multi_statement_ending_tx;
 use crate::session::{PostgresEnforcer, PostgresUsage, Session, StepContext};
-use crate::wire::frame::{self, FrameScan};
+use crate::wire::frame::{self, FrameScan, server_tag};
 use writ_model::BasisDigest;
 
 /// A statement that takes longer than this to start answering may have waited for a DDL lock, or
@@ -207,8 +207,8 @@ impl<G: Gate> Session<G> {
         self.freshness.ddl_race.stage == ReplyHandling::Looking
     }
 
-    /// Discards the result if the running statements' decisions no longer hold. Returns true if the
-    /// session has ended.
+    /// Discards the result that starts with `input`, if DDL has invalidated the decisions on the
+    /// running statements. Returns true if the session has ended.
     #[cold]
     pub(crate) fn discard_result_if_outdated(
         &mut self,
@@ -218,15 +218,7 @@ impl<G: Gate> Session<G> {
         let Session { gate, enforcer, protocol, freshness, masking, changes, .. } = self;
         freshness.ddl_race.note_reply_forwarded();
         freshness.ddl_race.catalog_checked = true;
-
-        let running_decision = |pending: &PendingReply| match pending {
-            PendingReply::Query(run) | PendingReply::Execute(run) if run.refusal.is_none() => {
-                Some(Arc::clone(&run.decision))
-            }
-            _ => None,
-        };
-        let running: Vec<_> =
-            protocol.replies.pending.iter().filter_map(running_decision).collect();
+        let running = running_decisions(&protocol.replies);
 
         // Uncommitted DDL is only in the session-local catalog, which cannot be read now. Compare
         // other sessions' definitions in the shared catalog instead. Such a session runs one
@@ -235,15 +227,18 @@ impl<G: Gate> Session<G> {
         let earlier_digest =
             if has_uncommitted_ddl { Some(dependency_digest(gate, &running)) } else { None };
 
-        // E10: a revocation ends the session only after the answer to a change that may have committed.
-        if let Err(error) = gate.refresh(cx.now) {
+        // Switch to the latest catalog and configuration. If that revokes the session's access, it
+        // ends only after the answer to a change that may have committed (E10).
+        if let Err(revocation) = gate.refresh(cx.now) {
             if commits_without_returning_rows(protocol, &running, enforcer) {
                 freshness.ddl_race.has_lost_race = true;
                 return false;
             }
 
-            let can_check_rows = error.leaves_inputs_current() && !freshness.ddl_race.check_failed;
-            if can_check_rows
+            // An answer with rows is passed on only if it can still be validated.
+            let can_validate =
+                revocation.leaves_inputs_current() && !freshness.ddl_race.check_failed;
+            if can_validate
                 && protocol.replies.may_commit_in_flight_write(&enforcer.usage)
                 && is_result_valid(gate, input, &running, earlier_digest, &protocol.prepared, cx)
             {
@@ -255,15 +250,19 @@ impl<G: Gate> Session<G> {
             return true;
         }
 
+        // A result counts as invalid if the catalog could not be read.
         let has_check_failed = std::mem::take(&mut freshness.ddl_race.check_failed);
         let is_valid = !has_check_failed
             && is_result_valid(gate, input, &running, earlier_digest, &protocol.prepared, cx);
         freshness.ddl_race.config_refreshed = false;
+        if is_valid {
+            return self.end_reason.is_some();
+        }
 
-        if !is_valid && commits_without_returning_rows(protocol, &running, enforcer) {
-            // E10: an error could not undo the change, whose effect the client can read anyway.
+        if commits_without_returning_rows(protocol, &running, enforcer) {
+            // An error could not undo the change, whose effect the client can read anyway (E10).
             freshness.ddl_race.has_lost_race = true;
-        } else if !is_valid {
+        } else {
             let is_alone = running.len() == 1;
             match protocol.send_race_error(is_alone, &mut freshness.ddl_race, &enforcer.usage, cx) {
                 RaceReport::Done => {}
@@ -283,58 +282,54 @@ impl<G: Gate> Session<G> {
 }
 
 impl ProtocolState {
-    /// Sends the client an error in place of the result, if that is enough. `alone` means that no
-    /// other statement is pending.
+    /// Sends the client an error in place of a result that DDL has invalidated, if that is enough.
+    /// Returns what is left to do. `is_alone` means that no other statement is pending.
     fn send_race_error(
         &mut self,
-        alone: bool,
+        is_alone: bool,
         ddl_race: &mut DdlRaceDetector,
         usage: &PostgresUsage,
         cx: &mut StepContext<'_>,
     ) -> RaceReport {
-        let may_leave_state = self
-            .replies
-            .pending
-            .iter()
-            .filter_map(PendingReply::running_statement)
-            .any(|run| may_leave_state_after_rollback(&run.decision));
+        let running = || self.replies.pending.iter().filter_map(PendingReply::running_statement);
 
-        if usage.meter.is_some()
-            && !may_leave_state
-            && let Some(run) = self.replies.pending.iter().find_map(PendingReply::running_statement)
-        {
-            let may_end_transaction = is_multi_statement_ending_tx(&run.decision.facts);
-            let error = ddl_race_error(&run.decision, !may_end_transaction);
-            return RaceReport::Cancel(Box::new(error));
-        }
-
-        let writes_with_transaction_control = self
-            .replies
-            .pending
-            .iter()
-            .filter_map(PendingReply::running_statement)
-            .map(|run| &run.decision.facts)
-            .any(|facts| facts.kinds.contains(&StatementKind::Transaction) && facts.may_write());
-        let is_self_contained =
-            alone && !writes_with_transaction_control && !self.replies.series.has_written;
-        if !is_self_contained
-            || may_leave_state
-            || self.replies.transaction == TransactionStatus::Open
-        {
-            // End the session: the client could not tell which statements ran, or the session keeps
-            // their effects, such as row locks.
+        // An error cannot hide effects that survive a rollback, such as an advisory lock.
+        if running().any(|run| may_leave_state_after_rollback(&run.decision)) {
             return RaceReport::End(end_on_ddl_race());
         }
 
+        // A metered statement is cancelled and rolled back, unless it has ended its transaction.
+        if usage.meter.is_some()
+            && let Some(run) = running().next()
+        {
+            let is_undone = !is_multi_statement_ending_tx(&run.decision.facts);
+            let error = ddl_race_error(&run.decision, is_undone);
+            return RaceReport::Cancel(Box::new(error));
+        }
+
+        // The session must end if the client could not tell which statements ran, or if an open
+        // transaction keeps their effects, such as row locks.
+        let writes_with_transaction_control = running().any(|run| {
+            let facts = &run.decision.facts;
+            facts.kinds.contains(&StatementKind::Transaction) && facts.may_write()
+        });
+        let is_self_contained =
+            is_alone && !writes_with_transaction_control && !self.replies.series.has_written;
+        if !is_self_contained || self.replies.transaction == TransactionStatus::Open {
+            return RaceReport::End(end_on_ddl_race());
+        }
+
+        // The client gets the error, and the server's replies are dropped.
         let first_statement = self.replies.pending.iter_mut().find_map(|pending| match pending {
             PendingReply::Query(run) | PendingReply::Execute(run) => Some(run),
             _ => None,
         });
         let Some(run) = first_statement else { return RaceReport::Done };
 
-        let message = ddl_race_error(&run.decision, false);
-        cx.out.send_diagnostic(&message, self.charset, b'E');
-        run.refusal = Some(Box::new(message));
+        let is_undone = false;
+        let error = ddl_race_error(&run.decision, is_undone);
+        cx.out.send_diagnostic(&error, self.charset, server_tag::ERROR);
+        run.refusal = Some(Box::new(error));
         ddl_race.stage = ReplyHandling::Dropping;
         RaceReport::Done
     }
@@ -394,6 +389,8 @@ impl FreshnessTracker {
         self.withhold_for_catalog_check(gate, replies, cx)
     }
 
+    /// Decides whether the server's next bytes must wait for a check that no DDL has raced with the
+    /// running statement, and starts that check if so.
     #[cold]
     fn withhold_for_catalog_check(
         &mut self,
@@ -407,39 +404,40 @@ impl FreshnessTracker {
             ReplyHandling::Pass => {}
         }
 
+        // A late reply may have waited for DDL. It is checked if a check adds little to its delay.
+        let race = &self.ddl_race;
+        let waited = race.verified_at.elapsed(cx.now);
+        let is_check_cheap = waited > FAST_REPLY_THRESHOLD
+            && waited.0 >= gate.catalog_check_time().0.saturating_mul(REPLY_TO_CHECK_TIME_RATIO);
+
+        // A very late reply is checked at any cost. The time spent on checks does not count, or
+        // every statement in a long series would wait for one.
+        let may_have_resolved_names = race.at_result_start || race.resolves_late;
+        let waited_since_check = waited.min(race.resumed_at.elapsed(cx.now));
+        let is_slow = may_have_resolved_names && waited_since_check >= SLOW_REPLY_THRESHOLD;
+
+        // Known DDL causes a check only at the start of a result, so that long-running DDL does not
+        // cause constant checks.
+        let catalog_freshness = race.catalog_freshness(gate);
+        let is_catalog_unsettled = race.at_result_start
+            && matches!(catalog_freshness, CatalogFreshness::Changing | CatalogFreshness::Changed);
+        let is_catalog_replaced =
+            race.config_refreshed || catalog_freshness == CatalogFreshness::Replaced;
+
+        // A race matters only if a running statement could return masked data.
         let has_running_statement = replies.pending.iter().any(|pending| match pending {
             PendingReply::Query(run) | PendingReply::Execute(run) => run.refusal.is_none(),
             _ => false,
         });
-
-        let waited = self.ddl_race.verified_at.elapsed(cx.now);
-        let is_check_cheap = waited > FAST_REPLY_THRESHOLD
-            && waited.0 >= gate.catalog_check_time().0.saturating_mul(REPLY_TO_CHECK_TIME_RATIO);
-        // Exclude the time spent on checks, or every statement in a long series would wait for one.
-        let looks_names_up = self.ddl_race.at_result_start || self.ddl_race.resolves_late;
-        let is_slow = looks_names_up
-            && waited.min(self.ddl_race.resumed_at.elapsed(cx.now)) >= SLOW_REPLY_THRESHOLD;
-
-        let definitions = self.ddl_race.catalog_freshness(gate);
-        // Check only at the start of a result, so that long-running DDL does not cause constant
-        // checks.
-        let is_catalog_unsettled = self.ddl_race.at_result_start
-            && matches!(definitions, CatalogFreshness::Changing | CatalogFreshness::Changed);
-        let is_catalog_replaced =
-            self.ddl_race.config_refreshed || definitions == CatalogFreshness::Replaced;
-
-        if !has_running_statement || !gate.has_masked_data() {
-            self.ddl_race.note_reply_forwarded();
-            return Withholding::No;
-        }
-
-        if is_check_cheap || is_slow || is_catalog_unsettled {
-            self.start_catalog_check(cx);
-            return Withholding::Yes;
-        }
-        if is_catalog_replaced {
+        if has_running_statement && gate.has_masked_data() {
+            if is_check_cheap || is_slow || is_catalog_unsettled {
+                self.start_catalog_check(cx);
+                return Withholding::Yes;
+            }
             // The catalog is current, but the statement may have been decided against an older one.
-            return Withholding::IfOutdated;
+            if is_catalog_replaced {
+                return Withholding::IfOutdated;
+            }
         }
 
         self.ddl_race.note_reply_forwarded();
@@ -505,8 +503,8 @@ impl FreshnessTracker {
     }
 }
 
-/// Returns true if the result that starts with `input` is valid under the latest catalog. `earlier_digest`
-/// covers the statements' dependencies, if the session has uncommitted DDL.
+/// Returns true if the result that starts with `input` is valid under the latest catalog.
+/// `earlier_digest` covers the statements' dependencies, if the session has uncommitted DDL.
 fn is_result_valid(
     gate: &mut impl Gate,
     input: &[u8],
@@ -515,22 +513,37 @@ fn is_result_valid(
     prepared: &PreparedNames,
     cx: &StepContext<'_>,
 ) -> bool {
-    if let [one] = running {
-        // C4: its objects were locked and checked before it ran, so the changes are its own. Functions are not locked.
-        if is_approved_ddl_under_locks(one) && !gate.calls_user_functions(one) {
+    // A single DDL statement changes the catalog itself, which is not a race.
+    if let [decision] = running {
+        // Approved DDL had its objects locked and checked before it ran, so the changes are its own
+        // (C4). Functions are not locked.
+        if is_approved_ddl_under_locks(decision) && !gate.calls_user_functions(decision) {
             return true;
         }
-        // The statement's own DDL changed its dependencies, and its only output is
-        // CommandComplete.
-        if is_pure_ddl(&one.facts) && completes_without_rows(input) {
+        // DDL whose only output is CommandComplete reveals no data.
+        if is_pure_ddl(&decision.facts) && completes_without_rows(input) {
             return true;
         }
     }
 
+    // With uncommitted DDL the statements cannot be decided again, so digests are compared.
     match earlier_digest {
-        Some(before) => before == dependency_digest(gate, running),
+        Some(digest) => digest == dependency_digest(gate, running),
         None => running.iter().all(|decision| is_decision_unchanged(gate, decision, prepared, cx)),
     }
+}
+
+/// Returns the decisions on the client's statements that are in flight and were not refused.
+fn running_decisions(replies: &ReplyTracker) -> Vec<Arc<PostgresDecision>> {
+    let mut decisions = Vec::new();
+    for pending in &replies.pending {
+        if let PendingReply::Query(run) | PendingReply::Execute(run) = pending
+            && run.refusal.is_none()
+        {
+            decisions.push(Arc::clone(&run.decision));
+        }
+    }
+    decisions
 }
 
 fn dependency_digest(gate: &impl Gate, running: &[Arc<PostgresDecision>]) -> BasisDigest {
@@ -539,30 +552,32 @@ fn dependency_digest(gate: &impl Gate, running: &[Arc<PostgresDecision>]) -> Bas
 }
 
 /// Returns true if a statement in flight would now be sent with the same SQL, and needs no more
-/// screening than it has.
+/// screening than it has. For an EXECUTE, this applies to the prepared statements that it runs.
 fn is_decision_unchanged(
     gate: &mut impl Gate,
     decision: &Arc<PostgresDecision>,
     prepared: &PreparedNames,
     cx: &StepContext<'_>,
 ) -> bool {
-    let texts = statements_run_by(prepared, decision);
+    let statements = statements_run_by(prepared, decision);
     let names = Arc::clone(gate.names());
-    texts.iter().all(|original| {
+
+    statements.iter().all(|original| {
         let fresh = gate.decide_with_names(original, &names, cx.now);
-        match fresh.policy.verdict {
-            // Rules may depend on the time, so a denial alone does not prove a race.
-            Verdict::Deny(_) => {
-                fresh.facts == original.facts && fresh.touched_columns == original.touched_columns
-            }
-            Verdict::Allow | Verdict::Hold(_) => {
-                // The classifier can find a column harmless at any time, which needs no retry.
-                let is_screened_enough = fresh.screening.as_deref().is_none_or(|needed| {
-                    original.screening.as_deref().is_some_and(|applied| applied.includes(needed))
-                });
-                is_screened_enough && fresh.sql_to_send() == original.sql_to_send()
-            }
+
+        // Rules may depend on the time, so a denial alone does not prove a race.
+        if matches!(fresh.policy.verdict, Verdict::Deny(_)) {
+            return fresh.facts == original.facts
+                && fresh.touched_columns == original.touched_columns;
         }
+
+        // The classifier can find a column harmless at any time, so less screening is acceptable.
+        let is_screened_enough = match (fresh.screening.as_deref(), original.screening.as_deref()) {
+            (None, _) => true,
+            (Some(_), None) => false,
+            (Some(needed), Some(applied)) => applied.includes(needed),
+        };
+        is_screened_enough && fresh.sql_to_send() == original.sql_to_send()
     })
 }
 
@@ -578,34 +593,43 @@ pub(in crate::session) fn statements_run_by(
     if all.is_empty() { vec![Arc::clone(decision)] } else { all }
 }
 
-/// Returns true if these statements change something that the edge cannot roll back, and return no rows.
+/// Returns true if the `running` statements change something that the edge cannot roll back, and
+/// return no rows.
 fn commits_without_returning_rows(
     protocol: &ProtocolState,
     running: &[Arc<PostgresDecision>],
     enforcer: &PostgresEnforcer,
 ) -> bool {
-    let ends_transaction = running.iter().any(|decision| {
-        decision.facts.session.contains(&writ_model::facts::SessionEffect::TransactionEnd)
-    });
-    let may_write = running.iter().any(|decision| decision.facts.may_write());
+    let mut ends_transaction = false;
+    let mut may_write = false;
+    for decision in running {
+        ends_transaction |= decision.facts.session.contains(&SessionEffect::TransactionEnd);
+        may_write |= decision.facts.may_write();
+    }
 
+    // A change can be undone in the client's transaction, or in the one that the edge opens to
+    // enforce a row limit.
     let has_row_limit = |decision: &Arc<PostgresDecision>| {
         decision.policy.limits.rows_affected_max.is_some()
             || enforcer.has_approved_row_limit(decision)
     };
-    let can_undo = protocol.replies.transaction == TransactionStatus::Open
-        || (enforcer.usage.meter.is_some() && running.iter().any(has_row_limit));
+    let is_in_transaction = protocol.replies.transaction == TransactionStatus::Open;
+    let is_metered = enforcer.usage.meter.is_some();
+    let can_undo = is_in_transaction || (is_metered && running.iter().any(has_row_limit));
 
     let commits = ends_transaction || (may_write && !can_undo);
     if !commits {
         return false;
     }
 
+    // Session state such as a sequence value can reveal data, just as a row can.
     for decision in running {
         for statement in statements_run_by(&protocol.prepared, decision) {
-            if may_leave_state_after_rollback(&statement)
-                || writ_postgres::may_return_rows(&String::from_utf8_lossy(&statement.text))
-            {
+            if may_leave_state_after_rollback(&statement) {
+                return false;
+            }
+            let sql = String::from_utf8_lossy(&statement.text);
+            if writ_postgres::may_return_rows(&sql) {
                 return false;
             }
         }

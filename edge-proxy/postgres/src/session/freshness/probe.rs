@@ -19,7 +19,8 @@ use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::{ReplyTracker, TransactionStatus};
 use crate::session::{PostgresEnforcer, Session, StepContext};
-use crate::wire::{frame, write};
+use crate::wire::frame::{self, client_tag, target_kind};
+use crate::wire::write;
 
 pub(crate) const PROBE_STATEMENT_NAME: &[u8] = b"writ_probe";
 
@@ -121,6 +122,14 @@ impl Probe {
             && self.statements.contains(&CREATE_SAVEPOINT_SQL)
             && self.answer_count > 0
     }
+
+    /// Returns true if every statement has completed, and the row with the result has arrived.
+    fn has_full_answer(&self) -> bool {
+        let expected_rows = self.statements.iter().filter(|text| yields_row(text)).count();
+        self.answer_count == self.statements.len()
+            && self.rows.len() == expected_rows
+            && self.kind.result_row_index() < expected_rows
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -185,7 +194,8 @@ pub(crate) fn encode_probe_messages(name: &[u8], text: &str, out: &mut bytes::By
     write::close_frame(b'S', name, out);
 }
 
-/// Sends the statements of a probe, and expects their replies.
+/// Sends the statements of a probe, and expects their replies. `in_series` means that an implicit
+/// transaction is open, which the probe must not end.
 fn send_probe(
     freshness: &FreshnessTracker,
     texts: &[&str],
@@ -194,28 +204,32 @@ fn send_probe(
     cx: &mut StepContext<'_>,
 ) {
     let out = cx.out.control_buffer();
-    // A failed probe leaves its statement and portal open, because the server skipped its
-    // Closes.
-    let must_close_failed_probe = freshness.probes_cancelled > 0;
-    if must_close_failed_probe {
-        write::close_frame(b'P', PROBE_STATEMENT_NAME, out);
-        write::close_frame(b'S', PROBE_STATEMENT_NAME, out);
+    let mut reply_count = 0;
+
+    // A failed probe leaves its statement and portal open, because the server skipped its Closes.
+    if freshness.probes_cancelled > 0 {
+        write::close_frame(target_kind::PORTAL, PROBE_STATEMENT_NAME, out);
+        write::close_frame(target_kind::STATEMENT, PROBE_STATEMENT_NAME, out);
+        reply_count += 2;
     }
 
     for text in texts {
         encode_probe_messages(PROBE_STATEMENT_NAME, text, out);
+        reply_count += REPLIES_PER_PROBE_STATEMENT;
     }
-    // In the middle of a series, Sync would end the client's implicit transaction: Flush does not.
-    let final_tag = if in_series { b'H' } else { b'S' };
-    write::empty_frame(final_tag, out);
 
-    let close_reply_count = if must_close_failed_probe { 2 } else { 0 };
-    let reply_count = REPLIES_PER_PROBE_STATEMENT * texts.len() + close_reply_count;
+    // The last of those replies is added below, because it may mark the end of the probe.
     for _ in 1..reply_count {
         replies.pending.push_back(PendingReply::Own { last: false });
     }
-    replies.pending.push_back(PendingReply::Own { last: in_series });
-    if !in_series {
+
+    if in_series {
+        // Sync would end the client's implicit transaction. Flush does not, and it has no reply.
+        write::empty_frame(client_tag::FLUSH, out);
+        replies.pending.push_back(PendingReply::Own { last: true });
+    } else {
+        write::empty_frame(client_tag::SYNC, out);
+        replies.pending.push_back(PendingReply::Own { last: false });
         replies.pending.push_back(PendingReply::OwnSync);
     }
 }
@@ -259,63 +273,69 @@ pub(crate) enum DecisionReadiness {
 
 impl<G: Gate> Session<G> {
     /// Brings the name resolution state and the catalog up to date before a statement is decided,
-    /// probing the server if necessary.
+    /// probing the server if necessary. `text` is the statement's SQL, if it is known.
     pub(crate) fn refresh_names_and_catalog(
         &mut self,
         text: Option<&[u8]>,
         cx: &mut StepContext<'_>,
     ) -> DecisionReadiness {
         let Session { gate, enforcer, protocol, freshness, masking, .. } = self;
+        let replies = &mut protocol.replies;
         if freshness.probe.is_some() || freshness.stale.awaiting_reload {
             return DecisionReadiness::Wait;
         }
+        // After a failed reload, the current statement is refused and the next one tries again.
         if freshness.reload == CatalogReloadState::Failed {
-            // The current statement is refused, and the next one retries the reload.
             return DecisionReadiness::Yes;
         }
 
-        let noted =
-            freshness.note_changes_of_other_sessions(gate, enforcer, &protocol.replies, cx.now);
-        let is_stale_beyond_temp_code = match noted {
-            Ok(is_stale_beyond_temp_code) => is_stale_beyond_temp_code,
+        // Other sessions' DDL can make the state stale too. It may affect only the code that this
+        // session's temporary relations run.
+        let staleness = freshness.note_changes_of_other_sessions(gate, enforcer, replies, cx.now);
+        let is_stale_beyond_temp_code = match staleness {
+            Ok(is_stale) => is_stale,
             Err(end) => {
                 self.end(end, cx);
                 return DecisionReadiness::Wait;
             }
         };
 
+        // In a failed transaction the server rejects probes, and runs only statements that end it.
         let is_stale = freshness.stale.names || freshness.stale.catalog;
-        if !is_stale || protocol.replies.stays_in_failed_block() {
-            // In a failed transaction the server rejects probes, and runs only statements that end
-            // it.
+        if !is_stale || replies.stays_in_failed_block() {
             return DecisionReadiness::Yes;
         }
 
+        // A statement that resolves no names needs no probe, unless a commit would run a cursor's
+        // functions. A change to the code of temporary relations is detected again next time.
         let retained = masking.screening.retained_data();
         let runs_code_at_commit = retained.is_some_and(|retained| retained.runs_code_at_commit());
         if !runs_code_at_commit
             && let Some(text) = text
-            && can_skip_probe(gate, text, is_stale_beyond_temp_code, &protocol.replies, cx)
+            && can_skip_probe(gate, text, is_stale_beyond_temp_code, replies, cx)
         {
             freshness.stale.names &= is_stale_beyond_temp_code;
             return DecisionReadiness::Yes;
         }
 
-        if !protocol.replies.pending.is_empty() {
-            protocol.replies.flush(cx);
+        // A probe follows all earlier replies. It is useless while the server skips to Sync.
+        if !replies.pending.is_empty() {
+            replies.flush(cx);
             return DecisionReadiness::Wait;
         }
-        if protocol.replies.skipping_to_sync {
+        if replies.skipping_to_sync {
             return DecisionReadiness::Yes;
         }
 
+        let is_in_transaction =
+            replies.transaction == TransactionStatus::Open || replies.awaits_sync;
         if freshness.stale.names {
-            freshness.start_probe(ProbeKind::Names, &mut protocol.replies, enforcer, cx);
-        } else if protocol.replies.transaction == TransactionStatus::Open
-            || protocol.replies.awaits_sync
-        {
-            freshness.start_probe(ProbeKind::Catalog, &mut protocol.replies, enforcer, cx);
+            freshness.start_probe(ProbeKind::Names, replies, enforcer, cx);
+        } else if is_in_transaction {
+            // Uncommitted DDL is visible only on the session's own connection.
+            freshness.start_probe(ProbeKind::Catalog, replies, enforcer, cx);
         } else {
+            // Committed DDL is read into the catalog that all sessions share.
             freshness.stale.catalog = false;
             freshness.stale.awaiting_reload = true;
             freshness.reload = CatalogReloadState::Own;
@@ -380,10 +400,11 @@ impl FreshnessTracker {
             Some(Probe { kind, statements, rows: vec![], answer_count: 0, needs_retry: false });
     }
 
-    /// Schedules a retry of a probe that was cancelled or hit a conflict, and returns true if it
-    /// did. A late client cancel can hit a probe. A retry is safe outside a transaction, and inside
-    /// a block after the savepoint.
+    /// Schedules a retry of a probe that failed with the SQLSTATE `code`, if it was cancelled or
+    /// hit a conflict. A late cancel request from the client can hit a probe. Returns true if a
+    /// retry was scheduled.
     pub(crate) fn schedule_probe_retry(&mut self, code: &[u8], replies: &mut ReplyTracker) -> bool {
+        // A probe without its own Sync ran in the client's series, which its error has aborted.
         let awaits_own_sync =
             replies.pending.iter().any(|pending| matches!(pending, PendingReply::OwnSync));
         if !awaits_own_sync {
@@ -391,11 +412,13 @@ impl FreshnessTracker {
         }
         let Some(probe) = self.probe.as_mut() else { return false };
 
+        // A retry is safe outside a transaction, and inside one after the probe's savepoint.
+        let is_cancelled = code == CANCELLED_SQLSTATE;
+        let is_conflict = CONFLICT_SQLSTATES.contains(&code);
         let can_retry = if replies.transaction == TransactionStatus::Idle {
-            code == CANCELLED_SQLSTATE
+            is_cancelled
         } else {
-            probe.has_savepoint()
-                && (code == CANCELLED_SQLSTATE || CONFLICT_SQLSTATES.contains(&code))
+            probe.has_savepoint() && (is_cancelled || is_conflict)
         };
         if !can_retry || self.probes_cancelled >= PROBE_RETRIES_MAX {
             return false;
@@ -403,6 +426,7 @@ impl FreshnessTracker {
 
         probe.needs_retry = true;
         self.probes_cancelled += 1;
+
         // The server skips the rest of the probe until Sync.
         while matches!(replies.pending.front(), Some(PendingReply::Own { .. })) {
             replies.pending.pop_front();
@@ -420,7 +444,8 @@ impl FreshnessTracker {
         SessionEnd::error(sqlstate::UNAVAILABLE, &text, EndReason::Unavailable)
     }
 
-    /// Applies the result of a probe that read names or the catalog, or that undid a failed one.
+    /// Applies the result of a probe that read names or the catalog, or that undid a failed one. An
+    /// error ends the session.
     pub(crate) fn finish_freshness_probe(
         &mut self,
         probe: Option<Probe>,
@@ -429,30 +454,22 @@ impl FreshnessTracker {
         enforcer: &PostgresEnforcer,
         cx: &mut StepContext<'_>,
     ) -> Result<(), SessionEnd> {
-        if let Some(probe) = &probe
-            && probe.needs_retry
-        {
-            if probe.has_savepoint() {
-                self.start_probe(ProbeKind::Undo, &mut protocol.replies, enforcer, cx);
+        if let Some(probe) = &probe {
+            // The state stays stale, so the probe is repeated. Its savepoint is rolled back first.
+            if probe.needs_retry {
+                if probe.has_savepoint() {
+                    self.start_probe(ProbeKind::Undo, &mut protocol.replies, enforcer, cx);
+                }
+                return Ok(());
             }
-            return Ok(());
-        }
-
-        if let Some(probe) = &probe
-            && probe.kind == ProbeKind::Undo
-            && probe.answer_count == probe.statements.len()
-        {
-            return Ok(());
+            // That rollback has no result to apply.
+            if probe.kind == ProbeKind::Undo && probe.answer_count == probe.statements.len() {
+                return Ok(());
+            }
         }
 
         self.probes_cancelled = 0;
-        let is_answered = |probe: &Probe| {
-            let expected_rows = probe.statements.iter().filter(|text| yields_row(text)).count();
-            probe.answer_count == probe.statements.len()
-                && probe.rows.len() == expected_rows
-                && probe.kind.result_row_index() < expected_rows
-        };
-        let Some(Probe { kind, mut rows, .. }) = probe.filter(is_answered) else {
+        let Some(Probe { kind, mut rows, .. }) = probe.filter(Probe::has_full_answer) else {
             return Err(self.on_probe_failed("the database gave no answer"));
         };
 
@@ -464,39 +481,44 @@ impl FreshnessTracker {
             return Err(self.on_probe_failed(&reason));
         }
 
+        // Tables that other sessions have just created are classified only after the shared catalog
+        // has been reloaded.
         if kind == ProbeKind::Catalog
             && self.should_probe_again(gate.has_unclassified_tables(), cx.now)
         {
-            // Reload the shared catalog first, so that tables just created by other sessions are
-            // classified.
             self.stale.awaiting_reload = true;
             cx.out.effects.push(Effect::RefreshDatabase);
         }
         Ok(())
     }
 
+    /// Passes the row that a probe has returned to the gate, and marks that state as current.
+    /// Returns the reason if the row cannot be parsed.
     fn apply_probe_result(
         &mut self,
-        what: ProbeKind,
+        kind: ProbeKind,
         columns: &[Option<&[u8]>],
         gate: &mut impl Gate,
         protocol: &mut ProtocolState,
         cx: &StepContext<'_>,
     ) -> Result<(), String> {
-        match what {
+        match kind {
             ProbeKind::Names => {
-                let names = parse_name_resolution_row(columns).map_err(|e| e.to_string())?;
+                let names =
+                    parse_name_resolution_row(columns).map_err(|error| error.to_string())?;
                 protocol.set_probed_encoding(&names.client_encoding);
                 gate.set_names(names.into());
                 self.stale.names = false;
                 self.names_version = gate.version();
             }
+            // The only column has the whole catalog as JSON.
             ProbeKind::Catalog => {
                 let json = columns.first().copied().flatten().ok_or("the answer is empty")?;
                 let transaction_start = self.transaction_start.to_timestamp(cx.now);
                 gate.set_local_catalog(Some(LocalCatalogResult { json, transaction_start }))?;
                 self.stale.catalog = false;
             }
+            // These probes read neither names nor the catalog.
             ProbeKind::Undo
             | ProbeKind::Lock
             | ProbeKind::RowCounts

@@ -55,11 +55,13 @@ impl<G: Gate> Session<G> {
         {
             return None;
         }
-
         let decision = gate.decide(text, cx.now);
+
+        // After a failed reload, the catalog lacks this session's DDL and cannot resolve names.
         if freshness.reload == CatalogReloadState::Failed {
             freshness.reload = CatalogReloadState::Done;
-            if !resolves_no_names(&decision.facts, false) {
+            let allows_lock_statement = false;
+            if !resolves_no_names(&decision.facts, allows_lock_statement) {
                 return Some(gate.refuse(
                     sqlstate::UNAVAILABLE,
                     "the database's catalog could not be read after this session ran DDL",
@@ -68,6 +70,7 @@ impl<G: Gate> Session<G> {
             }
         }
 
+        // If a newer catalog could change a refusal, the statement waits for a reload.
         let reload =
             freshness.reload_catalog_to_retry_refusal(text, &decision, &protocol.replies, cx);
         if let Some(reload) = reload {
@@ -80,6 +83,8 @@ impl<G: Gate> Session<G> {
         if !gate.needs_estimate(&decision) {
             return Some(decision);
         }
+
+        // A recent estimate for the same SQL is reused.
         if let Some(estimate) = &freshness.estimate
             && let EstimateState::Rows(rows) = &estimate.state
             && *estimate.text == *text
@@ -88,6 +93,8 @@ impl<G: Gate> Session<G> {
             return Some(gate.decide_with_estimate(text, *rows, cx.now));
         }
 
+        // Otherwise the planner is asked. It gets the rewritten SQL, so that the decision cannot
+        // leak masked values (E3).
         freshness.estimate = Some(PlannerEstimate {
             text: text.into(),
             requested_at: cx.now,
@@ -95,7 +102,6 @@ impl<G: Gate> Session<G> {
         });
         cx.out.effects.push(Effect::Estimate {
             search_path: gate.names().search_path.clone(),
-            // E3: estimate the rewritten SQL, so that the decision cannot leak masked values.
             text: String::from_utf8_lossy(decision.sql_to_send()).into_owned(),
             parameters: decision.facts.parameters,
         });

@@ -56,7 +56,8 @@ pub(crate) fn decide_at_parse(
     }
 }
 
-/// Returns the decision on a statement with the formats and values `bind`, if `decision` is provisional.
+/// Decides a call of `set_config($1, …)` again, now that `bind` supplies the setting's name.
+/// Returns `None` for any other statement, whose `decision` is already final.
 #[inline]
 pub(crate) fn decide_at_bind(
     gate: &mut impl Gate,
@@ -64,26 +65,28 @@ pub(crate) fn decide_at_bind(
     bind: &[u8],
     now: Timestamp,
 ) -> Option<Arc<PostgresDecision>> {
-    if decision.facts.settings.is_empty() || !decision.facts.settings.contains(UNBOUND_SETTING) {
+    let settings = &decision.facts.settings;
+    if settings.is_empty() || !settings.contains(UNBOUND_SETTING) {
         return None;
     }
 
+    // Any parameter could be the name, so each value is read as one.
     let mut names = Vec::new();
-    frame::for_each_bind_value(bind, |_, value| {
+    frame::for_each_bind_value(bind, |_is_binary, value| {
         names.push(value.and_then(writ_postgres::setting_name_from_bind_value))
     });
+    let parameters = ParameterValues::Bound(names);
+    let hints = StatementHints { parameters, ..StatementHints::default() };
+    let bound_decision = gate.decide_with_hints(&decision.text, hints, now);
 
-    let hints =
-        StatementHints { parameters: ParameterValues::Bound(names), ..StatementHints::default() };
-    let bound = gate.decide_with_hints(&decision.text, hints, now);
-    if matches!(bound.policy.verdict, Verdict::Deny(_))
-        || bound.sql_to_send() == decision.sql_to_send()
-    {
-        return Some(bound);
+    // The server has already prepared the SQL, so the new decision cannot change it.
+    let is_denied = matches!(bound_decision.policy.verdict, Verdict::Deny(_));
+    if !is_denied && bound_decision.sql_to_send() != decision.sql_to_send() {
+        let reason = "the statement must be rewritten for this setting, but is already prepared";
+        let hint = "write the setting's name as a constant";
+        return Some(gate.refuse(writ_model::sqlstate::REFUSED, reason, hint));
     }
-
-    let what = "the statement must be rewritten for this setting, but is already prepared";
-    Some(gate.refuse(writ_model::sqlstate::REFUSED, what, "write the setting's name as a constant"))
+    Some(bound_decision)
 }
 
 /// Keeps the bind values of a statement that changed a setting. Without them, an approver would see

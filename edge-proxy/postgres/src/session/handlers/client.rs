@@ -21,13 +21,14 @@ use crate::session::login_change;
 use crate::session::pipeline::send_failing_substitute;
 use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
+use crate::session::protocol::prepared_names::PreparedNames;
 use crate::session::protocol::replies::ReplyTracker;
 use crate::session::protocol::replies::{CopyInState, TransactionStatus};
 use crate::session::{
     BIND_BYTES_MAX, CONTROL_BYTES_MAX, PENDING_REPLIES_MAX, PREPARES_PER_NAME_MAX,
     PostgresEnforcer, STATEMENT_BYTES_MAX, Session, StepContext,
 };
-use crate::wire::frame::{self, FrameHeader, FrameScan};
+use crate::wire::frame::{self, FrameHeader, FrameScan, client_tag};
 use crate::wire::write;
 
 /// out_of_memory.
@@ -58,33 +59,37 @@ impl<G: Gate> Session<G> {
     /// Processes bytes from the client and returns the number consumed. Call it again with the
     /// remaining bytes when more arrive or after any event.
     pub fn on_client_bytes(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
-        let mut used = 0;
+        let mut consumed = 0;
         while self.end_reason.is_none() {
+            // The parts of a query string that the edge has split come before any new message.
             if self.protocol.split_query.is_some() && self.must_wait_for_split_query(cx) {
                 break;
             }
 
-            let rest = input.get(used..).unwrap_or_default();
+            // A frame that is forwarded or discarded without buffering continues where it stopped.
+            let unread = input.get(consumed..).unwrap_or_default();
             if self.protocol.frames.is_inside_client_frame() {
-                if rest.is_empty() {
+                if unread.is_empty() {
                     break;
                 }
-                used += self.protocol.frames.continue_client_frame(rest, cx);
+                consumed += self.protocol.frames.continue_client_frame(unread, cx);
                 continue;
             }
-            match frame::scan_header(rest) {
+
+            match frame::scan_header(unread) {
                 FrameScan::Incomplete => break,
                 FrameScan::Malformed(length) => {
-                    let what = format!("a message of {length} bytes");
-                    self.end(end_on_protocol_violation(&what), cx);
+                    let violation = format!("a message of {length} bytes");
+                    self.end(end_on_protocol_violation(&violation), cx);
                 }
-                FrameScan::Frame(header) => match self.on_frame(header, rest, cx) {
-                    Some(taken) => used += taken,
-                    None => break,
-                },
+                FrameScan::Frame(header) => {
+                    // A frame that must wait stays in the input.
+                    let Some(frame_bytes) = self.on_frame(header, unread, cx) else { break };
+                    consumed += frame_bytes;
+                }
             }
         }
-        used
+        consumed
     }
 
     /// Tracks the session state that a forwarded statement may change.
@@ -106,18 +111,18 @@ impl<G: Gate> Session<G> {
         self.lease.pin_if_stateful(facts);
         self.changes.track_statement(decision);
 
-        // An opaque statement may change anything (E2).
+        // Cached names and definitions become stale. An opaque statement may change anything (E2).
         let is_opaque = !facts.opaque.is_empty();
         if is_opaque || facts.session.contains(&SessionEffect::Names) {
             self.freshness.stale.invalidate_name_resolution();
         }
         if is_opaque || facts.session.contains(&SessionEffect::Definitions) {
             self.freshness.stale.invalidate_catalog();
-            let may_commit =
-                is_opaque || self.protocol.replies.transaction != TransactionStatus::Open;
+            let is_in_transaction = self.protocol.replies.transaction == TransactionStatus::Open;
+            let may_commit = is_opaque || !is_in_transaction;
             self.freshness.ddl_race.note_ddl(decision, may_commit, cx);
+            // The name resolution query also reports the code behind temporary relations.
             if has_temporary_relations(&self.gate) {
-                // The name resolution query also reports the code behind temporary relations.
                 self.freshness.stale.invalidate_name_resolution();
             }
         }
@@ -126,6 +131,7 @@ impl<G: Gate> Session<G> {
             self.freshness.stale.note_possible_rollback();
         }
 
+        // Data that the session reads later keeps this statement's screening and limits.
         self.masking.screening.save_rules_for_later_reads(decision);
         self.masking.screening.track_retained_data(decision, &self.gate, &self.freshness);
         for cursor in &facts.cursors {
@@ -134,92 +140,77 @@ impl<G: Gate> Session<G> {
             }
         }
 
-        if !facts.deallocates.is_empty() {
-            self.protocol.prepared.generation += 1;
-        }
-        for name in &facts.prepares {
-            let definitions =
-                self.protocol.prepared.by_sql.entry(name.as_bytes().into()).or_default();
-            if definitions.len() <= PREPARES_PER_NAME_MAX {
-                definitions.push(Arc::clone(decision));
-            }
-        }
-
-        if facts.kinds.contains(&StatementKind::Cursor)
-            || facts.kinds.contains(&StatementKind::Discard)
-        {
-            // A cursor can take over a portal's name, so what Execute would run is no longer known
-            // (E2).
-            self.protocol.prepared.portals.retain(<[u8]>::is_empty);
-        }
+        track_prepared_names(&mut self.protocol.prepared, decision);
     }
 
-    /// Handles one frame, or the start of a streamed frame. Returns `None` to wait.
+    /// Handles the frame at the start of `input`, which may not have arrived completely. Returns
+    /// the number of bytes consumed, or `None` to wait. A frame that is streamed or discarded
+    /// consumes none here.
     fn on_frame(
         &mut self,
         header: FrameHeader,
-        rest: &[u8],
+        input: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<usize> {
-        let Session { enforcer, protocol, .. } = self;
+        use client_tag::*;
+        let Session { gate, enforcer, protocol, lease, .. } = self;
         let FrameHeader { tag, total_len } = header;
+
+        // After an error the server ignores everything until Sync, so it is not forwarded.
         if protocol.replies.would_server_skip_message(tag) {
-            // The server would ignore everything until Sync, so do not forward it.
             protocol.frames.client_discard = total_len;
             enforcer.throttle.end_request();
             return Some(0);
         }
 
-        // A message that is already buffered needs no more memory.
-        let fits = total_len <= client_message_bytes_max(tag)
-            && (total_len <= protocol.frames.message_limit || rest.len() >= total_len);
+        // The type and the size are checked at the header, without waiting for the body. A message
+        // that is already buffered needs no more memory.
+        let has_memory = total_len <= protocol.frames.message_limit || input.len() >= total_len;
+        let fits = has_memory && total_len <= client_message_bytes_max(tag);
         match tag {
-            b'd' => return self.protocol.forward_copy_data(total_len, cx),
-            b'Q' | b'P' | b'B' | b'F' if !fits => {
-                let refused = refuse_oversized(header, &mut self.gate);
+            COPY_DATA => return protocol.forward_copy_data(total_len, cx),
+            QUERY | PARSE | BIND | FUNCTION_CALL if !fits => {
+                let refused = refuse_oversized(header, gate);
                 return self.refuse_frame(header, &refused, cx);
             }
-            b'Q' | b'P' | b'B' | b'F' => {}
-            b'D' | b'E' | b'C' | b'f' | b'S' | b'H' | b'c' | b'X' if fits => {}
-            b'D' | b'E' | b'C' | b'f' | b'S' | b'H' | b'c' | b'X' => {
+            QUERY | PARSE | BIND | FUNCTION_CALL => {}
+            _ if !is_control_message(tag) => {
+                self.end(end_on_protocol_violation(&format!("message type 0x{tag:02x}")), cx);
+                return None;
+            }
+            _ if !fits => {
                 self.end(end_on_protocol_violation("an oversized control message"), cx);
                 return None;
             }
-            // Reject an unknown type at its header, without waiting for its body.
-            other => {
-                self.end(end_on_protocol_violation(&format!("message type 0x{other:02x}")), cx);
-                return None;
-            }
+            _ => {}
         }
 
-        if self.protocol.replies.copy_in == CopyInState::Running
-            && !matches!(tag, b'c' | b'f' | b'S' | b'H')
-        {
+        // A running COPY or a metered statement admits only some messages.
+        let is_allowed_in_copy = matches!(tag, COPY_DONE | COPY_FAIL | SYNC | FLUSH);
+        if protocol.replies.copy_in == CopyInState::Running && !is_allowed_in_copy {
             self.end(end_on_invalid_message_in_copy(tag), cx);
             return None;
         }
-
-        let Session { enforcer, protocol, .. } = self;
         if protocol.replies.must_wait_for_metered_statement(tag, &enforcer.usage) {
             protocol.replies.flush(cx);
             return None;
         }
 
-        let whole = rest.get(..total_len)?;
-        // A delayed statement must not take a pooled connection, so this comes before the pipeline's own check.
-        if self.enforcer.throttle.is_limited() {
-            match apply_rate_limit(&mut self.enforcer.throttle, tag, &mut self.gate, cx) {
+        // The remaining steps need the whole message. The rate limit comes first, because a delayed
+        // statement must not take a pooled connection.
+        let message = input.get(..total_len)?;
+        if enforcer.throttle.is_limited() {
+            match apply_rate_limit(&mut enforcer.throttle, tag, gate, cx) {
                 RateLimitCheck::Proceed => {}
                 RateLimitCheck::Wait => return None,
                 RateLimitCheck::Refused(refused) => return self.refuse_frame(header, &refused, cx),
             }
         }
 
-        let Session { enforcer, protocol, lease, .. } = self;
-        if !matches!(tag, b'X' | b'c' | b'f')
-            && lease.must_await_connection(&protocol.replies, enforcer, cx)
-        {
-            let is_answered = self.answer_aborted_wait(tag, whole, cx);
+        // The message waits for a server connection, and for room among the pending replies.
+        let needs_connection = !matches!(tag, TERMINATE | COPY_DONE | COPY_FAIL);
+        if needs_connection && lease.must_await_connection(&protocol.replies, enforcer, cx) {
+            let is_answered = self.answer_aborted_wait(tag, message, cx);
             return if is_answered { Some(total_len) } else { None };
         }
         if protocol.replies.pending.len() >= PENDING_REPLIES_MAX {
@@ -227,7 +218,7 @@ impl<G: Gate> Session<G> {
             return None;
         }
 
-        let outcome = self.on_message(tag, whole, cx);
+        let outcome = self.on_message(tag, message, cx);
         if outcome != MessageOutcome::Taken {
             return None;
         }
@@ -258,20 +249,22 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Refuses a message in order, without parsing it, and discards its body.
+    /// Refuses a message in order, without parsing it. Returns `None` to wait. Otherwise returns
+    /// that no bytes were consumed yet, because the whole frame is discarded as it arrives.
     fn refuse_frame(
         &mut self,
         header: FrameHeader,
         decision: &Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
     ) -> Option<usize> {
-        let is_simple = matches!(header.tag, b'Q' | b'F');
         let protocol_kind = match header.tag {
-            b'Q' | b'F' => ProtocolKind::Simple,
-            b'E' => ProtocolKind::Execute,
+            client_tag::QUERY | client_tag::FUNCTION_CALL => ProtocolKind::Simple,
+            client_tag::EXECUTE => ProtocolKind::Execute,
             _ => ProtocolKind::Parse,
         };
 
+        // The server raises the error, so a refusal needs a connection too. If the wait for one was
+        // aborted, the message gets that answer instead.
         if self.lease.must_await_connection(&self.protocol.replies, &self.enforcer, cx) {
             let is_answered = self.answer_aborted_wait(header.tag, b"", cx);
             if !is_answered {
@@ -281,10 +274,14 @@ impl<G: Gate> Session<G> {
             self.protocol.frames.client_discard = header.total_len;
             return Some(0);
         }
+
+        // A simple query starts only after every earlier message has been answered.
+        let is_simple = protocol_kind == ProtocolKind::Simple;
         if is_simple && !self.protocol.replies.check_all_answered_or_flush(cx) {
             return None;
         }
 
+        // The refusal is recorded, and a message that fails on the server takes this one's place.
         let run =
             try_refuse_statement(&mut self.admission_engine(protocol_kind, None, cx), decision)?;
         let Session { protocol, freshness, lease, .. } = self;
@@ -306,21 +303,26 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Decides SQL, and the prepared statements that it executes, under the configuration of the last refresh.
+    /// Decides SQL, and the prepared statements that it executes, under the configuration of the
+    /// last refresh. Returns `None` if the decision is pending.
     pub(crate) fn decide_decoded_sql(
         &mut self,
         text: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
         let decision = self.decide_with_estimate(text, cx)?;
+        // This query string must be sent as separate statements, so no other check applies.
         if decision.is_refused_by(SEPARATE_STATEMENTS_RULE) {
             return Some(decision);
         }
 
+        // The remaining refusals depend on the state of the session, which policy does not see.
         let Session { gate, protocol, freshness, masking, lease, .. } = self;
         if let Some(refused) = protocol.refuse_unencodable(&decision, gate) {
             return Some(refused);
         }
+
+        // Names must keep their meaning while the SQL runs. Deployments are exempt from this.
         if freshness.has_uncertain_name_resolution(&decision, gate) && gate.deployment().is_none() {
             return Some(gate.refuse(
                 sqlstate::REFUSED,
@@ -328,7 +330,6 @@ impl<G: Gate> Session<G> {
                 "send the COMMIT or ROLLBACK by itself, then the rest",
             ));
         }
-
         let cursor_refusal = refuse_redefinition_under_cursor(
             gate,
             &decision.facts,
@@ -340,12 +341,16 @@ impl<G: Gate> Session<G> {
         {
             return Some(refused);
         }
+
+        // FETCH from a portal is refused, but a pending message may still drop that portal.
         if let Some(refused) = protocol.prepared.refuse_portal_fetch(&decision.facts, gate) {
-            if protocol.replies.awaits_reply_dropping_portals(0, cx) {
+            let first_pending = 0;
+            if protocol.replies.awaits_reply_dropping_portals(first_pending, cx) {
                 return None;
             }
             return Some(refused);
         }
+
         if lease.may_read_other_sessions_state(&decision.facts, &protocol.replies) {
             return Some(gate.refuse(
                 sqlstate::REFUSED,
@@ -353,6 +358,7 @@ impl<G: Gate> Session<G> {
                 "use RETURNING, or read the value in the transaction that generated it",
             ));
         }
+
         self.merge_prepared_decisions(decision, cx)
     }
 
@@ -367,11 +373,13 @@ impl<G: Gate> Session<G> {
     }
 
     /// Combines a decision with the current decisions on the prepared statements that it executes.
+    /// Returns `None` if the result is pending, or if the session has ended.
     fn merge_prepared_decisions(
         &mut self,
         decision: Arc<PostgresDecision>,
         cx: &mut StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
+        // Temporary tables and cursors may hold data that the principal may no longer see.
         if let Some(retained) = self.masking.screening.retained_data() {
             if let Err(end) = retained.end_if_temp_data_revoked(&self.gate) {
                 self.end(end, cx);
@@ -384,6 +392,8 @@ impl<G: Gate> Session<G> {
                 return Some(refused);
             }
         }
+
+        // Merging decides on the facts alone, which would lose a refusal of the SQL itself.
         if decision.facts.executes.is_empty() || is_refused_under_every_policy(&decision) {
             return Some(decision);
         }
@@ -395,16 +405,19 @@ impl<G: Gate> Session<G> {
                 return None;
             }
 
-            let candidates = protocol.prepared.candidates_for_execute(name.as_bytes());
+            // `None` stands for an unknown statement, which makes the EXECUTE opaque.
+            let name_bytes = name.as_bytes();
+            let candidates = protocol.prepared.candidates_for_execute(name_bytes);
             let is_target_uncertain = lease
-                .backend_may_have_name_conflict(name.as_bytes(), &protocol.prepared)
-                || protocol.prepared.has_nested_prepared_name(name.as_bytes())
+                .backend_may_have_name_conflict(name_bytes, &protocol.prepared)
+                || protocol.prepared.has_nested_prepared_name(name_bytes)
                 || candidates.is_empty()
                 || candidates.len() > PREPARES_PER_NAME_MAX;
             if is_target_uncertain {
                 prepared.push(None);
             }
 
+            // Every statement that the name may refer to is decided again.
             for candidate in candidates {
                 let fresh = self.decide_with_estimate(&candidate.text, cx)?;
                 let gate = &mut self.gate;
@@ -417,17 +430,25 @@ impl<G: Gate> Session<G> {
                 prepared.push(Some(fresh));
             }
         }
+
         Some(self.gate.decide_execute(&decision, &prepared, cx.now))
     }
 }
 
-/// Returns the end of a session whose client has sent a message that is not allowed during COPY FROM STDIN. The server is
-/// waiting for data, so the message would never be answered.
+/// Returns the end of a session whose client has sent a message that is not allowed during COPY
+/// FROM STDIN. The server is waiting for data, so the message would never be answered.
 fn end_on_invalid_message_in_copy(tag: u8) -> SessionEnd {
     match tag {
-        b'X' => SessionEnd::Silent(EndReason::Terminated),
+        client_tag::TERMINATE => SessionEnd::Silent(EndReason::Terminated),
         _ => end_on_protocol_violation("an unexpected message during COPY"),
     }
+}
+
+/// Returns true for the types of message that carry no SQL, values or COPY data.
+#[inline]
+fn is_control_message(tag: u8) -> bool {
+    use client_tag::{CLOSE, COPY_DONE, COPY_FAIL, DESCRIBE, EXECUTE, FLUSH, SYNC, TERMINATE};
+    matches!(tag, DESCRIBE | EXECUTE | CLOSE | SYNC | FLUSH | COPY_DONE | COPY_FAIL | TERMINATE)
 }
 
 /// Refuses an oversized message without reading it (E1).
@@ -477,6 +498,30 @@ fn is_refused_under_every_policy(decision: &PostgresDecision) -> bool {
     [RARE_SQL_RULE, REWRITE_CHECK_RULE, SEPARATE_STATEMENTS_RULE]
         .iter()
         .any(|rule| decision.is_refused_by(rule))
+}
+
+/// Tracks the effects of a forwarded statement on the names of prepared statements and portals.
+#[inline]
+fn track_prepared_names(prepared: &mut PreparedNames, decision: &Arc<PostgresDecision>) {
+    let facts = &decision.facts;
+    if !facts.deallocates.is_empty() {
+        prepared.generation += 1;
+    }
+
+    // One definition beyond the limit is kept, so that EXECUTE can tell that it was exceeded.
+    for name in &facts.prepares {
+        let definitions = prepared.by_sql.entry(name.as_bytes().into()).or_default();
+        if definitions.len() <= PREPARES_PER_NAME_MAX {
+            definitions.push(Arc::clone(decision));
+        }
+    }
+
+    // A cursor can take over a portal's name, so what Execute would run is no longer known (E2).
+    // Only the unnamed portal is kept.
+    if facts.kinds.contains(&StatementKind::Cursor) || facts.kinds.contains(&StatementKind::Discard)
+    {
+        prepared.portals.retain(<[u8]>::is_empty);
+    }
 }
 
 impl ProtocolState {

@@ -28,49 +28,56 @@ impl<G: Gate> Session<G> {
         portal: &Portal,
         cx: &mut StepContext<'_>,
     ) -> Option<Option<Arc<PostgresDecision>>> {
+        const MUST_BIND_AGAIN: Option<Option<Arc<PostgresDecision>>> = Some(None);
         let original = &portal.decision;
-        // E1: the portal keeps the rows of the statement that its EXECUTE named at first.
-        if !original.facts.executes.is_empty()
-            && portal.generation != self.protocol.prepared.generation
-        {
-            return Some(None);
+
+        // The portal keeps the rows of the statement that its EXECUTE named at first (E1).
+        let executes_prepared = !original.facts.executes.is_empty();
+        if executes_prepared && portal.generation != self.protocol.prepared.generation {
+            return MUST_BIND_AGAIN;
         }
 
-        let same_names = portal.names == *self.gate.names();
-        if same_names || !original.facts.executes.is_empty() || is_utility(&original.facts) {
-            let fresh = self.decide_again(&original.text, cx)?;
-            let Session { gate, .. } = self;
-            let fresh = bound_settings::decide_at_parse(gate, fresh, cx.now);
+        // EXECUTE and utility statements resolve names when they run, so the current names apply.
+        let has_same_names = portal.names == *self.gate.names();
+        if has_same_names || executes_prepared || is_utility(&original.facts) {
+            // The decision passes through the same stages as at Parse and at Bind.
+            let on_text = self.decide_again(&original.text, cx)?;
+            let gate = &mut self.gate;
+            let at_parse = bound_settings::decide_at_parse(gate, on_text, cx.now);
+            let at_bind = bound_settings::decide_at_bind(gate, &at_parse, &portal.bind, cx.now)
+                .unwrap_or(at_parse);
             let fresh =
-                bound_settings::decide_at_bind(gate, &fresh, &portal.bind, cx.now).unwrap_or(fresh);
-            let fresh =
-                omitted_masks::rewrite_for_bind_values(gate, fresh, &original.parameters, cx.now);
+                omitted_masks::rewrite_for_bind_values(gate, at_bind, &original.parameters, cx.now);
 
+            // The SQL of a bound portal cannot be changed.
             let is_denied = matches!(fresh.policy.verdict, Verdict::Deny(_));
             if !is_denied && fresh.sql_to_send() != original.sql_to_send() {
-                return Some(None);
+                return MUST_BIND_AGAIN;
             }
             return Some(Some(fresh));
         }
 
+        // Any other statement reads and writes under the names as they were resolved at Bind.
         let Session { gate, protocol, masking, .. } = self;
-        // The statement's own reads and writes use the names as they were resolved at Bind.
-        let bound = gate.decide_with_names(original, &portal.names, cx.now);
-        if matches!(bound.policy.verdict, Verdict::Deny(_)) {
-            return Some(Some(bound));
+        let fresh = gate.decide_with_names(original, &portal.names, cx.now);
+        if matches!(fresh.policy.verdict, Verdict::Deny(_)) {
+            return Some(Some(fresh));
         }
+
+        // The functions that it calls resolve their names later, so they are checked again.
         if original.facts.may_run_user_code() && !gate.may_run_user_code(&original.facts) {
-            return Some(None);
+            return MUST_BIND_AGAIN;
         }
         if let Some(refused) =
             masking.screening.refuse_outdated_cursor(original, gate, &protocol.replies, cx)
         {
             return Some(Some(refused));
         }
-        if bound.sql_to_send() != original.sql_to_send() {
-            return Some(None);
+
+        if fresh.sql_to_send() != original.sql_to_send() {
+            return MUST_BIND_AGAIN;
         }
-        Some(Some(bound))
+        Some(Some(fresh))
     }
 }
 
@@ -116,10 +123,12 @@ pub(crate) fn refuse_redefinition_under_cursor(
         return None;
     }
 
+    // Another statement in the same query string can run the cursor.
     let runs_code_in_text = facts.statements > 1 && runs_user_code_through_cursor(screening, facts);
-    // Sync commits an implicit transaction, but is not a statement that could be refused.
-    let runs_code_at_sync = replies.awaits_sync
-        && replies.transaction == TransactionStatus::Idle
+
+    // So can Sync, which commits an implicit transaction but is not a statement to be refused.
+    let commits_at_sync = replies.awaits_sync && replies.transaction == TransactionStatus::Idle;
+    let runs_code_at_sync = commits_at_sync
         && screening.retained_data().is_some_and(|retained| retained.runs_code_at_commit());
 
     if !runs_code_in_text && !runs_code_at_sync {

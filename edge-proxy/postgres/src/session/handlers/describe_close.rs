@@ -12,48 +12,53 @@ use crate::session::protocol::ProtocolState;
 use crate::session::protocol::client_encoding::refuse_non_ascii_name;
 use crate::session::protocol::pending::{DescribeTarget, PendingReply};
 use crate::session::{Session, StepContext};
-use crate::wire::frame;
+use crate::wire::frame::{self, client_tag, target_kind};
 
 impl<G: Gate> Session<G> {
-    /// Handles a complete Describe or Close message.
+    /// Handles a complete Describe or Close message, which names a prepared statement or a portal.
     pub(crate) fn on_describe_or_close(
         &mut self,
         tag: u8,
-        whole: &[u8],
+        message: &[u8],
         cx: &mut StepContext<'_>,
     ) -> MessageOutcome {
         let Session { gate, protocol, lease, .. } = self;
-        let Some((target_kind, name)) = frame::read_describe_or_close(frame::body(whole)) else {
+        let Some((kind, name)) = frame::read_describe_or_close(frame::body(message)) else {
             if let Some(end) = end_on_malformed_message(tag, &mut protocol.replies, cx) {
                 self.end(end, cx);
             }
             return MessageOutcome::Wait;
         };
         if !protocol.is_name_encoding_unambiguous(name) {
-            let decision = refuse_non_ascii_name(gate);
-            return self.refuse_extended_query(&decision, ProtocolKind::Parse, cx);
+            let refused = refuse_non_ascii_name(gate);
+            return self.refuse_extended_query(&refused, ProtocolKind::Parse, cx);
         }
 
-        if target_kind == b'S'
-            && (protocol.replies.is_pooled_statement_pending(name, lease)
-                || protocol.replies.awaits_deallocate(name, cx))
-        {
+        // The message waits while pending replies can change which statement has this name.
+        let is_statement = kind == target_kind::STATEMENT;
+        if is_statement && protocol.replies.is_pooled_statement_pending(name, lease) {
             return MessageOutcome::Wait;
         }
-        if tag == b'C' {
-            protocol.on_close(target_kind, name, whole, lease, cx);
+        if is_statement && protocol.replies.awaits_deallocate(name, cx) {
+            return MessageOutcome::Wait;
+        }
+
+        if tag == client_tag::CLOSE {
+            protocol.on_close(kind, name, message, lease, cx);
             return MessageOutcome::Taken;
         }
 
-        if target_kind == b'S' && !lease.is_dedicated() {
-            let Some(preparation) = self.ensure_prepared(name, cx) else {
-                return MessageOutcome::Wait;
-            };
-            if let Err(refused) = preparation {
-                return self.refuse_extended_query(&refused, ProtocolKind::Parse, cx);
+        // A pooled connection may not have the statement yet, so it is prepared before Describe.
+        if is_statement && !lease.is_dedicated() {
+            match self.ensure_prepared(name, cx) {
+                None => return MessageOutcome::Wait,
+                Some(Err(refused)) => {
+                    return self.refuse_extended_query(&refused, ProtocolKind::Parse, cx);
+                }
+                Some(Ok(())) => {}
             }
         }
-        self.protocol.on_describe(target_kind, name, whole, cx);
+        self.protocol.on_describe(kind, name, message, cx);
         MessageOutcome::Taken
     }
 }

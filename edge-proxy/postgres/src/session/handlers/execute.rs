@@ -76,6 +76,8 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             || session.refresh_names_and_catalog(None, cx) == DecisionReadiness::Yes
     }
 
+    /// Returns the decision on executing the portal. `Err` is a refusal, and `None` means that the
+    /// decision is pending.
     #[inline(always)]
     fn decide(
         &self,
@@ -83,41 +85,41 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         cx: &mut StepContext<'_>,
     ) -> Option<Result<ExecuteDecision, Arc<PostgresDecision>>> {
         let Some(portal) = session.protocol.prepared.portals.get(self.portal) else {
-            let what = "no portal with this name was created by Bind";
-            let next = "use FETCH for a cursor, or bind again";
-            return Some(Err(session.gate.refuse(sqlstate::UNKNOWN_PORTAL, what, next)));
+            let reason = "no portal with this name was created by Bind";
+            let hint = "use FETCH for a cursor, or bind again";
+            return Some(Err(session.gate.refuse(sqlstate::UNKNOWN_PORTAL, reason, hint)));
         };
-
         let bind = Arc::clone(&portal.bind);
         let types = Arc::clone(&portal.types);
         let grant = portal.grant;
 
+        // The decision from Bind holds until one of its inputs changes. An EXECUTE is always
+        // decided again, because its target can change at any time.
         let is_decision_current =
             portal.version == session.gate.version() && portal.decision.facts.executes.is_empty();
         let decision = if is_decision_current {
-            Some(Arc::clone(&portal.decision))
+            Arc::clone(&portal.decision)
         } else {
             let portal = portal.clone();
-            session.revalidate_portal(&portal, cx)?
-        };
-        let Some(decision) = decision else {
-            let what = "names, definitions or rules changed between Bind and Execute";
-            return Some(Err(session.gate.refuse(sqlstate::REFUSED, what, "bind again")));
+            let Some(revalidated) = session.revalidate_portal(&portal, cx)? else {
+                let reason = "names, definitions or rules changed between Bind and Execute";
+                return Some(Err(session.gate.refuse(sqlstate::REFUSED, reason, "bind again")));
+            };
+            revalidated
         };
 
-        if let Some(refused) = refuse_redefinition_under_cursor(
-            &mut session.gate,
-            &decision.facts,
-            &session.protocol.replies,
-            &mut session.masking.screening,
-        ) {
+        let Session { gate, protocol, masking, .. } = session;
+        let facts = &decision.facts;
+        if let Some(refused) =
+            refuse_redefinition_under_cursor(gate, facts, &protocol.replies, &mut masking.screening)
+        {
             return Some(Err(refused));
         }
 
-        let fetch_refusal =
-            session.protocol.prepared.refuse_portal_fetch(&decision.facts, &mut session.gate);
-        if let Some(refused) = fetch_refusal {
-            if session.protocol.replies.awaits_reply_dropping_portals(0, cx) {
+        // FETCH from a portal is refused, but a pending message may still drop that portal.
+        if let Some(refused) = protocol.prepared.refuse_portal_fetch(facts, gate) {
+            let first_pending = 0;
+            if protocol.replies.awaits_reply_dropping_portals(first_pending, cx) {
                 return None;
             }
             return Some(Err(refused));
@@ -126,6 +128,8 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         Some(Ok(ExecuteDecision { decision, bind, types, grant, metered: false }))
     }
 
+    /// Checks that the statement's limits can be enforced now, and notes in `decided` whether it
+    /// needs a meter.
     #[inline(always)]
     fn check_limits(
         &self,
@@ -133,49 +137,48 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
         decided: &mut ExecuteDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
+        // The statement may first have to move to a connection with another login.
+        let decision = &decided.decision;
         if let Some(check) =
-            routing::route_statement_to_login(session, &decided.decision, RouteStage::Execute, cx)
+            routing::route_statement_to_login(session, decision, RouteStage::Execute, cx)
         {
             return check;
         }
 
-        let facts = &decided.decision.facts;
-        let policy = &decided.decision.policy;
-        if matches!(policy.verdict, Verdict::Deny(_)) {
+        // A denied statement does not run, so it has no limits to enforce.
+        if matches!(decision.policy.verdict, Verdict::Deny(_)) {
             return LimitCheck::Kept;
         }
 
-        // A suspended portal resumes even if its names have been redefined in the meantime.
-        let may_resume_after_ddl =
-            self.row_limit > 0 && is_exposed_to_ddl_race(&session.gate, facts);
-        decided.metered = may_resume_after_ddl
-            || session.protocol.replies.needs_meter(
+        // A meter lets the edge count a statement's rows and stop it. A suspended portal needs one
+        // too, because it resumes even if its names have been redefined in the meantime.
+        let Session { gate, enforcer, protocol, freshness, lease, .. } = session;
+        let replies = &mut protocol.replies;
+        let facts = &decision.facts;
+        let limits = &decision.policy.limits;
+        let may_resume_after_ddl = self.row_limit > 0 && is_exposed_to_ddl_race(gate, facts);
+        let is_metered = may_resume_after_ddl
+            || replies.needs_meter(
                 facts,
-                &policy.limits,
+                limits,
                 Some(self.portal),
-                &session.gate,
-                &session.freshness,
-                &session.enforcer.usage,
+                gate,
+                freshness,
+                &enforcer.usage,
             )
-            || decided.decision.is_measured
-            || session.enforcer.has_approved_row_limit(&decided.decision);
+            || decision.is_measured
+            || enforcer.has_approved_row_limit(decision);
+        decided.metered = is_metered;
 
-        if decided.metered
-            && let Some((what, next)) = why_limits_unenforceable(facts, &policy.limits)
-        {
-            return LimitCheck::Refused(session.gate.refuse(sqlstate::REFUSED, what, next));
+        if is_metered && let Some((reason, hint)) = why_limits_unenforceable(facts, limits) {
+            return LimitCheck::Refused(gate.refuse(sqlstate::REFUSED, reason, hint));
         }
 
-        let must_wait = session.protocol.replies.must_delay_execute(
-            &decided.decision,
-            decided.metered,
-            &session.gate,
-            &session.lease,
-            cx,
-        );
+        let must_wait = replies.must_delay_execute(decision, is_metered, gate, lease, cx);
         if must_wait { LimitCheck::Wait } else { LimitCheck::Kept }
     }
 
+    /// Admits the Execute, which includes its audit record and any approval that it needs.
     fn admit(
         &self,
         session: &mut Session<G>,
@@ -185,6 +188,8 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
     ) -> AdmissionOutcome {
         let ExecuteDecision { decision, bind, types, grant, metered } = decided;
         let meter = MeterPlan::Start { cursor: Some(self.portal), is_required: *metered };
+
+        // A statement that was already admitted at Bind only needs its meter.
         if session.protocol.has_recorded_binds()
             && let Some(AdmittedBind { permit, run }) =
                 session.protocol.take_admission_recorded_at_bind(self.portal, decision, cx)
@@ -193,72 +198,69 @@ impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
             return AdmissionOutcome::Go(permit, run);
         }
 
-        let bind = BindParameters { tail: bind, types };
-        if let Some(grant) = *grant {
-            let mut engine = session.admission_engine(ProtocolKind::Execute, Some(bind), cx);
-            admit_fetch_under_used_grant(&mut engine, decision, grant, ready, meter)
-        } else {
-            session.admit(decision, ProtocolKind::Execute, Some(bind), ready, meter, cx)
+        // A further Execute of an approved portal continues the same statement, so it needs no new
+        // approval.
+        let parameters = BindParameters { tail: bind, types };
+        if let Some(used_grant) = *grant {
+            let mut engine = session.admission_engine(ProtocolKind::Execute, Some(parameters), cx);
+            return admit_fetch_under_used_grant(&mut engine, decision, used_grant, ready, meter);
         }
+
+        session.admit(decision, ProtocolKind::Execute, Some(parameters), ready, meter, cx)
     }
 
+    /// Forwards the admitted Execute `message`, after the edge's own messages that it needs.
     fn send(
         self,
         session: &mut Session<G>,
         permit: Permit,
         ExecuteDecision { decision, .. }: ExecuteDecision,
         mut run: RunningStatement,
-        whole: &[u8],
+        message: &[u8],
         cx: &mut StepContext<'_>,
     ) {
+        let Session { enforcer, protocol, freshness, masking, lease, .. } = session;
         run.row_limit = self.row_limit;
-        if session.enforcer.usage.is_metering(run.number) {
-            row_counts::send_initial_row_count_probe(
-                &decision,
-                &mut session.protocol,
-                &mut session.freshness,
-                &mut session.enforcer.usage,
-                cx,
-            );
+
+        // Changed rows are measured by reading the server's counts before and after the statement.
+        if enforcer.usage.is_metering(run.number) {
+            let usage = &mut enforcer.usage;
+            row_counts::send_initial_row_count_probe(&decision, protocol, freshness, usage, cx);
         }
 
-        if let Some(portal) = session.protocol.prepared.portals.get_mut(self.portal) {
+        // Further Executes of this portal continue under the same approval.
+        if let Some(portal) = protocol.prepared.portals.get_mut(self.portal) {
             portal.grant = permit.grant();
         }
 
+        // The client is warned if the statement may write masks instead of real values.
         if !decision.mask_write_backs.is_empty() || decision.rewritten.is_some() {
-            let portal = session.protocol.prepared.portals.get(self.portal);
-            let bind = portal.map(|portal| Arc::clone(&portal.bind));
-            session.masking.warn_mask_write_back(
-                &decision,
-                &bind.unwrap_or_default(),
-                &session.protocol,
-                &mut session.enforcer,
-                cx,
-            );
+            let portal = protocol.prepared.portals.get(self.portal);
+            let bind = portal.map(|portal| Arc::clone(&portal.bind)).unwrap_or_default();
+            masking.warn_mask_write_back(&decision, &bind, protocol, enforcer, cx);
         }
 
-        session.masking.screening.describe_portal_if_inspected(
-            self.portal,
-            &decision,
-            &mut session.protocol.replies,
-            cx,
-        );
+        // Screening needs the result's columns, and a pooled connection needs the session's names
+        // of prepared statements.
+        let replies = &mut protocol.replies;
+        masking.screening.describe_portal_if_inspected(self.portal, &decision, replies, cx);
+        lease.sync_statement_names(&decision.facts, protocol, cx);
 
-        session.lease.sync_statement_names(&decision.facts, &mut session.protocol, cx);
-        cx.out.statement_buffer(permit).extend_from_slice(whole);
-        session.protocol.replies.mark_series_open();
+        cx.out.statement_buffer(permit).extend_from_slice(message);
+        protocol.replies.mark_series_open();
 
+        // Track what the statement changes in the session, and expect its reply.
         session.track_session_effects(&decision, cx);
+        let Session { protocol, changes, .. } = session;
         if !decision.facts.settings.is_empty() {
             bound_settings::note_setting_values(
-                &session.protocol.prepared,
+                &protocol.prepared,
                 self.portal,
                 &decision,
-                &mut session.changes,
+                changes,
             );
         }
-        session.protocol.replies.pending.push_back(PendingReply::Execute(run));
+        protocol.replies.pending.push_back(PendingReply::Execute(run));
     }
 }
 

@@ -155,13 +155,14 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
         session.admit_for_prepare(decision, cx)
     }
 
+    /// Forwards the admitted Parse `message`, and remembers its prepared statement.
     fn send(
         self,
         session: &mut Session<G>,
         permit: PreparePermit,
         decision: Arc<PostgresDecision>,
         (): (),
-        whole: &[u8],
+        message: &[u8],
         cx: &mut StepContext<'_>,
     ) {
         let Session { gate, protocol, lease, .. } = session;
@@ -169,18 +170,23 @@ impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
         let version = gate.version();
         let prepared = PreparedStatement { decision, types, described_types: None, version };
 
-        if lease.handle_pooled_parse(self.name, &prepared, protocol, cx) {
+        // A pooled connection may already have the statement.
+        let is_handled = lease.handle_pooled_parse(self.name, &prepared, protocol, cx);
+        if is_handled {
             return;
         }
 
-        if prepared.decision.changed_sql().is_none() && self.text.is_ascii() {
-            cx.out.prepare_buffer(permit).extend_from_slice(whole);
+        // The client's own bytes are sent only if the SQL needs neither rewriting nor encoding.
+        let is_unchanged = prepared.decision.changed_sql().is_none() && self.text.is_ascii();
+        if is_unchanged {
+            cx.out.prepare_buffer(permit).extend_from_slice(message);
         } else {
-            let text = protocol.encoded_sql(&prepared.decision);
-            write::parse_frame(self.name, text, self.types, cx.out.prepare_buffer(permit));
+            let sql = protocol.encoded_sql(&prepared.decision);
+            write::parse_frame(self.name, sql, self.types, cx.out.prepare_buffer(permit));
         }
         protocol.replies.mark_series_open();
 
+        // The statement is stored now, and that is undone if the server rejects the Parse.
         let undo = protocol.prepared.set_statement(self.name, Some(prepared));
         protocol.replies.pending.push_back(PendingReply::Parse(undo, None));
     }
@@ -221,37 +227,34 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         session.refresh_names_and_catalog(text, cx) == DecisionReadiness::Yes
     }
 
+    /// Returns the prepared statement to bind, with a current decision. `Err` is a refusal, and
+    /// `None` means that the decision is pending.
     #[inline(always)]
     fn decide(
         &self,
         session: &mut Session<G>,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<RevalidatedStatement, Arc<PostgresDecision>>> {
+        // Only a statement from Parse can be bound. A name that SQL's PREPARE has used is refused.
         let names = &session.protocol.prepared;
         let is_prepared_by_sql = names.by_sql.contains_key(self.statement);
         let stored = if is_prepared_by_sql { None } else { names.statements.get(self.statement) };
         let Some(prepared) = stored.cloned() else {
-            let refused = session
-                .protocol
-                .prepared
-                .refuse_unknown_statement_name(self.statement, &mut session.gate);
+            let refused = names.refuse_unknown_statement_name(self.statement, &mut session.gate);
             return Some(Err(refused));
         };
 
-        let revalidated = session.revalidate_prepared(self.statement, prepared, cx)?;
-        let mut renewed = match revalidated {
+        let mut renewed = match session.revalidate_prepared(self.statement, prepared, cx)? {
             Ok(renewed) => renewed,
             Err(refused) => return Some(Err(refused)),
         };
 
-        renewed.bind_decision = bound_settings::decide_at_bind(
-            &mut session.gate,
-            &renewed.prepared.decision,
-            self.tail,
-            cx.now,
-        );
-        if !renewed.prepared.decision.mask_write_backs.is_empty() {
-            renewed.omit_mask_assignments(&mut session.gate, self.tail, cx);
+        // The bind values matter if they name a setting, or if they may be masks to write back.
+        let gate = &mut session.gate;
+        let decision = &renewed.prepared.decision;
+        renewed.bind_decision = bound_settings::decide_at_bind(gate, decision, self.tail, cx.now);
+        if !decision.mask_write_backs.is_empty() {
+            renewed.omit_mask_assignments(gate, self.tail, cx);
         }
         Some(Ok(renewed))
     }
@@ -292,13 +295,15 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
         session.admit_bind(decided.decision(), bind, ready, cx)
     }
 
+    /// Forwards the Bind `message`, and remembers its portal. `admitted` is set if the statement
+    /// was already admitted and recorded for its Execute.
     fn send(
         self,
         session: &mut Session<G>,
         permit: PreparePermit,
         renewed: RevalidatedStatement,
-        run: Option<Box<AdmittedBind>>,
-        whole: &[u8],
+        admitted: Option<Box<AdmittedBind>>,
+        message: &[u8],
         cx: &mut StepContext<'_>,
     ) {
         let Session { gate, enforcer, protocol, lease, .. } = session;
@@ -307,29 +312,38 @@ impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
 
         // The server plans the statement now, which may run functions.
         lease.pin_if_stateful(&decision.facts);
-        cx.out.prepare_buffer(permit).extend_from_slice(whole);
+        cx.out.prepare_buffer(permit).extend_from_slice(message);
         protocol.replies.mark_series_open();
 
         if self.portal.is_empty() {
             // The unnamed portal is replaced even if the Bind fails.
             enforcer.usage.forget_cursor(self.portal);
         } else {
+            // The name is kept so that FETCH from this portal can be refused.
             protocol.prepared.bound_portals.insert(truncate_portal_name(self.portal).into());
         }
 
-        let version = gate.version();
-        let bind = self.tail.into();
-        let names = Arc::clone(gate.names());
-        let grant = run.as_ref().and_then(|admitted| admitted.permit.grant());
-        if let Some(mut admitted) = run {
+        // The portal's first Execute takes over an admission that was made at Bind.
+        let mut grant = None;
+        if let Some(mut admitted) = admitted {
+            grant = admitted.permit.grant();
             admitted.run.decision = Arc::clone(&decision);
             let recorded = RecordedBind { portal: self.portal.into(), admitted: *admitted };
             protocol.recorded_binds.push_back(recorded);
         }
 
-        let generation = protocol.prepared.generation;
-        let portal = Portal { decision, version, generation, names, bind, types, grant };
-        enforcer.usage.open_cursor(self.portal, &portal.decision.policy.limits, false);
+        // The portal keeps the inputs of its decision, so that Execute can detect a change.
+        let portal = Portal {
+            decision,
+            version: gate.version(),
+            generation: protocol.prepared.generation,
+            names: Arc::clone(gate.names()),
+            bind: self.tail.into(),
+            types,
+            grant,
+        };
+        let with_hold = false;
+        enforcer.usage.open_cursor(self.portal, &portal.decision.policy.limits, with_hold);
         let undo = protocol.prepared.set_portal(self.portal, Some(portal));
         protocol.replies.pending.push_back(PendingReply::Bind(undo));
     }
@@ -362,9 +376,11 @@ impl<G: Gate> Session<G> {
         prepared: PreparedStatement,
         cx: &mut StepContext<'_>,
     ) -> Option<Result<RevalidatedStatement, Arc<PostgresDecision>>> {
+        // A decision holds until one of its inputs changes. An EXECUTE is always decided again,
+        // because its target can change without a change of configuration (E1).
         let version = self.gate.version();
-        // E1: the target of an EXECUTE can change without a change of configuration.
-        if prepared.version == version && prepared.decision.facts.executes.is_empty() {
+        let executes_prepared = !prepared.decision.facts.executes.is_empty();
+        if prepared.version == version && !executes_prepared {
             let needs_prepare = !self.lease.backend_has_statement(name, &prepared);
             return Some(Ok(RevalidatedStatement {
                 prepared,
@@ -374,17 +390,18 @@ impl<G: Gate> Session<G> {
             }));
         }
 
-        let fresh = self.decide_again(&prepared.decision.text, cx)?;
-        let fresh = bound_settings::decide_at_parse(&mut self.gate, fresh, cx.now);
+        let on_text = self.decide_again(&prepared.decision.text, cx)?;
+        let fresh = bound_settings::decide_at_parse(&mut self.gate, on_text, cx.now);
         if matches!(fresh.policy.verdict, Verdict::Deny(_)) {
             return Some(Err(fresh));
         }
 
-        let differs = fresh.sql_to_send() != prepared.decision.sql_to_send();
-        let prepared = PreparedStatement { decision: fresh, version, ..prepared };
-        let needs_prepare = differs || !self.lease.backend_has_statement(name, &prepared);
+        // The server must prepare the statement again if it has other SQL under this name, or none.
+        let has_new_sql = fresh.sql_to_send() != prepared.decision.sql_to_send();
+        let renewed = PreparedStatement { decision: fresh, version, ..prepared };
+        let needs_prepare = has_new_sql || !self.lease.backend_has_statement(name, &renewed);
         Some(Ok(RevalidatedStatement {
-            prepared,
+            prepared: renewed,
             needs_prepare,
             was_decided_again: true,
             bind_decision: None,
@@ -400,14 +417,15 @@ impl<G: Gate> Session<G> {
     ) -> Option<Result<(), Arc<PostgresDecision>>> {
         let Session { gate, protocol, lease, .. } = self;
         let Some(prepared) = protocol.prepared.statements.get(name).cloned() else {
-            return Some(Err(protocol.prepared.refuse_unknown_statement_name(name, gate)));
+            let refused = protocol.prepared.refuse_unknown_statement_name(name, gate);
+            return Some(Err(refused));
         };
-
         if lease.backend_has_statement(name, &prepared) {
             return Some(Ok(()));
         }
 
-        // E1: decide the statement again before sending it, however long ago it was prepared.
+        // The statement may have been prepared long ago. It is sent only after a decision under
+        // the current names, catalog and configuration (E1).
         let readiness = self.refresh_names_and_catalog(Some(&*prepared.decision.text), cx);
         if readiness == DecisionReadiness::Wait {
             return None;
@@ -418,9 +436,9 @@ impl<G: Gate> Session<G> {
             return None;
         }
 
-        let revalidated = self.revalidate_prepared(name, prepared, cx)?;
-        match revalidated {
+        match self.revalidate_prepared(name, prepared, cx)? {
             Ok(renewed) => {
+                // Storing the statement also prepares it on this connection.
                 drop(self.protocol.store_revalidated(name, renewed, &mut self.lease, cx));
                 Some(Ok(()))
             }

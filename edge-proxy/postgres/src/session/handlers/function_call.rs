@@ -127,7 +127,8 @@ impl ReplyTracker {
         self.push_query(run);
     }
 
-    /// Refuses the call if the equivalent SELECT would need masking or metering (E2).
+    /// Refuses a fast-path function call if the equivalent SELECT would need masking or metering
+    /// (E2). Otherwise returns `decision`, which is the decision on that SELECT.
     fn refuse_masked_or_metered_call(
         &self,
         decision: Arc<PostgresDecision>,
@@ -135,24 +136,29 @@ impl ReplyTracker {
         freshness: &FreshnessTracker,
         usage: &PostgresUsage,
     ) -> Arc<PostgresDecision> {
-        let policy = &decision.policy;
-        if matches!(policy.verdict, Verdict::Deny(_)) {
+        if matches!(decision.policy.verdict, Verdict::Deny(_)) {
             return decision;
         }
 
-        let may_change_tables = decision.is_measured
-            && !decision.facts.opaque.is_empty()
-            && !calls_only_large_object_functions(&decision);
-        let what = if decision.rewritten.is_some() || decision.screening.is_some() {
-            "the result of a fast-path function call cannot be masked"
-        } else if may_change_tables
-            || self.needs_meter(&decision.facts, &policy.limits, None, gate, freshness, usage)
-        {
-            "the result of a fast-path function call cannot be counted against limits"
-        } else {
-            return decision;
-        };
-        refuse_with_select_hint(gate, what)
+        let needs_masking = decision.rewritten.is_some() || decision.screening.is_some();
+        if needs_masking {
+            let reason = "the result of a fast-path function call cannot be masked";
+            return refuse_with_select_hint(gate, reason);
+        }
+
+        // A function that cannot be analyzed may change tables, whose rows would have to be
+        // measured. The large-object functions are known to change none.
+        let facts = &decision.facts;
+        let is_opaque = !facts.opaque.is_empty();
+        let may_change_tables =
+            decision.is_measured && is_opaque && !calls_only_large_object_functions(&decision);
+        let limits = &decision.policy.limits;
+        if may_change_tables || self.needs_meter(facts, limits, None, gate, freshness, usage) {
+            let reason = "the result of a fast-path function call cannot be counted against limits";
+            return refuse_with_select_hint(gate, reason);
+        }
+
+        decision
     }
 }
 

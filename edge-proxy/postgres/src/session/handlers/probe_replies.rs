@@ -9,7 +9,7 @@ use crate::session::login_change::transfer;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::ReplyTracker;
 use crate::session::{PostgresEnforcer, Session, StepContext};
-use crate::wire::frame;
+use crate::wire::frame::{self, field_tag, server_tag};
 
 /// The state of a probe after one of its replies.
 #[must_use]
@@ -22,7 +22,7 @@ pub(crate) enum ProbeProgress {
 }
 
 impl FreshnessTracker {
-    /// Handles one reply to a probe.
+    /// Handles one reply to a probe, which is one of the edge's own queries.
     pub(crate) fn on_probe_reply(
         &mut self,
         tag: u8,
@@ -32,27 +32,36 @@ impl FreshnessTracker {
         cx: &mut StepContext<'_>,
     ) -> ProbeProgress {
         match tag {
-            b'D' => {
+            server_tag::DATA_ROW => {
                 if let Some(probe) = &mut self.probe {
                     probe.add_row(body);
                 }
             }
-            b'1' | b'2' | b'3' | b'C' => {
-                let answered = replies.pending.pop_front();
-                let is_last = matches!(answered, Some(PendingReply::Own { last: true }));
-                if tag == b'C'
-                    && let Some(probe) = self.probe.as_mut()
+            // Each of these answers one message of the probe.
+            server_tag::PARSE_COMPLETE
+            | server_tag::BIND_COMPLETE
+            | server_tag::CLOSE_COMPLETE
+            | server_tag::COMMAND_COMPLETE => {
+                if tag == server_tag::COMMAND_COMPLETE
+                    && let Some(probe) = &mut self.probe
                 {
                     probe.count_completed_statement();
                 }
-                if is_last {
+
+                let answered = replies.pending.pop_front();
+                if matches!(answered, Some(PendingReply::Own { last: true })) {
                     return ProbeProgress::Complete;
                 }
             }
-            b'E' if self.is_acquiring_locks() => self.on_lock_error(body, replies, enforcer, cx),
-            b'E' => {
-                let code = frame::error_field(body, b'C').unwrap_or_default();
-                if !self.schedule_probe_retry(code, replies) {
+            // A failure to take locks fails only the statement that needs them.
+            server_tag::ERROR if self.is_acquiring_locks() => {
+                self.on_lock_error(body, replies, enforcer, cx)
+            }
+            // Any other error ends the session, unless the probe can be repeated.
+            server_tag::ERROR => {
+                let code = frame::error_field(body, field_tag::SQLSTATE).unwrap_or_default();
+                let will_retry = self.schedule_probe_retry(code, replies);
+                if !will_retry {
                     let reason =
                         format!("the database refused with {}", String::from_utf8_lossy(code));
                     return ProbeProgress::Failed(self.on_probe_failed(&reason));
@@ -65,10 +74,12 @@ impl FreshnessTracker {
 }
 
 impl<G: Gate> Session<G> {
-    /// Applies the result of a completed probe.
+    /// Passes the result of a completed probe to the part of the session that started it. The
+    /// session ends if that fails.
     pub(crate) fn finish_probe(&mut self, cx: &mut StepContext<'_>) {
         let Session { gate, enforcer, protocol, freshness, lease, changes, login, .. } = self;
         let Some(probe) = freshness.probe.take() else {
+            // A missing probe is handled like one without an answer.
             if let Err(end) = freshness.finish_freshness_probe(None, gate, protocol, enforcer, cx) {
                 self.end(end, cx);
             }
@@ -76,14 +87,15 @@ impl<G: Gate> Session<G> {
         };
 
         let last_row = probe.rows().last().map(Vec::as_slice);
-        let finished = match probe.kind() {
+        let result = match probe.kind() {
             ProbeKind::Lock => Ok(()),
+            // The counts after a statement release its completion message, which was withheld.
             ProbeKind::RowCounts => {
                 let completion =
                     row_counts::on_row_counts(gate, last_row, &protocol.replies, enforcer, cx.now);
-                if let Some(whole) = completion {
-                    let tag = whole.first().copied().unwrap_or_default();
-                    self.on_command_complete(tag, &whole, frame::body(&whole), cx);
+                if let Some(message) = completion {
+                    let tag = message.first().copied().unwrap_or_default();
+                    self.on_command_complete(tag, &message, frame::body(&message), cx);
                 }
                 Ok(())
             }
@@ -91,6 +103,7 @@ impl<G: Gate> Session<G> {
                 changes.data_check.on_row(last_row);
                 Ok(())
             }
+            // A change of login is not retried.
             ProbeKind::LoginChange if probe.needs_retry() => {
                 Err(freshness.on_probe_failed("the query was cancelled"))
             }
@@ -102,7 +115,7 @@ impl<G: Gate> Session<G> {
             }
         };
 
-        if let Err(end) = finished {
+        if let Err(end) = result {
             self.end(end, cx);
         }
     }

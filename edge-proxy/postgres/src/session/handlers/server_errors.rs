@@ -16,7 +16,7 @@ use crate::session::protocol::pending::{PendingReply, UndoRecord};
 use crate::session::protocol::replies::CopyInState;
 use crate::session::running::{RunningStatement, record_statement_outcome};
 use crate::session::{PostgresUsage, Session, StepContext};
-use crate::wire::frame;
+use crate::wire::frame::{self, client_tag, field_tag, server_tag};
 use crate::wire::write::{self, ErrorPositions};
 
 /// An ErrorResponse on its way to the client.
@@ -29,6 +29,8 @@ pub(super) struct ServerError<'m> {
 }
 
 impl<G: Gate> Session<G> {
+    /// Handles an ErrorResponse from the server, and forwards it to the client. `whole` is the
+    /// complete message, and `body` is the part after its header.
     pub(crate) fn on_error_response(
         &mut self,
         whole: &[u8],
@@ -37,10 +39,13 @@ impl<G: Gate> Session<G> {
     ) {
         let Session { gate, enforcer, protocol, freshness, masking, changes, lease, login, .. } =
             self;
-        let code = frame::error_field(body, b'C').unwrap_or_default();
+        let code = frame::error_field(body, field_tag::SQLSTATE).unwrap_or_default();
+
+        // Any error ends a COPY and aborts the work of the transaction.
         protocol.replies.copy_in = CopyInState::No;
         freshness.stale.note_possible_rollback();
         masking.guesses.on_command_failed(&protocol.replies);
+        changes.note_rollback();
 
         if code == sqlstate::CANCELLED.0.as_bytes()
             && let Some(PendingReply::Query(run) | PendingReply::Execute(run)) =
@@ -48,14 +53,16 @@ impl<G: Gate> Session<G> {
         {
             run.note_cancelled_by_server();
         }
-        changes.note_rollback();
 
+        // The error answers the oldest pending message.
         let ddl_race = &freshness.ddl_race;
         match protocol.replies.pending.front_mut() {
+            // It belongs to no statement, so it has no position to correct.
             None | Some(PendingReply::Sync | PendingReply::OwnSync) => {
                 let error = ServerError { whole, refusal: None, positions: ErrorPositions::Kept };
                 protocol.forward_error(error, gate, ddl_race, login, &mut enforcer.usage, cx);
             }
+            // Its position must refer to the client's SQL, and not to the SQL that the edge sent.
             Some(PendingReply::Query(run)) => {
                 run.note_error(code);
                 let refusal = run.refusal.clone();
@@ -66,32 +73,27 @@ impl<G: Gate> Session<G> {
                 let error = ServerError { whole, refusal: refusal.as_deref(), positions };
                 protocol.forward_error(error, gate, ddl_race, login, &mut enforcer.usage, cx);
             }
-            Some(front) => {
-                // The server rejected the front message, and skips the others until Sync.
-                let refusal = front.refusal().cloned();
+            // The server rejected a message of the extended query protocol.
+            Some(pending) => {
+                let refusal = pending.refusal().cloned();
                 let positions = protocol.error_position_mapping(body);
                 let error = ServerError { whole, refusal: refusal.as_ref(), positions };
                 protocol.forward_error(error, gate, ddl_race, login, &mut enforcer.usage, cx);
-
                 if let Some(rejected) = protocol.replies.pending.front_mut() {
                     rejected.note_server_rejection();
                 }
+
+                // It skips the other messages until Sync, so their statements fail too.
                 let skipped_runs = protocol.skip_to_sync(freshness, lease, cx);
+                let prepared = &mut protocol.prepared;
+                let is_cancelled = false;
                 for mut run in skipped_runs {
                     run.note_error(code);
-                    record_statement_outcome(
-                        gate,
-                        &run,
-                        false,
-                        &mut protocol.prepared,
-                        enforcer,
-                        cx,
-                    );
+                    record_statement_outcome(gate, &run, is_cancelled, prepared, enforcer, cx);
                 }
 
+                // A waiting message will be skipped, and the next one needs its own admission (E1).
                 if protocol.replies.skipping_to_sync {
-                    // E1: the waiting message will be skipped, and the next one needs its own
-                    // admission.
                     self.abandon_admission("an earlier message in its series failed", cx);
                 }
             }
@@ -113,6 +115,9 @@ impl ProtocolState {
         let ServerError { whole, refusal, positions } = error;
         let body = frame::body(whole);
         let len_before = cx.out.to_client.len();
+
+        // The edge's own error replaces the server's if the edge has provoked it, or if the server
+        // has rejected a row that contains masks.
         let masked_row_error =
             if refusal.is_none() { masked_row_rejected_error(body) } else { None };
         let refusal = refusal.or(masked_row_error.as_ref());
@@ -122,25 +127,25 @@ impl ProtocolState {
         if refusal.is_none() {
             edited = redact_diagnostic_fields(gate, body, self, ddl_race);
         }
-        let truncated =
-            truncate_error_fields(usage.meter.as_deref(), edited.as_deref().unwrap_or(body));
-        if truncated.is_some() {
-            edited = truncated;
+        let current_body = edited.as_deref().unwrap_or(body);
+        if let Some(truncated) = truncate_error_fields(usage.meter.as_deref(), current_body) {
+            edited = Some(truncated);
         }
         if let Some(limited) = login.limited.as_deref() {
-            let with_hint = limited.add_privilege_hint_to_error(edited.as_deref().unwrap_or(body));
-            if with_hint.is_some() {
-                edited = with_hint;
+            let current_body = edited.as_deref().unwrap_or(body);
+            if let Some(with_hint) = limited.add_privilege_hint_to_error(current_body) {
+                edited = Some(with_hint);
             }
         }
 
-        let body = edited.as_deref().unwrap_or(body);
-        let redacts_row = self.must_redact_row_else_note_read(body, gate, cx);
+        let final_body = edited.as_deref().unwrap_or(body);
+        let redacts_row = self.must_redact_row_else_note_read(final_body, gate, cx);
+        let is_changed = positions != ErrorPositions::Kept || redacts_row || edited.is_some();
         match refusal {
-            Some(message) => cx.out.send_diagnostic(message, self.charset, b'E'),
-            None if positions != ErrorPositions::Kept || redacts_row || edited.is_some() => {
+            Some(message) => cx.out.send_diagnostic(message, self.charset, server_tag::ERROR),
+            None if is_changed => {
                 let redaction = write::ErrorRedaction { positions, redacts_row };
-                write::redacted_error(body, redaction, &mut cx.out.to_client);
+                write::redacted_error(final_body, redaction, &mut cx.out.to_client);
             }
             None => cx.out.to_client.extend_from_slice(whole),
         }
@@ -170,9 +175,12 @@ impl ProtocolState {
         gate: &impl Gate,
         cx: &StepContext<'_>,
     ) -> bool {
+        // Class 23 is a violated constraint, and class 44 is a violated WITH CHECK OPTION. The
+        // server quotes the row in the detail.
         let field = |name| frame::error_field(body, name).unwrap_or_default();
-        let is_constraint_violation = matches!(field(b'C').get(..2), Some(b"23" | b"44"));
-        if !is_constraint_violation || field(b'D').is_empty() {
+        let error_class = field(field_tag::SQLSTATE).get(..2);
+        let is_constraint_violation = matches!(error_class, Some(b"23" | b"44"));
+        if !is_constraint_violation || field(field_tag::DETAIL).is_empty() {
             return false;
         }
 
@@ -181,8 +189,8 @@ impl ProtocolState {
             String::from_utf8(text.into_owned()).ok()
         };
         // A missing or undecodable name could be any relation.
-        let Some(schema) = decoded_field(b's') else { return true };
-        let Some(table) = decoded_field(b't') else { return true };
+        let Some(schema) = decoded_field(field_tag::SCHEMA) else { return true };
+        let Some(table) = decoded_field(field_tag::TABLE) else { return true };
 
         let is_hidden = gate.must_redact_rows(&schema, &table);
         if !is_hidden {
@@ -199,21 +207,23 @@ impl ProtocolState {
         lease: &mut ConnectionLease,
         cx: &mut StepContext<'_>,
     ) -> Vec<RunningStatement> {
-        let end = self
+        let sync_position = self
             .replies
             .pending
             .iter()
-            .position(|pending| matches!(pending, PendingReply::Sync | PendingReply::OwnSync))
-            .unwrap_or(self.replies.pending.len());
+            .position(|pending| matches!(pending, PendingReply::Sync | PendingReply::OwnSync));
+        let skipped_count = sync_position.unwrap_or(self.replies.pending.len());
 
         self.replies.block.is_open_until_sync = false;
-        self.replies.skipping_to_sync = end == self.replies.pending.len();
+        // If no Sync has been sent yet, the server also skips the messages that are still to come.
+        self.replies.skipping_to_sync = sync_position.is_none();
         // A reading of row counts is skipped with its statement.
         freshness.probe.take_if(|probe| probe.counts_rows());
 
+        // The edge has assumed that each message succeeds. Revert them, starting with the last.
         let mut runs = Vec::new();
         let mut skips_query = false;
-        let skipped: Vec<_> = self.replies.pending.drain(..end).collect();
+        let skipped: Vec<_> = self.replies.pending.drain(..skipped_count).collect();
         for mut pending in skipped.into_iter().rev() {
             if let Some(undo) = pending.undo_record_mut() {
                 let undo = std::mem::replace(undo, UndoRecord::Nothing);
@@ -231,7 +241,7 @@ impl ProtocolState {
         if skips_query && self.replies.skipping_to_sync {
             // One of the edge's own messages failed before a Query. The client waits for
             // ReadyForQuery and will not send Sync.
-            write::empty_frame(b'S', cx.out.control_buffer());
+            write::empty_frame(client_tag::SYNC, cx.out.control_buffer());
             self.replies.pending.push_back(PendingReply::Sync);
             self.replies.skipping_to_sync = false;
         }

@@ -104,47 +104,50 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         decided: &mut QueryDecision,
         cx: &mut StepContext<'_>,
     ) -> LimitCheck {
-        let refusal = screened_write_back::refuse_redacted_write_back(
-            &mut session.gate,
-            &decided.decision,
-            &[],
-        );
-        if let Some(check) = refusal {
-            return check;
-        }
-        if let Some(check) =
-            routing::route_statement_to_login(session, &decided.decision, RouteStage::Start, cx)
-        {
+        // A simple query has no bind values, so only its SQL can write back redacted text.
+        let decision = &decided.decision;
+        let write_back_refusal =
+            screened_write_back::refuse_redacted_write_back(&mut session.gate, decision, &[]);
+        if let Some(check) = write_back_refusal {
             return check;
         }
 
-        let policy = &decided.decision.policy;
+        // The statement may have to run on the session's other login.
+        let routed = routing::route_statement_to_login(session, decision, RouteStage::Start, cx);
+        if let Some(check) = routed {
+            return check;
+        }
+
+        // A denied statement does not run, so it needs no meter.
+        let policy = &decision.policy;
         let is_denied = matches!(policy.verdict, Verdict::Deny(_));
+        let portal = None;
         decided.metered = !is_denied
             && (session.protocol.replies.needs_meter(
-                &decided.decision.facts,
+                &decision.facts,
                 &policy.limits,
-                None,
+                portal,
                 &session.gate,
                 &session.freshness,
                 &session.enforcer.usage,
-            ) || decided.decision.is_measured
-                || session.enforcer.has_approved_row_limit(&decided.decision));
-
+            ) || decision.is_measured
+                || session.enforcer.has_approved_row_limit(decision));
         if !decided.metered {
             return LimitCheck::Kept;
         }
 
         let refusal = session.protocol.replies.refuse_if_limits_unenforceable(
-            &decided.decision,
+            decision,
             &mut session.gate,
             &session.lease,
         );
         if let Some(refused) = refusal {
             return LimitCheck::Refused(refused);
         }
+
+        // SQL that ends its own transaction cannot be rolled back, so it is checked beforehand.
         if matches!(policy.verdict, Verdict::Allow) {
-            return session.recheck_self_committing_sql(&decided.decision, cx);
+            return session.recheck_self_committing_sql(decision, cx);
         }
         LimitCheck::Kept
     }
@@ -169,15 +172,18 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
         _: &[u8],
         cx: &mut StepContext<'_>,
     ) {
+        let no_bind_values = &[];
         session.masking.warn_mask_write_back(
             &decision,
-            &[],
+            no_bind_values,
             &session.protocol,
             &mut session.enforcer,
             cx,
         );
 
         if session.enforcer.usage.is_metering(run.number) {
+            // The edge must be able to roll back a statement that exceeds a limit. It sends BEGIN
+            // now, and the statement once the transaction is open.
             if session.protocol.replies.needs_implicit_tx(&decision) {
                 return session.protocol.begin_implicit_tx(
                     permit,
@@ -196,12 +202,11 @@ impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
             );
         }
 
+        // Bring the connection's prepared statements up to date, then forward the query.
         session.lease.sync_statement_names(&decision.facts, &mut session.protocol, cx);
         session.lease.note_unnamed_dropped(&mut session.protocol.prepared);
-        write::query_frame(
-            session.protocol.encoded_sql(&decision),
-            cx.out.statement_buffer(permit),
-        );
+        let sql = session.protocol.encoded_sql(&decision);
+        write::query_frame(sql, cx.out.statement_buffer(permit));
 
         session.track_session_effects(&decision, cx);
         session.protocol.replies.push_query(run);

@@ -27,7 +27,7 @@ use crate::session::protocol::replies::{
 };
 use crate::session::running::record_statement_outcome;
 use crate::session::{PostgresUsage, REPLY_BYTES_MAX, Session, StepContext};
-use crate::wire::frame::{self, FrameHeader, FrameScan, HEADER_BYTES};
+use crate::wire::frame::{self, FrameHeader, FrameScan, HEADER_BYTES, server_tag, tx_status};
 use crate::wire::write::ErrorPositions;
 
 /// An encoded ParseComplete message.
@@ -38,11 +38,12 @@ impl<G: Gate> Session<G> {
     /// remaining bytes when more arrive. Call [`Session::on_client_bytes`] afterwards, because a client
     /// message may have been waiting for these replies.
     pub fn on_upstream_bytes(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
-        // E3: the rows after a partly sent one may have been computed much later, so they get a check of their own.
-        if self.protocol.frames.upstream_forward > 0
+        // E3: the rows after a partly sent one may have been computed much later, so they get a
+        // check of their own. The input is split at the end of the partly sent frame.
+        let frame_bytes_left = self.protocol.frames.upstream_forward;
+        if frame_bytes_left > 0
             && self.freshness.ddl_race.resolves_names_at_run_time()
-            && let Some((frame_rest, later_frames)) =
-                input.split_at_checked(self.protocol.frames.upstream_forward)
+            && let Some((frame_rest, later_frames)) = input.split_at_checked(frame_bytes_left)
             && !later_frames.is_empty()
         {
             let used = self.on_upstream_bytes(frame_rest, cx);
@@ -52,12 +53,15 @@ impl<G: Gate> Session<G> {
             return used + self.on_upstream_bytes(later_frames, cx);
         }
 
-        if !input.is_empty() && self.protocol.frames.upstream_forward == 0 {
+        // Concurrent DDL may have outdated the decision on a statement. Its result can be withheld
+        // only between frames.
+        if !input.is_empty() && frame_bytes_left == 0 {
             match self.freshness.must_withhold_result(&self.gate, &self.protocol.replies, cx) {
                 Withholding::No => {}
                 Withholding::Yes => return 0,
                 Withholding::IfOutdated => {
-                    if self.discard_result_if_outdated(input, cx) {
+                    let has_session_ended = self.discard_result_if_outdated(input, cx);
+                    if has_session_ended {
                         return 0;
                     }
                 }
@@ -87,109 +91,122 @@ impl<G: Gate> Session<G> {
         })
     }
 
+    /// Forwards the frames in `input` until one has to wait. Returns the number of bytes consumed.
     fn forward_replies(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
-        // `from` is the start of a run of frames that are forwarded with one copy.
+        // Consecutive frames are forwarded with one copy. `input[unsent..used]` has been consumed,
+        // but not yet copied to the client.
         let mut used = 0;
-        let mut from = 0;
+        let mut unsent = 0;
         let fault = loop {
             let Session { gate, enforcer, protocol, freshness, masking, end_reason, .. } = self;
-            let rest = input.get(used..).unwrap_or_default();
+            let unread = input.get(used..).unwrap_or_default();
             if end_reason.is_some()
-                || rest.is_empty()
+                || unread.is_empty()
                 || !freshness.ddl_race.is_forwarding_replies()
             {
                 break None;
             }
 
+            // Finish the current frame before reading the next header.
             if protocol.frames.upstream_forward > 0 {
-                used += subtract_up_to(&mut protocol.frames.upstream_forward, rest.len());
+                used += subtract_up_to(&mut protocol.frames.upstream_forward, unread.len());
                 continue;
             }
             if protocol.frames.upstream_discard > 0 {
                 // Everything before the dropped frame has been forwarded.
-                used += subtract_up_to(&mut protocol.frames.upstream_discard, rest.len());
-                from = used;
+                used += subtract_up_to(&mut protocol.frames.upstream_discard, unread.len());
+                unsent = used;
                 continue;
             }
 
-            let header = match protocol.replies.parse_next_frame_header(rest, freshness) {
+            let header = match protocol.replies.parse_next_frame_header(unread, freshness) {
                 Ok(Some(header)) => header,
                 Ok(None) => break None,
-                Err(what) => break Some(end_on_unexpected_reply(what)),
+                Err(violation) => break Some(end_on_unexpected_reply(violation)),
             };
 
+            // A frame that is screened for sensitive values is sent by itself, once it is complete.
             let screen = masking.screening.rules_for_reply(header.tag, &protocol.replies);
             if screen.is_some() {
-                forward_byte_range_to_client(&mut enforcer.usage, input, from, used, cx);
-                from = used;
-                match freshness.is_frame_ready_for_screening(header, rest, gate, cx) {
+                forward_byte_range_to_client(&mut enforcer.usage, input, unsent, used, cx);
+                unsent = used;
+                match freshness.is_frame_ready_for_screening(header, unread, gate, cx) {
                     Ok(true) => {}
                     Ok(false) => break None,
                     Err(end) => break Some(end),
                 }
             }
 
-            let Some(action) = self.meter_and_index_frame(header, rest, cx) else { break None };
+            // Count the frame against the statement's limits. Output beyond a limit is dropped.
+            let Some(action) = self.meter_and_index_frame(header, unread, cx) else { break None };
             let Session { gate, enforcer, protocol, freshness, masking, .. } = self;
             let usage = &mut enforcer.usage;
             let replies = &mut protocol.replies;
             if action == FrameAction::Drop {
-                forward_byte_range_to_client(usage, input, from, used, cx);
+                forward_byte_range_to_client(usage, input, unsent, used, cx);
                 protocol.frames.upstream_discard = header.total_len;
                 continue;
             }
 
+            // Rows that need no screening are forwarded as their bytes arrive.
             if screen.is_none() && freshness.is_streamed_message(header.tag) {
                 usage.rows_seen += u64::from(usage.is_counting);
                 protocol.frames.upstream_forward = header.total_len;
                 continue;
             }
 
-            let Some(whole) = rest.get(..header.total_len) else { break None };
+            // Every other frame is handled only when it is complete.
+            let Some(whole) = unread.get(..header.total_len) else { break None };
             if let Some(screen) = screen {
                 masking.screening.screen_and_forward(&screen, whole, gate, replies, usage, cx);
-                from = used + header.total_len;
-            } else if freshness.check_for_masked_columns(header, rest, gate, cx) {
+                unsent = used + header.total_len;
+            } else if freshness.check_for_masked_columns(header, unread, gate, cx) {
+                // The frame waits for the catalog check that has just started.
                 break None;
             } else if !replies.is_pass_through(header.tag) {
-                forward_byte_range_to_client(usage, input, from, used, cx);
+                forward_byte_range_to_client(usage, input, unsent, used, cx);
                 self.dispatch_reply(header.tag, whole, cx);
-                from = used + header.total_len;
+                unsent = used + header.total_len;
             } else if let Err(fault) = replies.match_pass_through_to_request(header, usage) {
                 break Some(end_on_unexpected_reply(fault));
             }
             used += header.total_len;
         };
 
-        forward_byte_range_to_client(&mut self.enforcer.usage, input, from, used, cx);
+        forward_byte_range_to_client(&mut self.enforcer.usage, input, unsent, used, cx);
         self.report_fault_and_charge_usage(fault, cx);
         used
     }
 
-    /// Consumes a result that is being discarded after a DDL race (see [`crate::session::freshness::ddl_race`]).
+    /// Consumes a result that is being discarded after a DDL race (see
+    /// [`crate::session::freshness::ddl_race`]). Returns the number of bytes consumed.
     fn discard_replies(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
+        // The input may begin with the remainder of a frame that is being skipped.
         let mut used = subtract_up_to(&mut self.protocol.frames.upstream_discard, input.len());
         while self.end_reason.is_none() && self.freshness.ddl_race.is_discarding_replies() {
-            let rest = input.get(used..).unwrap_or_default();
-            let header = match self.protocol.replies.parse_next_frame_header(rest, &self.freshness)
-            {
+            let unread = input.get(used..).unwrap_or_default();
+            let parsed = self.protocol.replies.parse_next_frame_header(unread, &self.freshness);
+            let header = match parsed {
                 Ok(Some(header)) => header,
                 Ok(None) => break,
-                Err(what) => {
-                    self.end(end_on_unexpected_reply(what), cx);
+                Err(violation) => {
+                    self.end(end_on_unexpected_reply(violation), cx);
                     break;
                 }
             };
 
+            // Rows are skipped as their bytes arrive.
             let Session { protocol, freshness, .. } = self;
             if freshness.is_streamed_message(header.tag) {
                 protocol.frames.upstream_discard = header.total_len;
-                used += subtract_up_to(&mut protocol.frames.upstream_discard, rest.len());
+                used += subtract_up_to(&mut protocol.frames.upstream_discard, unread.len());
                 continue;
             }
 
-            let Some(whole) = rest.get(..header.total_len) else { break };
+            let Some(whole) = unread.get(..header.total_len) else { break };
             used += header.total_len;
+
+            // Notifications and ReadyForQuery still reach the client.
             match freshness.ddl_race.is_forwarded_while_discarding(header.tag) {
                 Ok(true) => {
                     self.dispatch_reply(header.tag, whole, cx);
@@ -199,19 +216,20 @@ impl<G: Gate> Session<G> {
                 Err(end) => self.end(end, cx),
             }
 
+            // Handle any other message as usual, then take back what that sent to the client.
             let output_len_before = cx.out.to_client.len();
             let bytes_counted_before = self.enforcer.usage.bytes_to_client;
-            // Handle the message as usual, then take back what that sent to the client.
             if self.protocol.replies.is_pass_through(header.tag) {
                 let usage = &mut self.enforcer.usage;
-                if let Err(what) =
+                if let Err(violation) =
                     self.protocol.replies.match_pass_through_to_request(header, usage)
                 {
-                    self.end(end_on_unexpected_reply(what), cx);
+                    self.end(end_on_unexpected_reply(violation), cx);
                 }
             } else {
                 self.dispatch_reply(header.tag, whole, cx);
             }
+            // If the session has ended, the output is kept, because it may hold the final error.
             if self.end_reason.is_none() {
                 cx.out.to_client.truncate(output_len_before);
             }
@@ -237,13 +255,15 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Handles a message that must be parsed.
+    /// Handles a message that must be parsed. The handler depends on the type of the message, and
+    /// on the oldest request that is still unanswered.
     fn dispatch_reply(&mut self, tag: u8, whole: &[u8], cx: &mut StepContext<'_>) {
         let Session { gate, enforcer, protocol, freshness, masking, lease, .. } = self;
         let body = whole.get(HEADER_BYTES..).unwrap_or_default();
 
         match (tag, protocol.replies.pending.front()) {
-            (b'N' | b'E', Some(PendingReply::Own { .. }))
+            // An error while the edge counts changed rows is treated as the statement's own.
+            (server_tag::NOTICE | server_tag::ERROR, Some(PendingReply::Own { .. }))
                 if freshness.probe.as_ref().is_some_and(Probe::counts_rows) =>
             {
                 let usage = &mut enforcer.usage;
@@ -254,40 +274,46 @@ impl<G: Gate> Session<G> {
                     self.on_error_response(whole, body, cx);
                 }
             }
-            (b'N', _) if protocol.split_query.as_ref().is_some_and(|it| it.hides_notice(body)) => {}
-            (b'N', _) => {
+
+            // The server can send these messages at any time.
+            (server_tag::NOTICE, _)
+                if protocol.split_query.as_ref().is_some_and(|split| split.hides_notice(body)) => {}
+            (server_tag::NOTICE, _) => {
                 let usage = &mut enforcer.usage;
                 forward_notice(gate, whole, body, protocol, &freshness.ddl_race, usage, cx);
             }
-            (b'A', _) => masking
+            (server_tag::NOTIFICATION, _) => masking
                 .screening
                 .forward_notification(whole, gate, protocol, freshness, enforcer, cx)
                 .unwrap_or_else(|end| self.end(end, cx)),
-            (b'S', _) => {
+            (server_tag::PARAMETER_STATUS, _) => {
                 let stale = &mut freshness.stale;
                 protocol.on_parameter_status(whole, gate, stale, lease, &mut enforcer.usage, cx);
             }
-            (b'Z', Some(PendingReply::OwnSync)) => {
+
+            // These messages answer requests that the edge has added.
+            (server_tag::READY_FOR_QUERY, Some(PendingReply::OwnSync)) => {
                 protocol.replies.pending.pop_front();
                 self.on_transaction_status(body, cx);
                 self.finish_probe(cx);
             }
+            // ParseComplete or CloseComplete.
             (b'1' | b'3', Some(PendingReply::Renewal(_))) => {
                 protocol.replies.pending.pop_front();
             }
-            (b'3', Some(PendingReply::Known(_))) => {
+            (server_tag::CLOSE_COMPLETE, Some(PendingReply::Known(_))) => {
                 protocol.replies.pending.pop_front();
+                // The edge sent a Close in place of the client's Parse.
                 send_to_client(&mut enforcer.usage, PARSE_COMPLETE, cx);
             }
-            (b'T' | b'n', Some(PendingReply::Description)) => {
-                masking.screening.on_internal_describe_reply(tag, body, &mut protocol.replies)
-            }
             (
-                b'E',
+                server_tag::ROW_DESCRIPTION | server_tag::NO_DATA,
+                Some(PendingReply::Description),
+            ) => masking.screening.on_internal_describe_reply(tag, body, &mut protocol.replies),
+            (
+                server_tag::ERROR,
                 Some(PendingReply::Renewal(_) | PendingReply::Known(_) | PendingReply::Description),
-            ) => {
-                self.on_error_response(whole, body, cx);
-            }
+            ) => self.on_error_response(whole, body, cx),
             (_, Some(PendingReply::Wrap(_))) => self.on_implicit_tx_reply(tag, whole, body, cx),
             (_, Some(PendingReply::Own { .. } | PendingReply::OwnSync)) => {
                 match freshness.on_probe_reply(tag, body, &mut protocol.replies, enforcer, cx) {
@@ -296,14 +322,18 @@ impl<G: Gate> Session<G> {
                     ProbeProgress::Failed(end) => self.end(end, cx),
                 }
             }
+
+            // These messages answer the client's own requests.
+            // ParameterDescription.
             (b't', _) => protocol.on_parameter_description(whole, body, &mut enforcer.usage, cx),
+            // CommandComplete, EmptyQueryResponse or PortalSuspended.
             (b'C' | b'I' | b's', _) => self.on_command_complete(tag, whole, body, cx),
-            (b'G', _) => protocol
+            (server_tag::COPY_IN_RESPONSE, _) => protocol
                 .replies
                 .on_copy_in_response(whole, &mut enforcer.usage, cx)
                 .unwrap_or_else(|end| self.end(end, cx)),
-            (b'E', _) => self.on_error_response(whole, body, cx),
-            (b'Z', _) => self.on_ready_for_query(whole, body, cx),
+            (server_tag::ERROR, _) => self.on_error_response(whole, body, cx),
+            (server_tag::READY_FOR_QUERY, _) => self.on_ready_for_query(whole, body, cx),
             (other, _) => {
                 self.end(end_on_unexpected_reply(&format!("message type 0x{other:02x}")), cx)
             }
@@ -321,7 +351,8 @@ impl<G: Gate> Session<G> {
         let Session { gate, enforcer, protocol, freshness, masking, login, .. } = self;
         let usage = &mut enforcer.usage;
         match tag {
-            b'E' => {
+            server_tag::ERROR => {
+                // The client gets the error unless it comes from a ROLLBACK, which is retried.
                 let action =
                     protocol.replies.on_implicit_tx_error(body, &mut masking.guesses, usage);
                 if action == FrameAction::Pass {
@@ -331,8 +362,9 @@ impl<G: Gate> Session<G> {
                     protocol.forward_error(error, gate, &freshness.ddl_race, login, usage, cx);
                 }
             }
-            b'Z' => self.on_implicit_tx_ready_for_query(whole, body, cx),
-            b'C' => {}
+            server_tag::READY_FOR_QUERY => self.on_implicit_tx_ready_for_query(whole, body, cx),
+            // The client did not send the command, so it expects no completion.
+            server_tag::COMMAND_COMPLETE => {}
             other => {
                 let what = format!("message type 0x{other:02x} for a transaction");
                 self.end(end_on_unexpected_reply(&what), cx);
@@ -340,7 +372,8 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// CommandComplete, EmptyQueryResponse or PortalSuspended.
+    /// Handles the end of a statement's result: a CommandComplete, an EmptyQueryResponse or a
+    /// PortalSuspended message.
     pub(crate) fn on_command_complete(
         &mut self,
         tag: u8,
@@ -349,6 +382,8 @@ impl<G: Gate> Session<G> {
         cx: &mut StepContext<'_>,
     ) {
         let Session { gate, enforcer, protocol, freshness, masking, changes, login, .. } = self;
+
+        // The completion of a measured statement waits until its changed rows have been counted.
         let usage = &mut enforcer.usage;
         if usage.meter.is_some()
             && row_counts::defer_command_complete(protocol, whole, freshness, usage, cx)
@@ -358,16 +393,23 @@ impl<G: Gate> Session<G> {
 
         protocol.replies.copy_in = CopyInState::No;
         let command = command_tag(tag, body);
+        // A connection that is set aside keeps its own prepared statements, which stay tracked.
         if command == b"PREPARE" && !login.has_connection_set_aside() {
             protocol.prepared.note_prepare_succeeded(&protocol.replies.pending);
         }
 
+        // Changes to masked columns count as guesses at their values until they are committed.
         match tag {
-            b'C' => masking.guesses.on_command_complete(command, gate, &protocol.replies, cx),
-            b's' => charge_suspended_portal_guesses(gate, &protocol.replies, cx),
+            server_tag::COMMAND_COMPLETE => {
+                masking.guesses.on_command_complete(command, gate, &protocol.replies, cx)
+            }
+            server_tag::PORTAL_SUSPENDED => {
+                charge_suspended_portal_guesses(gate, &protocol.replies, cx)
+            }
             _ => {}
         }
 
+        // The meter drops the completion if a limit is exceeded, or withholds it until COMMIT.
         let guesses = &mut masking.guesses;
         if usage.meter.is_some()
             && protocol.replies.meter_command_complete(whole, gate, guesses, changes, usage, cx)
@@ -379,16 +421,17 @@ impl<G: Gate> Session<G> {
             return;
         }
 
+        // A Query stays pending until ReadyForQuery, but an Execute ends with this message.
         protocol.send_command_complete(whole, usage, cx);
         match protocol.replies.pending.front_mut() {
-            Some(PendingReply::Query(run)) if tag != b's' => {
+            Some(PendingReply::Query(run)) if tag != server_tag::PORTAL_SUSPENDED => {
                 run.note_command_tag(command, frame::command_tag_row_count(command))
             }
             Some(PendingReply::Execute(_)) => {
                 let completed = protocol.replies.pending.pop_front();
                 if let Some(mut run) = completed.and_then(PendingReply::into_running) {
                     run.note_command_tag(command, frame::command_tag_row_count(command));
-                    if tag == b's' {
+                    if tag == server_tag::PORTAL_SUSPENDED {
                         // A portal is suspended after exactly as many rows as it was asked for.
                         run.rows = run.rows.saturating_add(u64::from(run.row_limit));
                     }
@@ -396,36 +439,43 @@ impl<G: Gate> Session<G> {
                     protocol.drop_portals_if_tx_ended(&run);
                     protocol.replies.series.note_statement_completed(&run.decision.facts);
                     let prepared = &mut protocol.prepared;
-                    record_statement_outcome(gate, &run, false, prepared, enforcer, cx);
+                    let is_cancelled = false;
+                    record_statement_outcome(gate, &run, is_cancelled, prepared, enforcer, cx);
                 }
             }
             _ => self.end(end_on_unexpected_reply("an unexpected command completion"), cx),
         }
 
+        // If another statement follows, the server resolves its names only now.
         match self.freshness.note_statement_end(&self.gate, &self.protocol.replies, cx) {
             Withholding::No | Withholding::Yes => {}
             Withholding::IfOutdated => _ = self.discard_result_if_outdated(&[], cx),
         }
     }
 
+    /// Records the transaction status in the `body` of a ReadyForQuery. If the transaction has
+    /// ended, resets the state that lasts only as long as a transaction.
     pub(crate) fn on_transaction_status(&mut self, body: &[u8], cx: &mut StepContext<'_>) {
         self.protocol.replies.series = Default::default();
         let had_failed = self.protocol.replies.transaction == TransactionStatus::Failed;
-        let status = match body.first() {
-            Some(b'I') => TransactionStatus::Idle,
-            Some(b'T') => TransactionStatus::Open,
+        let status = match body.first().copied() {
+            Some(tx_status::IDLE) => TransactionStatus::Idle,
+            Some(tx_status::OPEN) => TransactionStatus::Open,
             _ => TransactionStatus::Failed,
         };
         self.protocol.replies.set_transaction_status(status);
 
-        if self.protocol.replies.transaction != TransactionStatus::Idle {
-            if self.protocol.replies.pending.is_empty() {
-                self.freshness.ddl_race.on_transaction_status(true, cx);
+        let is_open = self.protocol.replies.transaction != TransactionStatus::Idle;
+        let is_all_answered = self.protocol.replies.pending.is_empty();
+        if is_open {
+            if is_all_answered {
+                self.freshness.ddl_race.on_transaction_status(is_open, cx);
             }
             return;
         }
 
-        self.changes.end_transaction(had_failed, self.protocol.replies.pending.is_empty());
+        // The transaction has ended.
+        self.changes.end_transaction(had_failed, is_all_answered);
         self.protocol.prepared.forget_portals(&mut self.protocol.replies.pending);
         if let Some(login) = &mut self.login.limited {
             login.end_transaction(&self.protocol.replies.pending);
@@ -438,7 +488,7 @@ impl<G: Gate> Session<G> {
         }
 
         // The transaction's DDL is now either committed or gone.
-        self.freshness.ddl_race.on_transaction_status(false, cx);
+        self.freshness.ddl_race.on_transaction_status(is_open, cx);
         self.masking.screening.drop_non_holdable_cursors(&mut self.enforcer.usage);
         self.freshness.stale.note_possible_rollback();
         self.freshness.stale.names_in_transaction = false;
@@ -450,9 +500,13 @@ impl<G: Gate> Session<G> {
         }
     }
 
+    /// Handles a ReadyForQuery, which answers the oldest pending Query or Sync.
     #[inline(always)]
     fn on_ready_for_query(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
         let Session { gate, enforcer, protocol, freshness, masking, .. } = self;
+
+        // For a metered statement, the edge may first have to count the changed rows or end the
+        // transaction. The client then gets a later ReadyForQuery instead.
         let usage = &mut enforcer.usage;
         if usage.meter.is_some() {
             if row_counts::defer_ready_for_query(protocol, freshness, usage, cx) {
@@ -470,26 +524,21 @@ impl<G: Gate> Session<G> {
                 let completed = protocol.replies.pending.pop_front();
                 if let Some(run) = completed.and_then(PendingReply::into_running) {
                     let has_failed = run.sqlstate.is_some() || run.refusal.is_some();
-                    protocol.send_ready_for_query(whole, has_failed, &mut enforcer.usage, cx);
+                    protocol.send_ready_for_query(whole, has_failed, usage, cx);
                     if run.sqlstate.is_none() {
-                        masking
-                            .screening
-                            .forget_closed_cursors(&run.decision.facts, &mut enforcer.usage);
+                        masking.screening.forget_closed_cursors(&run.decision.facts, usage);
                     }
-                    record_statement_outcome(
-                        gate,
-                        &run,
-                        false,
-                        &mut protocol.prepared,
-                        enforcer,
-                        cx,
-                    );
+
+                    let is_cancelled = false;
+                    let prepared = &mut protocol.prepared;
+                    record_statement_outcome(gate, &run, is_cancelled, prepared, enforcer, cx);
                 }
             }
             Some(PendingReply::Sync) => {
                 protocol.replies.pending.pop_front();
                 // In a split query string, a Sync stands for a Query that the server skipped.
-                protocol.send_ready_for_query(whole, true, &mut enforcer.usage, cx);
+                let has_failed = true;
+                protocol.send_ready_for_query(whole, has_failed, usage, cx);
             }
             _ => {
                 self.end(end_on_unexpected_reply("an unexpected ReadyForQuery"), cx);
@@ -568,13 +617,15 @@ impl ReplyTracker {
         usage: &mut PostgresUsage,
     ) -> Result<(), &'static str> {
         let completes_request = match (header.tag, self.pending.front_mut()) {
-            (b'1', Some(PendingReply::Parse(_, None)))
-            | (b'2', Some(PendingReply::Bind(_)))
-            | (b'3', Some(PendingReply::Close(_)))
-            | (b'T' | b'n', Some(PendingReply::Describe(_))) => true,
+            (server_tag::PARSE_COMPLETE, Some(PendingReply::Parse(_, None)))
+            | (server_tag::BIND_COMPLETE, Some(PendingReply::Bind(_)))
+            | (server_tag::CLOSE_COMPLETE, Some(PendingReply::Close(_)))
+            | (server_tag::ROW_DESCRIPTION, Some(PendingReply::Describe(_)))
+            | (server_tag::NO_DATA, Some(PendingReply::Describe(_))) => true,
+            // ParseComplete, BindComplete and CloseComplete must answer the oldest request.
             (b'1' | b'2' | b'3', _) => return Err("an unexpected reply"),
             // The answer to a function call is a row of one value.
-            (b'V', Some(PendingReply::Query(run))) => {
+            (server_tag::FUNCTION_CALL_RESPONSE, Some(PendingReply::Query(run))) => {
                 run.rows += 1;
                 usage.rows_seen += u64::from(usage.is_counting);
                 false
@@ -587,6 +638,7 @@ impl ReplyTracker {
         }
 
         let request = self.pending.pop_front();
+        // Closing a portal also closes the cursor of that name.
         if let Some(PendingReply::Close(undo)) = request
             && let Some(portal) = undo.portal()
         {
@@ -617,6 +669,7 @@ impl FreshnessTracker {
 }
 
 impl ProtocolState {
+    /// Handles a ParameterStatus message, with which the server reports the new value of a setting.
     fn on_parameter_status(
         &mut self,
         whole: &[u8],
@@ -626,20 +679,25 @@ impl ProtocolState {
         usage: &mut PostgresUsage,
         cx: &mut StepContext<'_>,
     ) {
-        let mut rest = frame::body(whole);
-        let name = frame::take_cstr(&mut rest).unwrap_or_default();
-        let value = frame::take_cstr(&mut rest).unwrap_or_default();
+        let mut unread = frame::body(whole);
+        let name = frame::take_cstr(&mut unread).unwrap_or_default();
+        let value = frame::take_cstr(&mut unread).unwrap_or_default();
+
         match name {
             b"client_encoding" => self.set_client_encoding(&String::from_utf8_lossy(value)),
+            // These settings change how the server reads SQL or resolves its names.
             b"standard_conforming_strings" | b"session_authorization" | b"search_path" => {
                 stale.invalidate_name_resolution();
             }
             _ => {}
         }
+
+        // Other sessions do not know about the change, so they must not get this connection.
         lease.pin_for_setting();
+
         match redact_setting(gate, name, value, self) {
             None => send_to_client(usage, whole, cx),
-            Some(value) => send_frame_parts(usage, b'S', &[name, b"\0", &value, b"\0"], cx),
+            Some(redacted) => send_frame_parts(usage, b'S', &[name, b"\0", &redacted, b"\0"], cx),
         }
     }
 

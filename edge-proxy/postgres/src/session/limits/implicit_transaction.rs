@@ -16,7 +16,8 @@ use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::{ReplyTracker, send_to_client};
 use crate::session::running::{RunningStatement, record_statement_outcome};
 use crate::session::{PostgresUsage, Session, StepContext};
-use crate::wire::{frame, write};
+use crate::wire::frame::{self, tx_status};
+use crate::wire::write;
 
 /// The maximum number of ROLLBACK attempts. A cancel request can hit the ROLLBACK.
 const ROLLBACK_ATTEMPTS_MAX: u32 = 3;
@@ -64,7 +65,8 @@ impl<G: Gate> Session<G> {
         };
 
         match (take_implicit_tx(&mut self.enforcer.usage), status) {
-            (ImplicitTransaction::Begin(permit), b'T') => {
+            // BEGIN has opened the transaction, so the client's statement can be sent.
+            (ImplicitTransaction::Begin(permit), tx_status::OPEN) => {
                 let Session { enforcer, protocol, freshness, .. } = self;
                 let decision = std::sync::Arc::clone(&run.decision);
                 freshness.note_statement_sent(cx.now, &protocol.replies);
@@ -76,44 +78,52 @@ impl<G: Gate> Session<G> {
                     cx,
                 );
 
-                write::query_frame(
-                    protocol.encoded_sql(&decision),
-                    cx.out.statement_buffer(permit),
-                );
+                let sql = protocol.encoded_sql(&decision);
+                write::query_frame(sql, cx.out.statement_buffer(permit));
                 self.track_session_effects(&decision, cx);
 
-                set_implicit_tx(
-                    &mut self.enforcer.usage,
-                    ImplicitTransaction::Inside(BytesMut::new()),
-                );
+                let inside = ImplicitTransaction::Inside(BytesMut::new());
+                set_implicit_tx(&mut self.enforcer.usage, inside);
                 self.protocol.replies.pending.push_back(PendingReply::Query(run));
                 return;
             }
-            (ImplicitTransaction::Rollback(times), b'T' | b'E')
-                if times < ROLLBACK_ATTEMPTS_MAX =>
+            // A cancel request can hit the ROLLBACK and leave the transaction open. It is retried.
+            (ImplicitTransaction::Rollback(attempts), tx_status::OPEN | tx_status::FAILED)
+                if attempts < ROLLBACK_ATTEMPTS_MAX =>
             {
                 write::query_frame(b"ROLLBACK", cx.out.control_buffer());
-                set_implicit_tx(&mut self.enforcer.usage, ImplicitTransaction::Rollback(times + 1));
+                set_implicit_tx(
+                    &mut self.enforcer.usage,
+                    ImplicitTransaction::Rollback(attempts + 1),
+                );
                 self.protocol.replies.pending.push_back(PendingReply::Wrap(run));
                 return;
             }
-            (ImplicitTransaction::Commit(held), b'I') if run.sqlstate.is_none() => {
-                send_to_client(&mut self.enforcer.usage, &held, cx)
+            // COMMIT has succeeded, so the client gets the completion that was withheld.
+            (ImplicitTransaction::Commit(withheld_completion), tx_status::IDLE)
+                if run.sqlstate.is_none() =>
+            {
+                send_to_client(&mut self.enforcer.usage, &withheld_completion, cx)
             }
-            (_, b'I') => {}
+            // The transaction has ended without a commit, so no completion is sent.
+            (_, tx_status::IDLE) => {}
+            // The edge cannot tell what has happened to the transaction, so the session ends.
             _ => {
                 let Session { gate, enforcer, protocol, .. } = self;
                 let prepared = &mut protocol.prepared;
-                record_statement_outcome(gate, &run, true, prepared, enforcer, cx);
+                let is_cancelled = true;
+                record_statement_outcome(gate, &run, is_cancelled, prepared, enforcer, cx);
                 let what = "an unexpected transaction status after BEGIN, COMMIT or ROLLBACK";
                 self.end(end_on_unexpected_reply(what), cx);
                 return;
             }
         }
 
+        // The transaction is over. This ReadyForQuery now answers the client's query.
         let Session { gate, enforcer, protocol, masking, .. } = self;
         send_to_client(&mut enforcer.usage, whole, cx);
-        record_statement_outcome(gate, &run, false, &mut protocol.prepared, enforcer, cx);
+        let is_cancelled = false;
+        record_statement_outcome(gate, &run, is_cancelled, &mut protocol.prepared, enforcer, cx);
         masking.guesses.on_transaction_status(body, gate, cx);
         self.on_transaction_status(body, cx);
     }
@@ -159,7 +169,8 @@ impl ReplyTracker {
         FrameAction::Pass
     }
 
-    /// Sends COMMIT or ROLLBACK once the wrapped statement has been answered.
+    /// Sends COMMIT or ROLLBACK once the wrapped statement has been answered. `body` is that of the
+    /// statement's ReadyForQuery. Returns `Drop` if the client must not see that message.
     pub(crate) fn end_implicit_tx(
         &mut self,
         body: &[u8],
@@ -167,10 +178,11 @@ impl ReplyTracker {
         usage: &mut PostgresUsage,
         cx: &mut StepContext<'_>,
     ) -> FrameAction {
-        let held = match take_implicit_tx(usage) {
-            ImplicitTransaction::Inside(held) => held,
-            other => {
-                set_implicit_tx(usage, other);
+        let withheld_completion = match take_implicit_tx(usage) {
+            ImplicitTransaction::Inside(withheld_completion) => withheld_completion,
+            other_state => {
+                // No wrapped statement is running, so the state is put back.
+                set_implicit_tx(usage, other_state);
                 return FrameAction::Pass;
             }
         };
@@ -178,14 +190,17 @@ impl ReplyTracker {
             return FrameAction::Pass;
         };
 
-        let ok = body.first() == Some(&b'T') && run.sqlstate.is_none() && run.refusal.is_none();
-        if ok {
+        // Commit only if neither the server nor the edge has failed the statement.
+        let is_tx_open = body.first() == Some(&tx_status::OPEN);
+        let has_succeeded = run.sqlstate.is_none() && run.refusal.is_none();
+        if is_tx_open && has_succeeded {
             write::query_frame(b"COMMIT", cx.out.control_buffer());
-            set_implicit_tx(usage, ImplicitTransaction::Commit(held));
+            set_implicit_tx(usage, ImplicitTransaction::Commit(withheld_completion));
         } else {
             guesses.on_rollback();
             write::query_frame(b"ROLLBACK", cx.out.control_buffer());
-            set_implicit_tx(usage, ImplicitTransaction::Rollback(1));
+            let attempt = 1;
+            set_implicit_tx(usage, ImplicitTransaction::Rollback(attempt));
         }
 
         self.pending.push_back(PendingReply::Wrap(run));

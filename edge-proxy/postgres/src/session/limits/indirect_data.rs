@@ -20,31 +20,34 @@ pub(crate) fn truncate_error_fields(
     meter: Option<&StatementMeter<MeteredReply>>,
     body: &[u8],
 ) -> Option<Vec<u8>> {
-    if !meter?.limits.needs_output_counting() || body.len() <= FIELD_BYTES_MAX {
+    // Only a statement whose output is limited has its errors shortened.
+    let is_output_limited = meter?.limits.needs_output_counting();
+    if !is_output_limited || body.len() <= FIELD_BYTES_MAX {
         return None;
     }
 
-    let mut rest = body;
-    let mut out = Vec::new();
-    while let Some([code]) = frame::take_array(&mut rest)
+    // Each field is a type code and a null-terminated value. A zero code ends the list.
+    let mut unread = body;
+    let mut shortened = Vec::new();
+    while let Some([code]) = frame::take_array(&mut unread)
         && code != 0
     {
-        let Some(value) = frame::take_cstr(&mut rest) else { break };
-        out.push(code);
+        let Some(value) = frame::take_cstr(&mut unread) else { break };
+        shortened.push(code);
         if value.len() > FIELD_BYTES_MAX {
             // In every encoding, a byte below `0` is a character of its own.
             let last_boundary = value.iter().take(FIELD_BYTES_MAX).rposition(|byte| *byte < b'0');
-            let kept_len = last_boundary.map_or(0, |at| at + 1);
-            out.extend(value.iter().take(kept_len));
-            out.extend_from_slice(b"...");
+            let kept_len = last_boundary.map_or(0, |boundary| boundary + 1);
+            shortened.extend(value.iter().take(kept_len));
+            shortened.extend_from_slice(b"...");
         } else {
-            out.extend_from_slice(value);
+            shortened.extend_from_slice(value);
         }
-        out.push(0);
+        shortened.push(0);
     }
 
-    out.push(0);
-    Some(out)
+    shortened.push(0);
+    Some(shortened)
 }
 
 /// Forwards CopyDone or CopyFail. The data was chosen after the COPY was decided, so the COPY

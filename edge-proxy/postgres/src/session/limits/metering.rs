@@ -26,7 +26,7 @@ use crate::session::protocol::pending::{PendingReply, UndoRecord};
 use crate::session::protocol::replies::{CopyInState, ReplyTracker, command_tag, rows_affected};
 use crate::session::protocol::transaction_block::is_multi_statement_ending_tx;
 use crate::session::{PostgresUsage, Session, StepContext};
-use crate::wire::frame::{self, FrameHeader};
+use crate::wire::frame::{self, FrameHeader, server_tag, tx_status};
 use crate::wire::write;
 
 /// The protocol's state for a metered statement.
@@ -69,28 +69,32 @@ impl<G: Gate> Session<G> {
         self.enforcer.usage.is_cancelling = false;
     }
 
-    /// Counts a message against the statement's limits, and indexes it unless it is dropped. Returns `None` if more of it
-    /// must arrive first.
+    /// Counts the message at the start of `input` against the statement's limits. Unless it is
+    /// dropped, also adds it to the index of disclosed values. Returns `None` if more of the
+    /// message must arrive first.
     #[inline]
     pub(crate) fn meter_and_index_frame(
         &mut self,
         header: FrameHeader,
-        rest: &[u8],
+        input: &[u8],
         cx: &mut StepContext<'_>,
     ) -> Option<FrameAction> {
         let Session { enforcer, protocol, freshness, masking, changes, .. } = self;
         let replies = &mut protocol.replies;
+
+        // A row's values can be indexed only when the whole row has arrived.
         let is_indexed = enforcer.disclosures.is_some();
-        if is_indexed && replies.awaits_indexed_row(header, rest, enforcer) {
+        if is_indexed && replies.awaits_indexed_row(header, input, enforcer) {
             return None;
         }
 
         let usage = &mut enforcer.usage;
         if usage.meter.is_some() {
-            match replies.meter_frame(header, rest, freshness, usage) {
+            match replies.meter_frame(header, input, freshness, usage) {
                 Ok(FrameAction::Pass) => {}
                 Ok(FrameAction::Drop) => return Some(FrameAction::Drop),
                 Err(excess) => {
+                    // This message exceeds a limit, so the client must not get it.
                     replies.cancel_over_limit(&excess, &mut masking.guesses, changes, usage, cx);
                     return Some(FrameAction::Drop);
                 }
@@ -98,43 +102,56 @@ impl<G: Gate> Session<G> {
         }
 
         if is_indexed {
-            masking.collect_disclosures(header, rest, protocol, enforcer, cx);
+            masking.collect_disclosures(header, input, protocol, enforcer, cx);
         }
         Some(FrameAction::Pass)
     }
 }
 
 impl ReplyTracker {
-    /// Meters the server frame at the start of `rest`. Fails with the limit that it exceeds.
+    /// Meters the server frame at the start of `input`. Fails with the limit that it exceeds.
     #[inline]
     fn meter_frame(
         &self,
         header: FrameHeader,
-        rest: &[u8],
+        input: &[u8],
         freshness: &FreshnessTracker,
         usage: &mut PostgresUsage,
     ) -> Result<FrameAction, CutoffReason> {
         let Some(meter) = &mut usage.meter else { return Ok(FrameAction::Pass) };
 
-        // A notice can carry data, so it counts as a row.
-        let is_data = matches!(header.tag, b'D' | b'd' | b'N') && freshness.probe.is_none();
+        // A notice can carry data, so it counts as a row. The replies to a probe do not count.
+        let is_notice = header.tag == server_tag::NOTICE;
+        let is_row = matches!(header.tag, server_tag::DATA_ROW | server_tag::COPY_DATA);
+        let is_data = (is_row || is_notice) && freshness.probe.is_none();
+
+        // After a limit has been exceeded, the rest of the statement's result is dropped.
         if meter.stage != MeterStage::Counting {
+            let is_result_metadata = matches!(
+                header.tag,
+                server_tag::ROW_DESCRIPTION
+                    | server_tag::PARAMETER_DESCRIPTION
+                    | server_tag::NO_DATA
+                    | server_tag::COPY_OUT_RESPONSE
+                    | server_tag::COPY_DONE
+            );
             // A Describe before the statement still needs its reply.
             let has_begun =
-                self.pending.front().is_some_and(|front| front.running_statement().is_some());
-            let is_dropped =
-                is_data || (has_begun && matches!(header.tag, b'T' | b't' | b'n' | b'H' | b'c'));
-            return Ok(if is_dropped { FrameAction::Drop } else { FrameAction::Pass });
+                self.pending.front().and_then(PendingReply::running_statement).is_some();
+            if is_data || (has_begun && is_result_metadata) {
+                return Ok(FrameAction::Drop);
+            }
+            return Ok(FrameAction::Pass);
         }
 
         // Rows are streamed. A notice is seen repeatedly until it is complete, and must be counted
         // only once.
-        let can_count = header.tag != b'N' || rest.len() >= header.total_len;
+        let can_count = !is_notice || input.len() >= header.total_len;
         if !is_data || !can_count {
             return Ok(FrameAction::Pass);
         }
 
-        if header.tag == b'N' {
+        if is_notice {
             usage.rows_seen += u64::from(usage.is_counting);
         }
         match meter.on_row(header.total_len as u64) {
@@ -157,22 +174,30 @@ impl ReplyTracker {
         let Some(meter) = &mut usage.meter else { return FrameAction::Pass };
         meter.engine.completed_count = meter.engine.completed_count.saturating_add(1);
 
+        // Count the rows that the statement has changed, and fail it if they exceed a limit.
         if meter.stage == MeterStage::Counting
             && let Some(run) = self.pending.front().and_then(PendingReply::running_statement)
         {
             let facts = &run.decision.facts;
-            let tag = command_tag(whole.first().copied().unwrap_or_default(), frame::body(whole));
+            let message_type = whole.first().copied().unwrap_or_default();
+            let tag = command_tag(message_type, frame::body(whole));
+            // CREATE TABLE AS reports the rows that it has stored with the tag SELECT.
             let rows_stored = if may_create_table_as(facts) && tag.starts_with(b"SELECT ") {
                 frame::command_tag_row_count(tag)
             } else {
                 0
             };
             let rows_reported = rows_affected(tag);
+
             let excess =
                 meter.on_rows_changed(facts, rows_reported, rows_stored, gate.budgets(), cx.now);
             if let Some(mut excess) = excess {
-                if matches!(excess, CutoffReason::Affected { .. } | CutoffReason::NeedsApproval(_))
-                {
+                // The gate remembers the rollback, so that it can hold a retry for approval.
+                let may_hold_retry = matches!(
+                    excess,
+                    CutoffReason::Affected { .. } | CutoffReason::NeedsApproval(_)
+                );
+                if may_hold_retry {
                     let is_held =
                         gate.note_rolled_back(&run.decision.text, meter.measurement(), cx.now);
                     if let CutoffReason::Affected { holds_retry, .. } = &mut excess {
@@ -183,6 +208,7 @@ impl ReplyTracker {
             }
         }
 
+        // A statement that is still within its limits completes normally.
         let statement_count = match self.pending.front() {
             Some(PendingReply::Query(run)) => run.decision.facts.statements,
             _ => 0,
@@ -197,6 +223,8 @@ impl ReplyTracker {
             return FrameAction::Pass;
         }
 
+        // A limit was exceeded. An Execute has now completed, so the server must be made to fail
+        // its transaction. For a Query, `meter_ready_for_query` does that.
         if matches!(self.pending.front(), Some(PendingReply::Execute(_))) {
             self.fail_tx_after_over_limit_execute(usage, cx);
         }
@@ -258,6 +286,9 @@ impl ReplyTracker {
         usage: &mut PostgresUsage,
     ) {
         changes.note_rollback();
+
+        // The rolled-back changes count as guesses at masked values. If a limit on changed rows is
+        // the cause, the client learns nothing about individual rows, so they count as one.
         match excess {
             CutoffReason::Affected { .. }
             | CutoffReason::ChangedOfDelegation
@@ -270,9 +301,10 @@ impl ReplyTracker {
         if let Some(meter) = &mut usage.meter {
             meter.stage = MeterStage::Cut;
         }
-        if let Some(PendingReply::Query(run) | PendingReply::Execute(run)) =
-            self.pending.iter_mut().find(|it| it.running_statement().is_some())
-        {
+
+        // The metered statement is the first one in the queue. Other messages may precede it.
+        let metered = self.pending.iter_mut().find(|pending| pending.running_statement().is_some());
+        if let Some(PendingReply::Query(run) | PendingReply::Execute(run)) = metered {
             run.refusal = Some(Box::new(excess.message(&run.decision)));
         }
     }
@@ -313,10 +345,12 @@ impl ReplyTracker {
         let Some(PendingReply::Query(run)) = self.pending.front_mut() else {
             return FrameAction::Pass;
         };
-        let failed = run.sqlstate.is_some();
+        let has_server_error = run.sqlstate.is_some();
 
-        // E11: the server ran fewer statements than the analysis found, so the second reading was never sent.
-        if !failed && meter.stage == MeterStage::Counting && meter.engine.measurement.is_some() {
+        // E11: if the measurement is still open, the server ran fewer statements than the analysis
+        // found, so the second reading of the row counts was never sent.
+        let is_measurement_open = meter.engine.measurement.is_some();
+        if !has_server_error && meter.stage == MeterStage::Counting && is_measurement_open {
             meter.stage = MeterStage::Cut;
             run.refusal = Some(Box::new(DiagnosticMessage::error(
                 sqlstate::REFUSED,
@@ -325,9 +359,11 @@ impl ReplyTracker {
             )));
         }
 
-        if meter.stage == MeterStage::Cut && !failed {
+        // The edge has cut off a statement that the server completed. The server is sent a failing
+        // statement, so that its transaction fails too.
+        if meter.stage == MeterStage::Cut && !has_server_error {
             // The record must not claim a rollback if no transaction is left to roll back.
-            let has_committed = body == b"I" && run.decision.facts.changes_rows();
+            let has_committed = body == [tx_status::IDLE] && run.decision.facts.changes_rows();
             if has_committed && let Some(refusal) = run.refusal.as_mut() {
                 refusal.code = sqlstate::OUTCOME_UNKNOWN;
                 refusal.hint =
@@ -338,6 +374,7 @@ impl ReplyTracker {
             write::query_frame(write::FAILING_SUBSTITUTE_SQL, cx.out.control_buffer());
             return FrameAction::Drop;
         }
+
         self.end_implicit_tx(body, guesses, usage, cx)
     }
 

@@ -19,7 +19,8 @@ use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::prepared_names::PreparedNames;
 use crate::session::protocol::replies::{ReplyTracker, rows_affected};
 use crate::session::{PostgresEnforcer, PostgresUsage, StepContext};
-use crate::wire::{frame, write};
+use crate::wire::frame::{self, client_tag, field_tag, server_tag};
+use crate::wire::write;
 
 /// The name of the statement and the portal that read the counts.
 const ROW_COUNT_PROBE_NAME: &[u8] = b"writ_row_counts";
@@ -96,7 +97,8 @@ fn send_final_row_count_probe(
     write::empty_frame(end, cx.out.control_buffer());
 }
 
-/// Withholds the last completion of a measured query. Returns true if it did.
+/// Withholds the last completion of a measured query until its changed rows have been counted.
+/// Returns true if it did.
 pub(crate) fn defer_command_complete(
     protocol: &mut ProtocolState,
     whole: &[u8],
@@ -104,21 +106,27 @@ pub(crate) fn defer_command_complete(
     usage: &mut PostgresUsage,
     cx: &mut StepContext<'_>,
 ) -> bool {
-    let Some(meter) = usage.meter.as_mut().filter(|it| it.stage == MeterStage::Counting) else {
+    let Some(meter) = &mut usage.meter else { return false };
+    if meter.stage != MeterStage::Counting {
         return false;
-    };
+    }
     let Some(measurement) = &mut meter.engine.measurement else { return false };
 
     match protocol.replies.pending.front() {
-        Some(PendingReply::Query(run))
-            if meter.engine.completed_count + 1 >= run.decision.facts.statements =>
-        {
+        // The rows of a Query are counted later, when its ReadyForQuery arrives.
+        Some(PendingReply::Query(run)) => {
+            let is_last_statement =
+                meter.engine.completed_count + 1 >= run.decision.facts.statements;
+            if !is_last_statement {
+                return false;
+            }
             measurement.completion = Some(whole.to_vec());
         }
-        // The server has made all of a statement's changes before it suspends the portal.
+        // The rows of an Execute are counted at once. Even if the server has only suspended the
+        // portal, it has made all of the statement's changes.
         Some(PendingReply::Execute(_)) => {
             measurement.completion = Some(whole.to_vec());
-            send_final_row_count_probe(protocol, b'H', freshness, usage, cx);
+            send_final_row_count_probe(protocol, client_tag::FLUSH, freshness, usage, cx);
         }
         _ => return false,
     }
@@ -141,7 +149,9 @@ pub(crate) fn defer_ready_for_query(
     defers
 }
 
-/// Handles the row of a reading. After the second reading, returns the withheld completion message for the caller to handle.
+/// Handles a reading of the server's counts of changed rows. There is one before the statement and
+/// one after it. After the second, returns the withheld completion message for the caller to
+/// handle.
 #[must_use]
 pub(crate) fn on_row_counts(
     gate: &impl Gate,
@@ -150,19 +160,29 @@ pub(crate) fn on_row_counts(
     enforcer: &mut PostgresEnforcer,
     now: Timestamp,
 ) -> Option<Vec<u8>> {
-    let counts = row.and_then(frame::read_data_row).and_then(|row| gate.parse_row_counts(&row));
+    let values = row.and_then(frame::read_data_row);
+    let counts = values.and_then(|values| gate.parse_row_counts(&values));
     let meter = enforcer.usage.meter.as_mut()?;
     let PendingMeasurement { counts_before, completion } = meter.engine.measurement.take()?;
+
+    // Without a completion, this is the first reading. Keep it until the second one arrives.
     let Some(completion) = completion else {
         meter.engine.measurement =
             Some(PendingMeasurement { counts_before: counts, completion: None });
         return None;
     };
 
-    let changed = counts.zip(counts_before).map(|(after, before)| after.excess_over(&before));
+    // The difference between the two readings is what the statement has changed.
+    let changed = match (counts_before, counts) {
+        (Some(before), Some(after)) => Some(after.excess_over(&before)),
+        _ => None,
+    };
+
+    // Compare the changes with the approved row limit, if there is one, and with policy.
     let body = frame::body(&completion);
     if let Some(check) = &mut meter.check {
-        let reported = rows_affected(body.strip_suffix(b"\0").unwrap_or(body));
+        let command_tag = body.strip_suffix(b"\0").unwrap_or(body);
+        let reported = rows_affected(command_tag);
         enforcer.admission.approved.complete_row_limit_check(check, changed.as_ref(), reported);
     }
     if let Some(run) = replies.pending.front().and_then(PendingReply::running_statement) {
@@ -173,8 +193,9 @@ pub(crate) fn on_row_counts(
     Some(completion)
 }
 
-/// Handles a notice or an error during a reading. Returns true for an error, such as that of a deferred constraint or a
-/// cancel request, which the caller must handle as the statement's own.
+/// Handles a notice or an error during a reading of row counts. Returns true for an error, such as
+/// that of a deferred constraint or a cancel request, which the caller must handle as the
+/// statement's own.
 #[must_use]
 pub(crate) fn on_row_count_notice_or_error(
     gate: &impl Gate,
@@ -186,13 +207,16 @@ pub(crate) fn on_row_count_notice_or_error(
     cx: &mut StepContext<'_>,
 ) -> bool {
     let body = frame::body(whole);
-    if tag == b'N' {
-        if frame::error_field(body, b'C') != Some(NO_TRANSACTION_SQLSTATE) {
+    if tag == server_tag::NOTICE {
+        // The edge's own SQL causes this warning in an implicit transaction, so it is hidden.
+        let code = frame::error_field(body, field_tag::SQLSTATE);
+        if code != Some(NO_TRANSACTION_SQLSTATE) {
             forward_notice(gate, whole, body, protocol, &freshness.ddl_race, usage, cx);
         }
         return false;
     }
 
+    // The error ends the reading, so its remaining replies will not arrive.
     freshness.probe = None;
     protocol.replies.pending.retain(|pending| !matches!(pending, PendingReply::Own { .. }));
     let is_first_reading = match pending_measurement(usage) {
@@ -203,10 +227,11 @@ pub(crate) fn on_row_count_notice_or_error(
         }
         None => false,
     };
-    if is_first_reading && matches!(protocol.replies.pending.front(), Some(PendingReply::Query(_)))
-    {
+
+    let is_query_next = matches!(protocol.replies.pending.front(), Some(PendingReply::Query(_)));
+    if is_first_reading && is_query_next {
         // The server skips the Query, and everything else until Sync.
-        write::empty_frame(b'S', cx.out.control_buffer());
+        write::empty_frame(client_tag::SYNC, cx.out.control_buffer());
     }
 
     true

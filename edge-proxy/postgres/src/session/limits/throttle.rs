@@ -9,6 +9,7 @@ use writ_enforcement::{RequestKind, StatementThrottle, ThrottleOutcome};
 use crate::gate::{Gate, PostgresDecision};
 use crate::outbox::Effect;
 use crate::session::{Session, StepContext};
+use crate::wire::frame::client_tag;
 
 impl<G: Gate> Session<G> {
     /// Counts the session's statements in `rate`, which it shares with its principal's other sessions.
@@ -31,7 +32,8 @@ pub(crate) enum RateLimitCheck {
     Refused(Arc<PostgresDecision>),
 }
 
-/// Applies the rate limit to a message of type `tag`.
+/// Applies the rate limit to a client message of type `tag`. Only messages that prepare or run a
+/// statement are limited.
 pub(crate) fn apply_rate_limit(
     throttle: &mut StatementThrottle,
     tag: u8,
@@ -39,9 +41,9 @@ pub(crate) fn apply_rate_limit(
     cx: &mut StepContext<'_>,
 ) -> RateLimitCheck {
     let kind = match tag {
-        b'Q' | b'F' => RequestKind::Query,
-        b'P' => RequestKind::Prepare,
-        b'E' => RequestKind::Execute,
+        client_tag::QUERY | client_tag::FUNCTION_CALL => RequestKind::Query,
+        client_tag::PARSE => RequestKind::Prepare,
+        client_tag::EXECUTE => RequestKind::Execute,
         _ => return RateLimitCheck::Proceed,
     };
 

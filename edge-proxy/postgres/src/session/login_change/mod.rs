@@ -20,7 +20,7 @@ use super::protocol::pending::PendingReply;
 use super::{Session, StepContext};
 use crate::gate::{Gate, PostgresDecision, SessionNames};
 use crate::session::protocol::ProtocolState;
-use crate::wire::frame;
+use crate::wire::frame::{self, server_tag};
 
 /// The most settings that a session can carry to another connection.
 const SETTINGS_MAX: usize = 256;
@@ -94,13 +94,14 @@ impl LimitedSession {
 
 /// Tells a new session which login it connected with.
 pub fn set_initial_login<G: Gate>(session: &mut Session<G>, kind: LoginKind) {
-    let limits = match kind {
+    // A limited login gets a hint that is added to the server's "permission denied" errors.
+    let restrictions = match kind {
         LoginKind::Main => return,
         LoginKind::Writer => "cannot read masked columns and owns no table",
         LoginKind::Restricted => "can only read unmasked columns",
     };
     let hint = format!(
-        "This session uses the {}, which {limits}. Leave masked columns out of the statement; for LIKE, write CREATE TABLE AS. \
+        "This session uses the {}, which {restrictions}. Leave masked columns out of the statement; for LIKE, write CREATE TABLE AS. \
          Send REFRESH and REINDEX outside a transaction. \
          If a trigger, a function or a new table is the cause, `writ databases harden {} --check` says what to change.",
         kind.as_str(),
@@ -120,7 +121,8 @@ pub fn set_initial_login<G: Gate>(session: &mut Session<G>, kind: LoginKind) {
     }));
 }
 
-/// Tracks a statement that is being forwarded.
+/// Tracks a statement that a session with a limited login is forwarding, and warns the client if
+/// the login makes the statement's result incomplete.
 pub(super) fn note_statement_forwarded(
     login_state: &mut LoginState,
     decision: &Arc<PostgresDecision>,
@@ -130,11 +132,13 @@ pub(super) fn note_statement_forwarded(
     let Some(login) = login_state.limited.as_deref_mut() else { return };
     let facts = &decision.facts;
 
+    // A limited role may not see other roles' sessions. The client is told so once.
     let reads_activity = facts
         .reads
         .iter()
         .any(|relation| relation.name == "pg_stat_activity" && relation.schema == "pg_catalog");
-    if reads_activity && login.main_login.is_none() && !login.sent_activity_notice {
+    let is_on_limited_login = login.main_login.is_none();
+    if reads_activity && is_on_limited_login && !login.sent_activity_notice {
         login.sent_activity_notice = true;
         let message = format!(
             "pg_stat_activity may show the state of only those sessions that use the {}",
@@ -145,16 +149,20 @@ pub(super) fn note_statement_forwarded(
             severity: "NOTICE",
             ..DiagnosticMessage::error(SqlState("00000"), message, hint)
         };
-        cx.out.send_diagnostic(&notice, protocol.charset, b'N');
+        cx.out.send_diagnostic(&notice, protocol.charset, server_tag::NOTICE);
     }
 
+    // Only a writer session can move to the main login.
     if login.kind != LoginKind::Writer {
         return;
     }
 
     login.transfer_count = 0;
     login.has_run_statement = true;
-    if login.main_login.is_none() {
+
+    // Remember the settings that a move must restore. One name beyond the limit is kept, so that
+    // the move can detect that there are too many.
+    if is_on_limited_login {
         let room = (SETTINGS_MAX + 1).saturating_sub(login.settings.len());
         let transferred =
             facts.settings.iter().filter(|name| transfer::is_transferred_setting(name));

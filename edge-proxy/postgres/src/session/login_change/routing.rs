@@ -67,7 +67,9 @@ fn exceeds_writer_rights(decision: &PostgresDecision) -> bool {
         && (decision.facts.has_permanent_ddl() || !mentions_temp_schema(decision))
 }
 
-/// Starts a move or refuses the statement. Returns `None` if it can continue on the current connection.
+/// Decides whether a writer session's statement runs under the writer role or on the main login.
+/// Starts a move to the other login or refuses the statement, if necessary. Returns `None` if the
+/// statement can continue on the current connection.
 #[inline]
 pub(crate) fn route_statement_to_login<G: Gate>(
     session: &mut Session<G>,
@@ -78,12 +80,14 @@ pub(crate) fn route_statement_to_login<G: Gate>(
     let Session { gate, enforcer, protocol, freshness, lease, changes, login: state, .. } = session;
     let login = writer_session(state)?;
     let replies = &mut protocol.replies;
+
     let is_admission_pending = enforcer.admission.is_pending();
     // A held statement moves when its grant is used.
     if is_admission_pending && matches!(decision.policy.verdict, Verdict::Hold(_)) {
         return None;
     }
 
+    // A statement leaves the writer role only at its start, before its admission has begun.
     let route = if login.main_login.is_some() {
         route_from_main_login(login, decision, stage, replies, cx)
     } else if !is_admission_pending && stage == RouteStage::Start {
@@ -102,6 +106,7 @@ pub(crate) fn route_statement_to_login<G: Gate>(
         Route::Refuse(refusal) => refusal,
     };
 
+    // The refusal ends this statement, so the next one starts with a new count of moves.
     if let Some(login) = &mut state.limited {
         login.transfer_count = 0;
     }
@@ -131,6 +136,7 @@ impl RouteRefusal {
     }
 }
 
+/// Routes a statement while the session uses the writer role.
 fn route_from_writer_role(
     login: &LimitedSession,
     decision: &PostgresDecision,
@@ -142,25 +148,26 @@ fn route_from_writer_role(
     let facts = &decision.facts;
     match &decision.policy.verdict {
         Verdict::Deny(_) => Route::Stay,
+        // A held statement does not move until it has been approved.
         Verdict::Hold(_) if !exceeds_writer_rights(decision) => Route::Stay,
         Verdict::Hold(_) => {
             // Admission needs the state of the transaction, for `refuse_if_approval_cannot_help`.
             if replies.check_all_answered_or_flush(cx) { Route::Stay } else { Route::Wait }
         }
+        // Without an approval, only maintenance and calls that stop a session use the main login.
         Verdict::Allow if !is_permitted_on_main_login(decision) => Route::Stay,
         Verdict::Allow => {
             if !replies.check_all_answered_or_flush(cx) {
                 return Route::Wait;
             }
 
-            if is_maintenance(facts)
-                && !facts.writes.is_empty()
-                && settings.most_significant_change() == SettingChange::Any
-            {
+            let is_writing_maintenance = is_maintenance(facts) && !facts.writes.is_empty();
+            if is_writing_maintenance && settings.most_significant_change() == SettingChange::Any {
                 let reason = "this session has changed settings that could affect the rows which the statement stores for everybody";
                 return Route::Refuse(RouteRefusal::new(reason, "run it in a new session"));
             }
 
+            // An open transaction and temporary tables exist only on the current connection.
             if can_change_login(replies, login) && !may_reference_temp_relation(gate, decision) {
                 Route::Move
             } else {
@@ -170,7 +177,8 @@ fn route_from_writer_role(
     }
 }
 
-/// Returns an error for a held statement that needs the main login, if no approval could make it run there.
+/// Returns an error for a held statement that needs the main login, if no approval could make it
+/// run there.
 pub(crate) fn refuse_if_approval_cannot_help(
     login_state: &LoginState,
     decision: &PostgresDecision,
@@ -178,19 +186,21 @@ pub(crate) fn refuse_if_approval_cannot_help(
     replies: &ReplyTracker,
 ) -> Option<DiagnosticMessage> {
     let login = writer_session(login_state)?;
-    if login.main_login.is_some() || !exceeds_writer_rights(decision) {
+    let must_move = login.main_login.is_none() && exceeds_writer_rights(decision);
+    if !must_move {
         return None;
     }
 
-    let elsewhere =
+    // A transaction, temporary tables and prepared statements cannot move to another connection.
+    let reason_prefix =
         "an approved statement that needs the main login runs on another connection, which has";
     let (reason, hint) = if !can_change_login(replies, login) {
         (IN_TRANSACTION_MESSAGE.to_owned(), OUTSIDE_TRANSACTION_HINT)
     } else if may_reference_temp_relation(gate, decision) {
         let hint = "run it in a new session; if it needs the temporary table, put both into one script for `writ approvals request --file`";
-        (format!("{elsewhere} none of this session's temporary tables"), hint)
+        (format!("{reason_prefix} none of this session's temporary tables"), hint)
     } else if !decision.facts.executes.is_empty() {
-        let reason = format!("{elsewhere} none of this session's prepared statements");
+        let reason = format!("{reason_prefix} none of this session's prepared statements");
         (reason, "write out the SQL instead")
     } else {
         return None;
@@ -199,6 +209,8 @@ pub(crate) fn refuse_if_approval_cannot_help(
     Some(DiagnosticMessage::error(sqlstate::REFUSED, reason, hint).with_decision(decision, None))
 }
 
+/// Routes a statement while the session uses the main login. Most statements must return to the
+/// writer role.
 fn route_from_main_login(
     login: &LimitedSession,
     decision: &PostgresDecision,
@@ -210,25 +222,35 @@ fn route_from_main_login(
     let verdict = &decision.policy.verdict;
     let is_held = matches!(verdict, Verdict::Hold(_));
     let is_allowed = *verdict == Verdict::Allow;
-    // An approved query string can leave its own transaction open.
-    let is_open = replies.transaction != TransactionStatus::Idle;
-    let ends_transaction = is_open
+
+    // An approved query string can leave its own transaction open, and the client may end it here.
+    // Outside a transaction, policy alone permits a few statements on the main login.
+    let is_in_transaction = replies.transaction != TransactionStatus::Idle;
+    let ends_transaction = is_in_transaction
         && facts.kinds.iter().eq([&StatementKind::Transaction])
         && facts.session.contains(&SessionEffect::TransactionEnd);
-    let may_run_here = ends_transaction || (!is_open && is_permitted_on_main_login(decision));
+    let may_run_here =
+        ends_transaction || (!is_in_transaction && is_permitted_on_main_login(decision));
     if is_allowed && may_run_here {
         return Route::Stay;
     }
-    if is_held && (stage == RouteStage::Execute || needs_main_login(facts)) {
+
+    // A portal cannot move to another connection.
+    let has_portal = stage == RouteStage::Execute;
+    if is_held && (has_portal || needs_main_login(facts)) {
         return Route::Stay;
     }
 
+    // Any other statement returns to the writer role, once the state of the transaction is known.
     if !replies.check_all_answered_or_flush(cx) {
         return Route::Wait;
     }
-    if stage != RouteStage::Execute && can_change_login(replies, login) {
+    if !has_portal && can_change_login(replies, login) {
         return Route::Move;
     }
+
+    // The session cannot move. An allowed statement has no approval, so it may be prepared here,
+    // but not run.
     if is_allowed && stage != RouteStage::Parse {
         return Route::Refuse(RouteRefusal::new(NOT_APPROVED_MESSAGE, OUTSIDE_TRANSACTION_HINT));
     }
@@ -271,8 +293,8 @@ pub(crate) fn needs_approval_before_bind(
             .is_some_and(|login| login.main_login.is_some() || exceeds_writer_rights(decision))
 }
 
-/// Moves the session to the main login if an approved statement belongs there, and then runs its final check.
-/// Returns `None` while either is pending.
+/// Moves the session to the main login if an approved statement belongs there, and then runs its
+/// final check. Returns `None` while either is pending. The error is the reason for a refusal.
 pub(crate) fn route_and_recheck_approved<G: Gate>(
     session: &mut Session<G>,
     held: &mut HeldStatement<PostgresDecision>,
@@ -280,14 +302,16 @@ pub(crate) fn route_and_recheck_approved<G: Gate>(
     protocol: ProtocolKind,
     cx: &mut StepContext<'_>,
 ) -> Option<Result<(), String>> {
-    let has_begun = held.recheck != RecheckState::Open;
-    if !has_begun && writer_session(&session.login).is_some_and(|login| login.main_login.is_none())
-    {
+    // The session can move only before the final check has begun.
+    let has_check_begun = held.recheck != RecheckState::Open;
+    let is_on_writer_role =
+        writer_session(&session.login).is_some_and(|login| login.main_login.is_none());
+    if !has_check_begun && is_on_writer_role {
         if !session.protocol.replies.check_all_answered_or_flush(cx) {
             return None;
         }
 
-        // At Execute the portal exists, and cannot move.
+        // A portal, which exists at Execute, cannot move. Nor can temporary tables or transactions.
         let can_move = protocol != ProtocolKind::Execute
             && !may_reference_temp_relation(&session.gate, decision)
             && writer_session(&session.login)
@@ -308,9 +332,9 @@ pub(crate) fn route_and_recheck_approved<G: Gate>(
     // C4: the names were resolved on another connection when the statement was approved.
     let has_same_meaning = held.decision().sql_to_send() == decision.sql_to_send()
         && held.decision().policy.rules == decision.policy.rules;
-    if !has_same_meaning
-        && writer_session(&session.login).is_some_and(|login| login.main_login.is_some())
-    {
+    let is_on_main_login =
+        writer_session(&session.login).is_some_and(|login| login.main_login.is_some());
+    if is_on_main_login && !has_same_meaning {
         return Some(Err(MEANING_DIFFERS_MESSAGE.to_owned()));
     }
 

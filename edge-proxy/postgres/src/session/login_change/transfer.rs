@@ -132,7 +132,8 @@ fn request_other_login_connection(
     });
 }
 
-/// Continues the move with the rows of the statements that were sent last.
+/// Continues a move to another login. A move reads the session's settings, changes the connection,
+/// and restores the settings there. `rows` answer the statements that were sent last.
 pub(crate) fn advance_transfer_with_rows(
     state: &mut LoginState,
     rows: &[Vec<u8>],
@@ -145,6 +146,7 @@ pub(crate) fn advance_transfer_with_rows(
 
     let finished_step = std::mem::replace(&mut transfer.step, TransferStep::Connecting);
     match finished_step {
+        // The session is returning to the writer role, whose connection has kept its settings.
         TransferStep::Reading if login.main_login.is_some() => {
             request_other_login_connection(login, Vec::new(), cx);
         }
@@ -153,6 +155,7 @@ pub(crate) fn advance_transfer_with_rows(
                 Some("the session has too many settings to move to another login".to_owned());
             finish_login_transfer(state, freshness, lease);
         }
+        // The settings have been read, and the main login's connection gets the same values.
         TransferStep::Reading => {
             let mut restore_statements = Vec::new();
             for (name, value) in login.settings.iter().zip(parse_setting_values(rows)) {
@@ -163,6 +166,7 @@ pub(crate) fn advance_transfer_with_rows(
             request_other_login_connection(login, restore_statements, cx);
         }
         TransferStep::Restoring => finish_login_transfer(state, freshness, lease),
+        // No statement is sent while the connection changes, so no rows are expected.
         TransferStep::Connecting => {
             let why = "the session could not change its login";
             return Err(SessionEnd::error(sqlstate::UNAVAILABLE, why, EndReason::Unavailable));
@@ -171,8 +175,9 @@ pub(crate) fn advance_transfer_with_rows(
     Ok(())
 }
 
-/// Reports the result of [`Effect::ConnectMainLogin`]: the new connection's names, or the reason that there is
-/// none. After a failure the session must still have its old connection. Call [`Session::on_client_bytes`] afterwards.
+/// Reports the result of [`Effect::ConnectMainLogin`]: the new connection's names, or the reason
+/// that there is none. After a failure the session must still have its old connection. Call
+/// [`Session::on_client_bytes`] afterwards.
 pub fn on_main_login_connect_result<G: Gate>(
     session: &mut Session<G>,
     connected: Result<&SessionNames, String>,
@@ -183,15 +188,16 @@ pub fn on_main_login_connect_result<G: Gate>(
 
     match connected {
         Ok(names) => {
-            let lease = std::mem::replace(
-                &mut transfer.lease,
-                ConnectionLease::unshared(BackendStatements::default()),
-            );
-            login.main_login =
-                Some(MainLoginVisit { lease, names: Arc::clone(session.gate.names()) });
+            // Set aside the state of the writer role's connection until the session returns to it.
+            let main_lease = ConnectionLease::unshared(BackendStatements::default());
+            let writer_lease = std::mem::replace(&mut transfer.lease, main_lease);
+            let writer_names = Arc::clone(session.gate.names());
+            login.main_login = Some(MainLoginVisit { lease: writer_lease, names: writer_names });
+
             session.enforcer.recorder.set_role(Some(&names.role));
             session.gate.set_names(names.clone());
         }
+        // The statement that caused the move is refused with this reason.
         Err(reason) => login.failure = Some(reason),
     }
 

@@ -13,7 +13,7 @@ use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::ReplyTracker;
 use crate::session::{PostgresEnforcer, StepContext};
-use crate::wire::frame::{self, FrameHeader};
+use crate::wire::frame::{self, FrameHeader, field_tag, server_tag};
 
 /// The largest row that is buffered to read its values, in bytes. A larger one is streamed.
 const INDEXED_ROW_BYTES_MAX: usize = 1024 * 1024;
@@ -68,30 +68,35 @@ impl ReplyTracker {
 }
 
 impl MaskingState {
-    /// Passes a message that is not dropped to the collector. Only a row may be incomplete.
+    /// Passes the message at the start of `input` to the collector, which indexes the values that
+    /// the client sees. The message must not have been dropped. Only a row may be incomplete.
     #[inline(never)]
     pub(crate) fn collect_disclosures(
         &mut self,
         header: FrameHeader,
-        rest: &[u8],
+        input: &[u8],
         protocol: &ProtocolState,
         enforcer: &mut PostgresEnforcer,
         cx: &mut StepContext<'_>,
     ) {
         let pending = &protocol.replies.pending;
-        let body = rest.get(..header.total_len).map(frame::body);
-        if header.tag == b'E'
+        let body = input.get(..header.total_len).map(frame::body);
+
+        // The error of a deferred constraint can quote a row that an earlier statement wrote.
+        if header.tag == server_tag::ERROR
             && let Some(collector) = &enforcer.disclosures
             && is_deferred_error(body, pending.front())
         {
             collector.record_deferred_error(&mut enforcer.recorder, cx.journal, cx.now);
         }
 
+        // Find the statement whose result this message belongs to.
         let run = match (header.tag, pending.front()) {
             // The edge describes a portal just before its Execute.
-            (b'T', Some(PendingReply::Description)) => {
+            (server_tag::ROW_DESCRIPTION, Some(PendingReply::Description)) => {
                 pending.iter().find_map(PendingReply::running_statement)
             }
+            // A row description, row, COPY data, function result, error or notice.
             (
                 b'T' | b'D' | b'd' | b'V' | b'E' | b'N',
                 Some(PendingReply::Query(run) | PendingReply::Execute(run)),
@@ -100,7 +105,7 @@ impl MaskingState {
         };
         let Some(run) = run else { return };
         // The server's answer to a refused statement is the error that the edge provoked.
-        if run.refusal.is_some() && header.tag == b'E' {
+        if run.refusal.is_some() && header.tag == server_tag::ERROR {
             return;
         }
 
@@ -112,28 +117,32 @@ impl MaskingState {
 
         let reader = &mut self.on_demand.get_or_insert_default().disclosed_rows;
         match (header.tag, body) {
-            (b'T', Some(body)) => {
+            (server_tag::ROW_DESCRIPTION, Some(body)) => {
                 if let Some(plan) = collector.plan_of(run.number).cloned() {
                     reader.start_result(body, &plan, collector);
                 }
             }
-            (b'D', body) => {
+            (server_tag::DATA_ROW, body) => {
                 collector.add_row();
                 let is_utf8 = protocol.charset.is_utf8();
                 if !collector.wants_values() {
                     return;
                 }
 
-                let read = body.and_then(|row| reader.read_row(row, is_utf8, collector));
-                if read.is_none() {
+                let read_outcome = body.and_then(|row| reader.read_row(row, is_utf8, collector));
+                if read_outcome.is_none() {
                     collector.add_unreadable_rows(PossibleDisclosure::Limit);
                 }
             }
-            (b'd', _) => collector.add_unreadable_rows(PossibleDisclosure::Copy),
-            (b'V', _) => collector.add_unreadable_rows(PossibleDisclosure::Expression),
-            (b'E' | b'N', body) => {
-                let sqlstate =
-                    body.and_then(|fields| frame::error_field(fields, b'C')).unwrap_or_default();
+            // The values in these messages are not read, so they count as possible disclosures.
+            (server_tag::COPY_DATA, _) => collector.add_unreadable_rows(PossibleDisclosure::Copy),
+            (server_tag::FUNCTION_CALL_RESPONSE, _) => {
+                collector.add_unreadable_rows(PossibleDisclosure::Expression)
+            }
+            (server_tag::ERROR | server_tag::NOTICE, body) => {
+                let sqlstate = body
+                    .and_then(|fields| frame::error_field(fields, field_tag::SQLSTATE))
+                    .unwrap_or_default();
                 if !SQLSTATES_WITHOUT_VALUES.contains(&sqlstate) {
                     collector.add_server_message();
                 }

@@ -62,6 +62,7 @@ impl MaskingState {
         enforcer: &mut PostgresEnforcer,
         cx: &mut StepContext<'_>,
     ) {
+        // Only a statement that was rewritten, or that may write back a mask, gets a notice.
         if decision.rewritten.is_none() && decision.mask_write_backs.is_empty() {
             return;
         }
@@ -74,18 +75,22 @@ impl MaskingState {
             return;
         }
 
-        let mut values = Vec::new();
-        frame::for_each_bind_value(bind, |_, value| values.push(value));
-        let values = WrittenBackValues(values);
+        // Find the assignments whose new value is the column's mask.
+        let mut bind_values = Vec::new();
+        frame::for_each_bind_value(bind, |_, value| bind_values.push(value));
+        let values = WrittenBackValues(bind_values);
         let written_masks: Vec<&MaskWriteBack> = decision
             .mask_write_backs
             .iter()
             .filter(|write_back| values.is_assigned_value_a_mask(write_back))
             .collect();
 
+        // A mask that is also an ordinary value, such as 0, leaves its column unchanged only if the
+        // statement writes other masks too.
+        let has_several_masks = written_masks.len() > 1;
         let unchanged_columns: Vec<&str> = written_masks
             .iter()
-            .filter(|write_back| !write_back.is_ordinary_value || written_masks.len() > 1)
+            .filter(|write_back| !write_back.is_ordinary_value || has_several_masks)
             .map(|write_back| write_back.column.as_str())
             .collect();
         if unchanged_columns.is_empty() {
@@ -103,7 +108,8 @@ impl MaskingState {
         send_notice(protocol, &notice, &mut enforcer.usage, cx);
     }
 
-    /// Warns once per session and column that a result is computed from masks, because `avg(salary) = 0` looks like an answer.
+    /// Warns once per session and column that a result is computed from masks, because
+    /// `avg(salary) = 0` looks like an answer.
     fn warn_computed_on_masks(
         &mut self,
         decision: &PostgresDecision,
@@ -118,11 +124,12 @@ impl MaskingState {
         }
 
         for column in columns {
-            let warned = &mut self.on_demand.get_or_insert_default().warned_columns;
-            if warned.contains(column) {
+            let warned_columns = &mut self.on_demand.get_or_insert_default().warned_columns;
+            if warned_columns.contains(column) {
                 continue;
             }
-            warned.insert(column.clone());
+            warned_columns.insert(column.clone());
+
             let notice = DiagnosticMessage {
                 severity: "NOTICE",
                 code: SqlState("00000"),
@@ -147,7 +154,7 @@ fn warn_masks_stored(
 ) {
     let is_dump = decision.facts.kinds.contains(&StatementKind::CopyOut)
         && enforcer.recorder.profile().application_name == PG_DUMP_APPLICATION_NAME;
-    let (what, hint) = if write_depends_on_masked_values(decision) {
+    let (message, hint) = if write_depends_on_masked_values(decision) {
         (
             "the statement operates on masked values, not on the real ones",
             "have someone with unmasked access run it",
@@ -161,6 +168,7 @@ fn warn_masks_stored(
         return;
     };
 
+    // The notice lists the first few tagged columns that the statement reads.
     let read_columns: Vec<String> = decision
         .touched_columns
         .iter()
@@ -172,10 +180,11 @@ fn warn_masks_stored(
     if decision.facts.rows.upserts && read_columns.is_empty() {
         return;
     }
+
     let notice = DiagnosticMessage {
         severity: "NOTICE",
         code: SqlState("00000"),
-        message: what.into(),
+        message: message.into(),
         detail: read_columns.join(", "),
         hint: hint.into(),
         decision: None,

@@ -160,6 +160,9 @@ impl ScreeningState {
         freshness: &FreshnessTracker,
     ) {
         let facts = &decision.facts;
+
+        // Record the access under which each cursor is opened, so that it can be checked again
+        // after the configuration changes.
         for cursor in &facts.cursors {
             let CursorUse::Declare { name, hold } = cursor else { continue };
             let opened = OpenCursor {
@@ -169,18 +172,20 @@ impl ScreeningState {
                 with_hold: *hold,
                 is_materialized: false,
             };
-            let same_name_cursors =
-                self.ensure_retained_data().cursors.entry(name.as_bytes().into()).or_default();
+            let cursors = &mut self.ensure_retained_data().cursors;
+            let same_name_cursors = cursors.entry(name.as_bytes().into()).or_default();
             if same_name_cursors.len() < PREPARES_PER_NAME_MAX {
                 same_name_cursors.push(opened);
             }
         }
 
-        let may_store = freshness.stale.names || has_temporary_relations(gate);
-        if may_store
+        // While name resolution is stale, the session may have temporary relations that the edge
+        // does not know about.
+        let may_have_temp_relations = freshness.stale.names || has_temporary_relations(gate);
+        let may_store_reads = may_have_temp_relations
             && !facts.reads.is_empty()
-            && facts.kinds.iter().any(|kind| kind.is_modifying())
-        {
+            && facts.kinds.iter().any(|kind| kind.is_modifying());
+        if may_store_reads {
             for column in gate.retained_columns(facts) {
                 // Track only sensitive columns that the principal was allowed to read unmasked.
                 if column.sensitive && column.mask.is_none() {
@@ -201,6 +206,8 @@ impl ScreeningState {
         cx: &StepContext<'_>,
     ) -> Option<Arc<PostgresDecision>> {
         let version = gate.version();
+
+        // A commit also runs the cursors WITH HOLD, because the server then stores their rows.
         let is_lone_rollback =
             decision.facts.statements == 1 && decision.facts.session.contains(&SessionEffect::Undo);
         let may_commit = decision.facts.session.contains(&SessionEffect::TransactionEnd)
@@ -212,6 +219,7 @@ impl ScreeningState {
             let cursors = self.retained_data().and_then(|retained| retained.cursors.get_mut(&name));
             let Some(cursors) = cursors else { continue };
 
+            // Decide again on each cursor that was last checked under another configuration.
             let mut has_forbidden_code = false;
             // At the limit, further cursors with this name were not tracked.
             let mut has_lost_access = cursors.len() >= PREPARES_PER_NAME_MAX;
@@ -220,9 +228,11 @@ impl ScreeningState {
                 let fresh = gate.decide_execute(decision, &[Some(Arc::clone(&original))], cx.now);
                 let is_denied = match fresh.policy.verdict {
                     Verdict::Allow => false,
+                    // A cursor that was allowed outright has no approval to satisfy a new hold.
                     Verdict::Hold(_) => matches!(original.policy.verdict, Verdict::Allow),
                     Verdict::Deny(_) => true,
                 };
+
                 let has_stricter_mask =
                     opened.columns.iter().any(|column| gate.is_mask_stricter(column));
                 if is_denied || has_stricter_mask {
@@ -235,7 +245,7 @@ impl ScreeningState {
             }
 
             let name = String::from_utf8_lossy(&name);
-            let what = if has_lost_access {
+            let reason = if has_lost_access {
                 format!("the cursor {name} was opened when you were permitted to see more")
             } else if has_forbidden_code {
                 format!(
@@ -244,7 +254,7 @@ impl ScreeningState {
             } else {
                 continue;
             };
-            return Some(gate.refuse(sqlstate::REFUSED, &what, "close it and open it again"));
+            return Some(gate.refuse(sqlstate::REFUSED, &reason, "close it and open it again"));
         }
 
         None

@@ -40,8 +40,8 @@ impl UncommittedGuesses {
         self.pending_bits = all;
     }
 
-    /// Returns an error if the budget does not cover a change that could be a guess, or an EXPLAIN
-    /// that could reveal the results of guesses.
+    /// Returns an error if the leak budget does not cover a change that could be a guess at a
+    /// masked value, or an EXPLAIN that could reveal the results of guesses.
     pub(crate) fn check_leak_budget(
         &self,
         decision: &PostgresDecision,
@@ -56,17 +56,19 @@ impl UncommittedGuesses {
             return None;
         }
 
-        let bits = gate.budgets().bits_left(&decision.policy.limits, cx.now)?;
+        let budget = gate.budgets().bits_left(&decision.policy.limits, cx.now)?;
         let has_enough_bits = if is_masked_explain {
             // A multi-row change makes many guesses at once, and may not have been rolled back yet.
-            bits.remaining > self.pending_bits.into()
+            budget.remaining > self.pending_bits.into()
         } else {
-            // A rollback inside a query string is known only after the whole string has run.
+            // A change needs at least one bit, and an upsert needs one for each value it tests.
             let mut bits_needed = count_upsert_guesses(decision).max(1);
+            // A rollback inside a query string is known only after the whole string has run, so
+            // each of its statements needs a bit.
             if decision.facts.session.contains(&SessionEffect::TransactionEnd) {
                 bits_needed = bits_needed.max(u64::from(decision.facts.statements));
             }
-            bits.remaining >= bits_needed
+            budget.remaining >= bits_needed
         };
         if has_enough_bits {
             return None;
@@ -76,14 +78,15 @@ impl UncommittedGuesses {
             sqlstate::LIMIT_REACHED,
             format!(
                 "uncommitted, rolled-back or failed changes to masked columns by {} in the last hour may have revealed more than {} bits of masked data, the limit set by policy",
-                bits.principal, bits.max
+                budget.principal, budget.max
             ),
             "wait for the budget to refill over the next hour (committed changes do not use it); send COMMIT and ROLLBACK as separate queries; or ask a policy author to raise @bits_per_hour",
         );
         Some(message.with_decision(decision, None))
     }
 
-    /// Accounts for a completed client command.
+    /// Accounts for the bits of masked data that a completed client command may leak. `tag` is its
+    /// command tag, such as `UPDATE 3`.
     pub(crate) fn on_command_complete(
         &mut self,
         tag: &[u8],
@@ -91,6 +94,7 @@ impl UncommittedGuesses {
         replies: &ReplyTracker,
         cx: &StepContext<'_>,
     ) {
+        // A rollback charges the transaction's guesses to the budget. A commit makes them free.
         match command_tag_rolls_back(tag) {
             Some(true) => return self.charge_pending_leaked_bits(gate, cx),
             Some(false) => return self.discard_after_commit(),
@@ -103,6 +107,8 @@ impl UncommittedGuesses {
             return;
         };
 
+        // Removing values from a masked UNIQUE column leaks even after a commit, so it is charged
+        // at once.
         if run.decision.leaks_after_commit {
             let is_count_exact =
                 command_tag_counts_changed_rows(tag) && !run.decision.facts.uncounted_changes;
@@ -113,6 +119,7 @@ impl UncommittedGuesses {
             charge_leaked_bits(gate, leaked_bits, cx);
         }
 
+        // Other guesses stay pending until the transaction ends.
         let bits_per_row = u64::from(run.decision.guesses_per_row);
         if bits_per_row > 0 {
             let rows_min = if run.decision.facts.uncounted_changes { ASSUMED_ROW_COUNT } else { 1 };

@@ -40,6 +40,8 @@ pub fn lost_access_reason<G: Gate>(
     cx: &mut StepContext<'_>,
 ) -> Option<LostAccess> {
     let Session { gate, protocol, freshness, masking, .. } = session;
+
+    // A statement that the edge has refused returns no data, so it needs no check.
     let running: Vec<Arc<PostgresDecision>> = protocol
         .replies
         .pending
@@ -52,6 +54,7 @@ pub fn lost_access_reason<G: Gate>(
         return None;
     }
 
+    // Load the latest configuration.
     let version_before = gate.version();
     if let Err(error) = gate.refresh(cx.now) {
         return Some(LostAccess::Session(error));
@@ -60,20 +63,23 @@ pub fn lost_access_reason<G: Gate>(
         freshness.ddl_race.note_config_refreshed(&protocol.replies);
     }
 
-    // New definitions and their classifications are a matter for `ddl_race`, which keeps the session.
+    // Only a change of access ends the session. New definitions and their classifications are a
+    // matter for `ddl_race`, which keeps the session.
     if !gate.take_access_change() {
         return None;
     }
 
     let names = Arc::clone(gate.names());
     for decision in &running {
-        // The same facts are decided, because the statement itself may have changed what its names mean.
+        // Policy must still permit the statement. The same facts are decided, because the statement
+        // itself may have changed what its names mean.
         let fresh = gate.decide_execute(decision, &[], cx.now);
         let is_denied = matches!(fresh.policy.verdict, Verdict::Deny(_));
         if is_denied && fresh.sqlstate != sqlstate::UNAVAILABLE {
             return Some(LostAccess::Reduced);
         }
 
+        // The cursors that it runs must not have been opened with wider access.
         if !decision.facts.cursors.is_empty() {
             let refusal =
                 masking.screening.refuse_outdated_cursor(decision, gate, &protocol.replies, cx);
@@ -82,6 +88,7 @@ pub fn lost_access_reason<G: Gate>(
             }
         }
 
+        // No column that it reads may have a stricter mask now.
         for statement in statements_run_by(&protocol.prepared, decision) {
             let decided_again = gate.decide_with_names(&statement, &names, cx.now);
             if has_stricter_masks(&statement, &decided_again) {

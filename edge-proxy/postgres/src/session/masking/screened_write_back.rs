@@ -18,7 +18,8 @@ fn writes_back_redacted_text(
     columns: &[ColumnRef],
     bind: &[u8],
 ) -> bool {
-    // Most updates end here, before their SQL is scanned.
+    // Most updates end here, before their SQL is scanned. With the verbatim comment, the client
+    // says that it means the text as it is.
     let text = String::from_utf8_lossy(&decision.text);
     let may_be_redacted = may_contain_redaction(&decision.text) || may_contain_redaction(bind);
     if !may_be_redacted || text.contains(VERBATIM_COMMENT) {
@@ -28,8 +29,10 @@ fn writes_back_redacted_text(
     let mut parameters = Vec::new();
     frame::for_each_bind_value(bind, |_, value| parameters.push(value));
 
+    // SQL that cannot be scanned is assumed to write back redacted text.
     let Some(values) = writ_postgres::find_literals_and_parameters(&text) else { return true };
     values.into_iter().any(|given: GivenValue<'_>| {
+        // The token is either a parameter, which has a bound value, or a literal.
         let value =
             bound_parameter_value(given.token, &parameters).unwrap_or(given.token.as_bytes());
         let reaches_screened_column = match given.column {

@@ -18,7 +18,7 @@ use crate::session::masking::server_messages::send_frame_parts;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::{ReplyTracker, send_to_client};
 use crate::session::{PostgresUsage, StepContext};
-use crate::wire::frame::{self, FrameHeader};
+use crate::wire::frame::{self, FrameHeader, server_tag};
 use crate::wire::write;
 
 /// A session's screening state.
@@ -154,7 +154,7 @@ impl ScreeningState {
         }
     }
 
-    /// Screens and forwards one complete message.
+    /// Forwards one complete message of a result, and redacts the sensitive values in it.
     pub(crate) fn screen_and_forward(
         &mut self,
         screen: &ScreeningRules,
@@ -164,22 +164,28 @@ impl ScreeningState {
         usage: &mut PostgresUsage,
         cx: &mut StepContext<'_>,
     ) {
-        let start = cx.out.to_client.len();
         let tag = whole.first().copied().unwrap_or_default();
-        let row_with_costs = if screen.adds_costs && tag == b'D' {
+        let message_start = cx.out.to_client.len();
+
+        // Copy the message to the output. A plan without estimates gets constant ones.
+        let row_with_costs = if screen.adds_costs && tag == server_tag::DATA_ROW {
             plan_costs::add_dummy_costs_to_explain_row(frame::body(whole))
         } else {
             None
         };
         match row_with_costs {
-            Some(row) => send_frame_parts(usage, b'D', &[&row], cx),
+            Some(row) => send_frame_parts(usage, server_tag::DATA_ROW, &[&row], cx),
             None => send_to_client(usage, whole, cx),
         }
 
+        // A message that starts a result has no values. It says how to read the rows that follow.
         match tag {
-            b'T' => return self.set_plan_from_row_description(frame::body(whole), replies),
-            b'H' => {
-                self.binary_copy = frame::body(whole).first() == Some(&1);
+            server_tag::ROW_DESCRIPTION => {
+                return self.set_plan_from_row_description(frame::body(whole), replies);
+            }
+            server_tag::COPY_OUT_RESPONSE => {
+                const BINARY_FORMAT: u8 = 1;
+                self.binary_copy = frame::body(whole).first() == Some(&BINARY_FORMAT);
                 return;
             }
             _ => {}
@@ -187,10 +193,10 @@ impl ScreeningState {
 
         usage.rows_seen += u64::from(usage.is_counting);
         // The message is redacted in place, in the output buffer.
-        let message = cx.out.to_client.get_mut(start..).unwrap_or_default();
+        let message = cx.out.to_client.get_mut(message_start..).unwrap_or_default();
         let Some(detect) = gate.detector() else { return };
         let redacted_count = match tag {
-            b'D' => screen::redact_row(message, &self.plan, screen, detect),
+            server_tag::DATA_ROW => screen::redact_row(message, &self.plan, screen, detect),
             _ => screen::redact_copy_data(message, self.binary_copy, screen, detect),
         };
         cx.out.values_screened += redacted_count;

@@ -17,7 +17,7 @@ use crate::session::protocol::ProtocolState;
 use crate::session::protocol::pending::PendingReply;
 use crate::session::protocol::replies::{ReplyTracker, send_to_client};
 use crate::session::{PostgresEnforcer, PostgresUsage, StepContext};
-use crate::wire::frame;
+use crate::wire::frame::{self, field_tag, server_tag};
 use crate::wire::write::{self};
 
 /// The reported settings that can hold arbitrary text.
@@ -210,25 +210,27 @@ impl ScreeningState {
             return Ok(());
         };
 
-        let mut rest = frame::body(whole);
-        let sender = frame::take_array::<4>(&mut rest).unwrap_or_default();
-        let channel = frame::take_cstr(&mut rest).unwrap_or_default();
-        let payload = frame::take_cstr(&mut rest).unwrap_or_default();
+        let mut unread = frame::body(whole);
+        let sender_pid = frame::take_array::<4>(&mut unread).unwrap_or_default();
+        let channel = frame::take_cstr(&mut unread).unwrap_or_default();
+        let payload = frame::take_cstr(&mut unread).unwrap_or_default();
         let Some(redacted) = redact_bytes(gate, payload, &rules, protocol) else {
             send_to_client(&mut enforcer.usage, whole, cx);
             return Ok(());
         };
 
+        // The first redaction in a session comes with a notice that explains it.
         if !self.sent_mask_notice {
             self.sent_mask_notice = true;
-            let start = cx.out.to_client.len();
-            cx.out.send_diagnostic(&redaction_notice(), protocol.charset, b'N');
-            enforcer.usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
+            let len_before = cx.out.to_client.len();
+            cx.out.send_diagnostic(&redaction_notice(), protocol.charset, server_tag::NOTICE);
+            enforcer.usage.bytes_to_client += (cx.out.to_client.len() - len_before) as u64;
         }
+
         send_frame_parts(
             &mut enforcer.usage,
-            b'A',
-            &[&sender, channel, b"\0", &redacted, b"\0"],
+            server_tag::NOTIFICATION,
+            &[&sender_pid, channel, b"\0", &redacted, b"\0"],
             cx,
         );
         Ok(())
@@ -264,16 +266,20 @@ pub(crate) fn redact_diagnostic_fields(
     ddl_race: &DdlRaceDetector,
 ) -> Option<Vec<u8>> {
     let field = |name| frame::error_field(body, name).unwrap_or_default();
+
+    // If the text may contain the real value of a masked column, all of it is replaced.
     if may_be_raised_with_masked_value(gate, body, &protocol.replies, ddl_race) {
         return Some(replace_text(body, RAISED_TEXT_HIDDEN_MESSAGE, Some(RAISED_TEXT_HIDDEN_HINT)));
     }
     if may_quote_masked_value(gate, body, &protocol.replies, ddl_race) {
-        let is_notice = matches!(field(b'V'), b"NOTICE" | b"WARNING");
+        let is_notice = matches!(field(field_tag::SEVERITY), b"NOTICE" | b"WARNING");
         let message = if is_notice { HIDDEN_NOTICE_MESSAGE } else { DETAILS_HIDDEN_MESSAGE };
         return Some(replace_text(body, message, None));
     }
 
-    let is_data_error = frame::error_field(body, b'C').is_some_and(|code| code.starts_with(b"22"));
+    // Otherwise, a message is redacted field by field if user code raised it. Class 22 has the
+    // data exceptions.
+    let is_data_error = field(field_tag::SQLSTATE).starts_with(b"22");
     let is_from_user_code = is_raised_by_user_code(body);
     // PostgreSQL's own data errors can quote a value that screening would hide in a result.
     let needs_redaction =
@@ -283,30 +289,41 @@ pub(crate) fn redact_diagnostic_fields(
     }
 
     let rules = gate.redaction_rules()?;
-    let is_from_server = is_server_message_of_stored_code(body) && !field(b'C').starts_with(b"P0");
+    // Class P0 has the errors of PL/pgSQL itself, such as those from RAISE.
+    let is_plpgsql_error = field(field_tag::SQLSTATE).starts_with(b"P0");
+    let is_from_server = is_server_message_of_stored_code(body) && !is_plpgsql_error;
+    let is_constraint_violation = matches!(field(field_tag::SQLSTATE), [b'2', b'3', ..] | b"44000");
 
-    let mut rest = body;
+    // Each field is a type code and a null-terminated value. A zero code ends the list.
+    let mut unread = body;
     let mut out = Vec::with_capacity(body.len());
     let mut is_changed = false;
-    while let Some([code]) = frame::take_array(&mut rest)
+    while let Some([code]) = frame::take_array(&mut unread)
         && code != 0
     {
-        let Some(value) = frame::take_cstr(&mut rest) else { break };
+        let Some(value) = frame::take_cstr(&mut unread) else { break };
         let redacted = match code {
             // The detail of a violated constraint or check option has the row that the code built.
-            b'D' if is_from_server && matches!(field(b'C'), [b'2', b'3', ..] | b"44000") => {
+            field_tag::DETAIL if is_from_server && is_constraint_violation => {
                 Some(REDACTION_MARKER.as_bytes().to_vec())
             }
             // Dynamic SQL can also have a value in a name.
-            b'W' | b'q' if has_dynamic_sql(field(b'W')) || is_from_server => {
+            field_tag::CONTEXT | field_tag::INTERNAL_QUERY
+                if has_dynamic_sql(field(field_tag::CONTEXT)) || is_from_server =>
+            {
                 rewrite_in_client_encoding(protocol, value, |text| Some(keep_function_lines(text)))
             }
             // Code can also put arbitrary text in the name fields.
-            b'M' | b'D' | b'H' | b's' | b't' | b'c' | b'd' | b'n' => {
-                redact_bytes(gate, value, &rules, protocol)
-            }
+            field_tag::MESSAGE
+            | field_tag::DETAIL
+            | field_tag::HINT
+            | field_tag::SCHEMA
+            | field_tag::TABLE
+            | field_tag::COLUMN
+            | field_tag::DATA_TYPE
+            | field_tag::CONSTRAINT => redact_bytes(gate, value, &rules, protocol),
             // Dynamic SQL has the values in its literals.
-            b'W' | b'q' => {
+            field_tag::CONTEXT | field_tag::INTERNAL_QUERY => {
                 rewrite_in_client_encoding(protocol, value, |text| redact_quoted(text, '\''))
             }
             _ => None,

@@ -16,7 +16,7 @@ use crate::outbox::Effect;
 use crate::session::protocol::prepared_names::PreparedNames;
 use crate::session::running::record_statement_outcome;
 use crate::session::{PostgresEnforcer, PostgresUsage, Session, StepContext};
-use crate::wire::frame::{self, BindParameters, FrameScan};
+use crate::wire::frame::{self, BindParameters, FrameScan, client_tag, server_tag};
 use crate::wire::write::{self};
 
 impl ConnectionLease {
@@ -85,54 +85,52 @@ impl<G: Gate> Session<G> {
     ) -> Option<DiagnosticMessage> {
         let body = frame::body(whole);
         let protocol = match tag {
-            b'Q' => ProtocolKind::Simple,
-            b'P' => ProtocolKind::Parse,
-            b'B' | b'E' => ProtocolKind::Execute,
-            b'F' => ProtocolKind::FunctionCall,
-            b'C' | b'D' => return Some(aborted_wait_error(code)),
+            client_tag::QUERY => ProtocolKind::Simple,
+            client_tag::PARSE => ProtocolKind::Parse,
+            client_tag::BIND | client_tag::EXECUTE => ProtocolKind::Execute,
+            client_tag::FUNCTION_CALL => ProtocolKind::FunctionCall,
+            // These messages fail too, but they have no statement to record.
+            client_tag::CLOSE | client_tag::DESCRIBE => return Some(aborted_wait_error(code)),
             _ => return None,
         };
 
+        // Find the statement and its parameters for the audit record.
         let mut decision = None;
-        let mut types = None;
-        let mut bind = None;
-        if tag == b'Q'
+        let mut parameter_types = None;
+        let mut bind_tail = None;
+        if tag == client_tag::QUERY
             && let Some(text) = frame::query_text(body)
         {
             decision = Some(self.gate.decide(text, cx.now));
-        } else if tag == b'P'
+        } else if tag == client_tag::PARSE
             && let Some(parts) = frame::read_parse_message(body)
         {
             decision = Some(self.gate.decide(parts.text, cx.now));
-        } else if tag == b'B'
+        } else if tag == client_tag::BIND
             && let Some(parts) = frame::read_bind(body)
         {
-            bind = Some(parts.tail);
+            bind_tail = Some(parts.tail);
             if let Some(prepared) = self.protocol.prepared.statements.get(parts.statement) {
                 decision = Some(Arc::clone(&prepared.decision));
-                types = Some(Arc::clone(prepared.known_parameter_types()));
+                parameter_types = Some(Arc::clone(prepared.known_parameter_types()));
             }
         }
 
         let message = aborted_wait_error(code);
+        // A message whose statement is not known is recorded as a refusal.
         let decision: Arc<PostgresDecision> =
             decision.unwrap_or_else(|| self.gate.refuse(code, &message.message, &message.hint));
-        let types = types.as_deref().unwrap_or_default();
-        let bind = bind.map(|tail| BindParameters { tail, types });
+        let types = parameter_types.as_deref().unwrap_or_default();
+        let parameters = bind_tail.map(|tail| BindParameters { tail, types });
 
         let run = writ_enforcement::record_unrunnable_statement(
-            &mut self.admission_engine(protocol, bind, cx),
+            &mut self.admission_engine(protocol, parameters, cx),
             &decision,
             message.clone(),
         );
-        record_statement_outcome(
-            &self.gate,
-            &run,
-            true,
-            &mut self.protocol.prepared,
-            &mut self.enforcer,
-            cx,
-        );
+        let is_cancelled = true;
+        let prepared = &mut self.protocol.prepared;
+        record_statement_outcome(&self.gate, &run, is_cancelled, prepared, &mut self.enforcer, cx);
 
         Some(message)
     }
@@ -153,30 +151,37 @@ impl<G: Gate> Session<G> {
             return true;
         }
 
+        // The wait was aborted if the lease has an error code for the message.
         let ConnectionLease::None { abort_code, .. } = lease else { return false };
         let Some(code) = abort_code.take() else { return false };
         if lease.clear_connection_request() {
             cx.out.effects.push(Effect::StopAcquiring);
         }
 
+        // An admission that has begun records its own statement. Otherwise it is recorded here.
         let mut error = self.abandon_admission("cancelled by the client", cx);
         if error.is_none() {
             error = self.record_statement_not_run(tag, whole, code, cx);
         }
+
+        // The edge now does what the server does for a failed message. After an error in the
+        // extended protocol, that means skipping the messages up to Sync.
+        let is_simple_protocol = matches!(tag, client_tag::QUERY | client_tag::FUNCTION_CALL);
         let Session { enforcer, protocol, freshness, lease, .. } = self;
         if let Some(message) = error {
             let len_before = cx.out.to_client.len();
-            cx.out.send_diagnostic(&message, protocol.charset, b'E');
+            cx.out.send_diagnostic(&message, protocol.charset, server_tag::ERROR);
             enforcer.usage.bytes_to_client += (cx.out.to_client.len() - len_before) as u64;
-            protocol.replies.skipping_to_sync = !matches!(tag, b'Q' | b'F');
+            protocol.replies.skipping_to_sync = !is_simple_protocol;
         }
 
+        // Even a failed Query or Parse drops the unnamed statement.
         match tag {
-            b'Q' => lease.note_unnamed_dropped(&mut protocol.prepared),
-            b'P' => protocol.prepared.forget_unnamed_statement(whole),
+            client_tag::QUERY => lease.note_unnamed_dropped(&mut protocol.prepared),
+            client_tag::PARSE => protocol.prepared.forget_unnamed_statement(whole),
             _ => {}
         }
-        if matches!(tag, b'Q' | b'F' | b'S') {
+        if is_simple_protocol || tag == client_tag::SYNC {
             send_ready_for_query(&mut enforcer.usage, cx);
         }
 

@@ -156,10 +156,8 @@ impl ConnectionLease {
         enforcer: &PostgresEnforcer,
         cx: &mut StepContext<'_>,
     ) -> bool {
-        // A statement waiting for votes needs no connection. Otherwise held statements could
-        // exhaust the pool.
-        let waits_for_votes = enforcer.admission.waits_for_votes();
         let ConnectionLease::None { is_requested, abort_code } = self else {
+            // The session has a connection, which it can use unless it is moving to another login.
             return matches!(*self, ConnectionLease::Changing);
         };
 
@@ -167,7 +165,10 @@ impl ConnectionLease {
             // The message is answered without a connection.
             return true;
         }
-        if waits_for_votes {
+
+        // A statement waiting for votes needs no connection. Otherwise held statements could
+        // exhaust the pool.
+        if enforcer.admission.waits_for_votes() {
             return false;
         }
 
@@ -285,7 +286,8 @@ impl ConnectionLease {
         };
     }
 
-    /// Prepares the session's statement `name` on a connection that lacks it.
+    /// Prepares the session's statement `name` on a connection that lacks it. `undo` is applied if
+    /// the Parse fails. With `UndoRecord::Nothing`, the session keeps its current statement.
     pub(crate) fn reprepare_on_backend(
         &mut self,
         name: &[u8],
@@ -294,21 +296,25 @@ impl ConnectionLease {
         protocol: &mut ProtocolState,
         cx: &mut StepContext<'_>,
     ) {
+        // A statement that may not be prepared is replaced by SQL that fails.
         let (text, out) = match PreparePermit::new(&prepared.decision) {
             Some(permit) => {
                 (protocol.encoded_sql(&prepared.decision), cx.out.prepare_buffer(permit))
             }
             None => (write::FAILING_SUBSTITUTE_SQL, cx.out.control_buffer()),
         };
+
+        // Close any statement (`S`) of that name first, because Parse does not replace one.
         write::close_frame(b'S', name, out);
         write::parse_frame(name, text, &prepared.types, out);
 
-        let before = protocol.prepared.statements.get(name).cloned().map(Box::new);
+        let current_statement = protocol.prepared.statements.get(name).cloned().map(Box::new);
         let undo = match undo {
-            UndoRecord::Nothing => UndoRecord::Statement(name.into(), before),
+            UndoRecord::Nothing => UndoRecord::Statement(name.into(), current_statement),
             undo => undo,
         };
 
+        // The replies to the Close and the Parse are hidden from the client.
         protocol.replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
         protocol.replies.pending.push_back(PendingReply::Renewal(undo));
         protocol.replies.mark_series_open();
@@ -411,7 +417,10 @@ impl ConnectionLease {
             return false;
         }
 
-        if !name.is_empty()
+        // The client reuses a name that its session has already prepared. That is certain only if
+        // no SQL has prepared or deallocated statements on the connection.
+        let is_named = !name.is_empty();
+        if is_named
             && let ConnectionLease::Shared {
                 backend: BackendStatements { changed_by_sql: false, .. },
                 ..
@@ -425,7 +434,7 @@ impl ConnectionLease {
             return false;
         }
 
-        if !name.is_empty()
+        if is_named
             && self.backend_has_identical_statement(name, prepared)
             && !protocol.replies.may_be_in_failed_transaction()
         {
@@ -438,6 +447,7 @@ impl ConnectionLease {
             return true;
         }
 
+        // The Parse is forwarded, so another session's statement must not occupy its name.
         self.close_conflicting_statement(name, &mut protocol.replies, cx);
         self.note_prepared(name, Some(prepared));
         false

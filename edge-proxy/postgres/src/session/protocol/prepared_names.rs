@@ -150,6 +150,7 @@ impl PreparedNames {
         match undo {
             UndoRecord::Nothing => {}
             UndoRecord::Statement(name, previous) => {
+                // A later message that redefines the name takes over the previous definition.
                 for record in later_records {
                     if let UndoRecord::Statement(later_name, later_previous) = record
                         && *later_name == name
@@ -159,11 +160,13 @@ impl PreparedNames {
                     }
                 }
 
+                // Otherwise the previous definition returns, or the name becomes free.
                 match previous {
                     Some(statement) => drop(self.statements.insert(&name, *statement)),
                     None => drop(self.statements.remove(&name)),
                 }
             }
+            // The same rules apply to a portal.
             UndoRecord::Portal(name, previous) => {
                 for record in later_records {
                     if let UndoRecord::Portal(later_name, later_previous) = record
@@ -193,6 +196,7 @@ impl PreparedNames {
             return;
         }
 
+        // Collect the portals that the unanswered Binds create.
         let mut kept_names = HashSet::<&[u8], ahash::RandomState>::default();
         let mut seen_names = HashSet::<&[u8], ahash::RandomState>::default();
         for pending in unanswered {
@@ -202,7 +206,8 @@ impl PreparedNames {
             };
 
             // The name's previous portal is gone, unless an earlier pending message created it.
-            if seen_names.insert(name) {
+            let is_first_use = seen_names.insert(name);
+            if is_first_use {
                 *previous = None;
             }
             if is_bind {
@@ -211,6 +216,8 @@ impl PreparedNames {
         }
 
         self.portals.retain(|name| kept_names.contains(name));
+
+        // `bound_portals` has the names as the server stores them, which is truncated.
         let truncated_names: HashSet<&[u8], ahash::RandomState> =
             kept_names.into_iter().map(truncate_portal_name).collect();
         self.bound_portals.retain(|name| truncated_names.contains(&**name));

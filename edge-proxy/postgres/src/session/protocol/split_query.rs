@@ -160,13 +160,16 @@ impl SplitQuery {
         position.map_or(in_statement, |position| ErrorPositions::At(position + offset))
     }
 
-    /// Ends the current query. Once the query string is over, returns the messages that precede its ReadyForQuery.
+    /// Ends the current query of a split query string. Once the whole string is over, returns the
+    /// withheld messages that precede its ReadyForQuery.
     pub(crate) fn finish_query(
         &mut self,
         has_failed: bool,
         is_in_transaction: bool,
     ) -> Option<Vec<u8>> {
         let role = self.current.take()?.role;
+
+        // Decide whether a transaction that is still open is the edge's own, which it must end.
         let owns_transaction = match role {
             QueryRole::OwnBegin => true,
             // The client's BEGIN takes over the transaction.
@@ -179,6 +182,7 @@ impl SplitQuery {
         };
         self.has_own_transaction = is_in_transaction && owns_transaction;
 
+        // An error skips the remaining statements, as it does in PostgreSQL.
         if has_failed {
             self.has_failed = true;
             self.remaining.clear();

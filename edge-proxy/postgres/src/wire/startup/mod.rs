@@ -177,35 +177,38 @@ impl StartupNegotiation {
     /// Returns the next action. `received` has the bytes of the current packet read so far, and is
     /// empty at first.
     pub fn next_action(&mut self, received: &[u8]) -> StartupAction {
-        let mut rest = received;
-        let Some(length) = take_array(&mut rest) else {
+        // A packet has a length, which includes itself, then a version or request code, and a body.
+        let mut unread = received;
+        let Some(length_bytes) = take_array(&mut unread) else {
             return StartupAction::Read(LENGTH_BYTES.saturating_sub(received.len()));
         };
 
         // A length that does not fit in a usize is too large anyway.
-        let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
+        let length = usize::try_from(u32::from_be_bytes(length_bytes)).unwrap_or(usize::MAX);
         let header_len = LENGTH_BYTES + CODE_BYTES;
         if length < header_len {
             return StartupAction::Close(format!("a start-up packet of {length} bytes"));
         }
 
-        let Some(code) = take_array(&mut rest) else {
+        let Some(code_bytes) = take_array(&mut unread) else {
             return StartupAction::Read(header_len.saturating_sub(received.len()));
         };
-        let code = u32::from_be_bytes(code);
+        let code = u32::from_be_bytes(code_bytes);
         if length > LENGTH_BYTES + STARTUP_BYTES_MAX {
             return reject_oversized(length, code);
         }
 
+        // The packet is handled once exactly its bytes have been read.
         if received.len() < length {
             return StartupAction::Read(length - received.len());
         }
         if received.len() > length {
             return StartupAction::Close("extra bytes after a start-up packet".to_owned());
         }
-        self.on_packet(code, rest)
+        self.on_packet(code, unread)
     }
 
+    /// Handles a complete start-up packet. `code` is a request code or a protocol version.
     fn on_packet(&mut self, code: u32, body: &[u8]) -> StartupAction {
         match code {
             CANCEL_REQUEST => parse_cancel_request(body),
@@ -215,6 +218,7 @@ impl StartupNegotiation {
             }
             SSL_REQUEST if !self.tls_settled => {
                 self.tls_settled = true;
+                // TLS cannot be started on a connection that already uses it.
                 if self.tls {
                     return StartupAction::Decline;
                 }
@@ -292,26 +296,31 @@ fn unsupported_version_error(version: ProtocolVersion) -> DiagnosticMessage {
     )
 }
 
+/// Parses the body of a StartupMessage: pairs of null-terminated names and values, followed by an
+/// empty name. The error says what is malformed.
 fn parse_parameters(
     requested: ProtocolVersion,
     body: &[u8],
 ) -> Result<StartupMessage, &'static str> {
-    const LAYOUT: &str = "invalid startup packet layout: expected terminator as last byte";
+    const BAD_LAYOUT: &str = "invalid startup packet layout: expected terminator as last byte";
     const NOT_UTF8: &str = "a start-up parameter is not UTF-8";
+
     let mut startup =
         StartupMessage { parameters: Vec::new(), requested, unknown_options: Vec::new() };
-    let mut rest = body;
+    let mut unread = body;
 
     loop {
-        let name = take_cstr(&mut rest).ok_or(LAYOUT)?;
+        let name = take_cstr(&mut unread).ok_or(BAD_LAYOUT)?;
         if name.is_empty() {
-            return if rest.is_empty() { Ok(startup) } else { Err(LAYOUT) };
+            // The empty name is the terminator, and nothing may follow it.
+            return if unread.is_empty() { Ok(startup) } else { Err(BAD_LAYOUT) };
         }
-        let value = take_cstr(&mut rest).ok_or(LAYOUT)?;
+        let value = take_cstr(&mut unread).ok_or(BAD_LAYOUT)?;
 
         // Stricter than PostgreSQL, which allows other encodings: Writ's names are UTF-8.
         let name = std::str::from_utf8(name).map_err(|_| NOT_UTF8)?;
         if name.starts_with(OPTION_PREFIX) {
+            // The edge supports no protocol extensions, so only the option's name is kept.
             startup.unknown_options.push(name.to_owned());
         } else {
             let value = std::str::from_utf8(value).map_err(|_| NOT_UTF8)?;

@@ -68,6 +68,8 @@ impl MysqlAcceptor {
         }
     }
 
+    /// Greets and authenticates a client, and opens its session. Returns `None` if the client is
+    /// refused or does not complete the handshake.
     async fn log_in(
         &self,
         tcp: TcpStream,
@@ -76,10 +78,12 @@ impl MysqlAcceptor {
         let login = &self.shared.login;
         let mut trace = LoginTrace::begin(login.services.journal.telemetry(), peer, ENGINE);
 
+        // The number of concurrent handshakes is limited. A client beyond the limit is dropped.
         let permit = login.handshake_permits.try_acquire().ok()?;
         let greeted =
             tokio::time::timeout(login.limits.login_timeout(), self.greet(tcp, peer)).await;
         drop(permit);
+
         let mut client = match greeted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(Some(client)) => client,
             // The client has been refused already.
@@ -99,14 +103,15 @@ impl MysqlAcceptor {
             }
             Err(refusal) => {
                 trace.finish_refused_login(refusal.code, client.origin.is_tls);
-                self.refuse(client.packets, client.origin.address, client.request.user, refusal)
-                    .await;
+                let address = client.origin.address;
+                self.refuse(client.packets, address, client.request.user, refusal).await;
                 None
             }
         }
     }
 
-    /// Returns `None` if the client was refused.
+    /// Sends the server's greeting, and reads the client's login request. Returns `None` if the
+    /// client was refused.
     async fn greet(
         &self,
         mut tcp: TcpStream,
@@ -114,7 +119,9 @@ impl MysqlAcceptor {
     ) -> io::Result<Option<GreetedClient>> {
         let login = &self.shared.login;
         let proxies = &self.shared.transport.proxies;
-        // Other clients send nothing before the greeting.
+
+        // A trusted proxy first sends the client's real address. Other clients send nothing before
+        // the greeting.
         let address = if proxies.contains(peer.ip().to_canonical()) {
             read_client_address(proxies, &mut tcp, peer).await?
         } else {
@@ -125,7 +132,9 @@ impl MysqlAcceptor {
         let (address, server) = match (address, server) {
             (Ok(address), Ok(server)) => (address, server),
             (Err(refusal), _) | (_, Err(refusal)) => {
-                let packets = PacketStream::new(ClientStream::Plain(tcp), 0);
+                // The error takes the place of the greeting, as the connection's first packet.
+                let first_sequence = 0;
+                let packets = PacketStream::new(ClientStream::Plain(tcp), first_sequence);
                 self.refuse(packets, peer, String::new(), refusal).await;
                 return Ok(None);
             }
@@ -133,7 +142,9 @@ impl MysqlAcceptor {
 
         let greeting = new_greeting(&server, &login.random);
         let tls = self.shared.tls.current();
-        let (packets, request) = read_login_request(tcp, &greeting, tls.acceptor(false)).await?;
+        let asks_for_certificate = false;
+        let acceptor = tls.acceptor(asks_for_certificate);
+        let (packets, request) = read_login_request(tcp, &greeting, acceptor).await?;
         let Some(request) = request else {
             let refusal = ClientRefusal::new(
                 sqlstate::PROTOCOL_VIOLATION,
@@ -194,6 +205,7 @@ impl MysqlAcceptor {
         let _ = tokio::time::timeout(self.shared.login.limits.login_timeout(), send).await;
     }
 
+    /// Reads the client's password, which is a token or a service's own password, and verifies it.
     async fn authenticate(
         &self,
         client: &mut GreetedClient,
@@ -220,6 +232,7 @@ impl MysqlAcceptor {
 
         let verified = attempt.verify_clear_password(&password).await;
         match verified {
+            // A password of exactly this length was probably cut by the `mysql` program's prompt.
             Err(refusal) if password.expose().len() == PROMPT_BYTES_MAX => {
                 let hint = "the password prompt cuts a token after 79 characters; put it into MYSQL_PWD, or use `writ connect`";
                 Err(ClientRefusal::new(refusal.code, refusal.reason, hint))
@@ -228,6 +241,8 @@ impl MysqlAcceptor {
         }
     }
 
+    /// Authenticates a greeted client, opens its session, and tells it that the login has
+    /// succeeded.
     async fn admit(
         &self,
         client: &mut GreetedClient,
@@ -244,9 +259,9 @@ impl MysqlAcceptor {
         }
 
         let reserved = login.reserve_session_permit()?;
-        let identity =
-            tokio::time::timeout(login.limits.login_timeout(), self.authenticate(client)).await;
-        let identity = identity.unwrap_or_else(|_| Err(authentication_timeout_refusal()))?;
+        let time_limit = login.limits.login_timeout();
+        let authenticated = tokio::time::timeout(time_limit, self.authenticate(client)).await;
+        let identity = authenticated.unwrap_or_else(|_| Err(authentication_timeout_refusal()))?;
         trace.finish_step(LoginTraceStep::Authentication);
 
         let GreetedClient { packets, greeting, request, origin } = client;

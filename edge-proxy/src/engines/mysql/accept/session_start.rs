@@ -79,6 +79,8 @@ impl MysqlAcceptor {
         }
     }
 
+    /// Authenticates a client that runs inside the edge, such as the console, and opens its
+    /// session.
     async fn admit_local_client(&self, local: &LocalLogin) -> Result<OpenedSession, ClientRefusal> {
         let login = &self.shared.login;
         let origin = &local.origin;
@@ -95,6 +97,7 @@ impl MysqlAcceptor {
         };
         let identity = attempt.verify_clear_password(&local.token).await?;
 
+        // A local client has no handshake, so the edge builds its login request.
         let request = &LoginRequest {
             capabilities: capability::FOUND_ROWS | capability::MULTI_RESULTS,
             collation: UTF8MB4_COLLATION,
@@ -102,12 +105,16 @@ impl MysqlAcceptor {
             ..LoginRequest::default()
         };
 
+        // The server applies the client's row limit. The largest value means that there is none.
         let limit = local.rows_max.map_or(u64::MAX, |rows| rows as u64);
         let setup = Some(format!("SET autocommit = 1, sql_select_limit = {limit}"));
         let start = SessionStart { request, origin, greeting_id: None, setup };
         self.open_session(reserved, identity, start, &mut trace).await
     }
 
+    /// Opens the session of an authenticated client: checks that it may connect, connects to the
+    /// server, and registers and records the session. `reserved` is its place among the edge's
+    /// sessions.
     pub(super) async fn open_session(
         &self,
         reserved: OwnedSemaphorePermit,
@@ -121,6 +128,7 @@ impl MysqlAcceptor {
         let identity = &admitted.identity;
         let database = downcast_database::<MysqlDatabase>(&admitted.database)?;
 
+        // The client chooses its application name, so only printable ASCII is kept.
         let application: String = request
             .application_name()
             .chars()
@@ -129,6 +137,7 @@ impl MysqlAcceptor {
             .collect();
         let client_description = origin.describe_client(identity, &application);
 
+        // The gate decides whether policy lets this client connect, and under which terms.
         let source = Arc::clone(&database) as Arc<dyn MysqlStateSource>;
         let now = (login.services.clock)();
         let (gate, terms) =
@@ -141,6 +150,7 @@ impl MysqlAcceptor {
         let profile =
             admitted.session_profile(origin, gate.authorization().actor(), application, account);
 
+        // Connect to the server. The attributes show its administrators whose session this is.
         let attributes = [
             ("program_name", profile.application_name.clone()),
             ("writ_principal", profile.principal.to_string()),
@@ -154,12 +164,14 @@ impl MysqlAcceptor {
             connect_to_server(&database, gate.login_kind(), forwarded, setup).await?;
         trace.finish_step(LoginTraceStep::Connection);
 
+        // Register the session, so that it can be cancelled by either of its connection IDs.
         let registered = login.register_session(&admitted, &profile, CANCEL_KEY_BYTES)?;
         let process_id = registered.registration.process_id;
         let server_id = server.greeting.connection_id;
         let ids = self.ids.register([greeting_id.unwrap_or(server_id), server_id], process_id);
         let cancel = CancelRequest { process_id, key: registered.cancel_key.clone() };
 
+        // Record the start of the session.
         let epoch = gate.state().config.epoch;
         let status = server.status;
         let opening = SessionOpening {
@@ -172,7 +184,6 @@ impl MysqlAcceptor {
         let (recorded, supervisor) = login.open_session(admitted, registered, opening, trace);
 
         let mut session = MysqlSession::new(gate, profile, settings, status);
-
         if let Some(id) = &origin.script {
             session.start_script(id.clone());
         }
@@ -184,7 +195,8 @@ impl MysqlAcceptor {
     }
 }
 
-/// Opens the session's connection to the server, and checks that the edge reads SQL as the server does there.
+/// Opens the session's connection to the server, runs the `setup` statements, and checks that the
+/// edge reads SQL as the server does there.
 async fn connect_to_server(
     served: &MysqlDatabase,
     login: LoginKind,
@@ -192,11 +204,13 @@ async fn connect_to_server(
     setup: [Option<String>; 3],
 ) -> Result<(MysqlConnection, ReaderSettings), ClientRefusal> {
     let entry = served.database();
-    let failed = |reason: &dyn std::fmt::Display| {
+    let log_and_refuse = |reason: &dyn std::fmt::Display| {
         tracing::warn!(database = %entry.name, login = login.as_str(), %reason, "could not connect a session to the database");
         unreachable_refusal(entry.name.as_str())
     };
 
+    // The client may give Writ's name for the database, unless the server has a schema of that
+    // name. That name, or none, selects the configured default database.
     let is_alias = request.database == entry.name.as_str()
         && served
             .latest_state()
@@ -207,7 +221,7 @@ async fn connect_to_server(
 
     let target = served
         .connect_target_for_login(login)
-        .ok_or_else(|| failed(&"the account is not configured"))?;
+        .ok_or_else(|| log_and_refuse(&"the account is not configured"))?;
     let opened = MysqlConnection::open(target, &request).await;
     let mut server = match opened {
         Ok(server) => server,
@@ -223,13 +237,14 @@ async fn connect_to_server(
             let reason = "the database does not accept this character set";
             return Err(ClientRefusal::new(sqlstate::NOT_SUPPORTED, reason, "use utf8mb4"));
         }
-        Err(error) => return Err(failed(&error)),
+        Err(error) => return Err(log_and_refuse(&error)),
     };
 
+    // A limited account must not have more privileges than its kind allows.
     let mut refusal = None;
     if login != LoginKind::Main {
         let account = &target.database.username;
-        let rows = server.query(GRANTS_QUERY).await.map_err(|error| failed(&error))?;
+        let rows = server.query(GRANTS_QUERY).await.map_err(|error| log_and_refuse(&error))?;
         let mut problems = AccountGrants::new(account, &rows).excess_privileges(login);
         if let Some(problem) = problems.pop() {
             let reason = format!(
@@ -244,15 +259,18 @@ async fn connect_to_server(
         }
     }
 
+    // The settings are read after the setup statements, which can change them.
     for statement in setup.into_iter().flatten() {
-        server.query(statement).await.map_err(|error| failed(&error))?;
+        server.query(statement).await.map_err(|error| log_and_refuse(&error))?;
     }
-    let settings = read_settings(&mut server).await.map_err(|error| failed(&error))?;
+    let settings = read_settings(&mut server).await.map_err(|error| log_and_refuse(&error))?;
+    let allows_latin1 = true;
     if refusal.is_none()
-        && let Err(unsupported) = settings.check(true)
+        && let Err(unsupported) = settings.check(allows_latin1)
     {
         refusal = Some(unsupported.into());
     }
+
     if let Some(refusal) = refusal {
         server.close().await;
         return Err(refusal);

@@ -20,24 +20,24 @@ const ACCESS_DENIED_ERRORS: [u16; 6] = [1044, 1045, 1142, 1227, 1269, 1410];
 pub(crate) async fn read_account_report(
     main: ConnectTarget<'_>,
 ) -> Result<AccountReport, MysqlReadError> {
+    // Read the server's schemas and the main account's grants.
     let mut connection = MysqlConnection::open_internal(main, "").await?;
-    let revokes = connection.query("SHOW GLOBAL VARIABLES LIKE 'partial_revokes'").await?;
+    let revokes_setting = connection.query("SHOW GLOBAL VARIABLES LIKE 'partial_revokes'").await?;
     let has_partial_revokes =
-        revokes.iter().any(|row| row.last().is_some_and(|value| value == "ON"));
+        revokes_setting.iter().any(|row| row.last().is_some_and(|value| value == "ON"));
     let schemas = connection.query(SCHEMAS_QUERY).await?;
     let grants = connection.query(GRANTS_QUERY).await?;
     connection.close().await;
 
+    let objects =
+        schemas.iter().flatten().map(|schema| grant_object(schema, has_partial_revokes)).collect();
     let mut report = AccountReport {
-        objects: schemas
-            .iter()
-            .flatten()
-            .map(|schema| grant_object(schema, has_partial_revokes))
-            .collect(),
+        objects,
         main: AccountGrants::new(&main.database.username, &grants).main_login_problems(),
         limited: Vec::new(),
     };
 
+    // Each limited account must have exactly the privileges that its kind needs.
     for kind in LoginKind::LIMITED {
         let Some(login) = main.database.limited_login(kind) else { continue };
         let database = main.database.with_login(login);
@@ -85,6 +85,8 @@ pub async fn set_up_accounts(
     })
 }
 
+/// Runs the `statements` that set up the limited accounts, as `admin`. Then sets the password of
+/// each of the `logins`, and unlocks it.
 async fn run_account_setup(
     admin: &Database,
     credentials: &CredentialSources,
@@ -93,6 +95,7 @@ async fn run_account_setup(
 ) -> Result<(), MysqlReadError> {
     let admin_target = ConnectTarget { database: admin, credentials };
     let mut connection = MysqlConnection::open_internal(admin_target, "").await?;
+    // Without backslash escapes, doubling the quotes is enough to escape a password.
     connection.query("SET sql_mode = 'NO_BACKSLASH_ESCAPES'").await?;
     for statement in statements {
         connection.query(statement).await?;

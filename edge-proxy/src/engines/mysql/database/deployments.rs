@@ -27,16 +27,19 @@ fn value_hashes_query(ColumnRef { schema, relation, column }: &ColumnRef) -> Str
 
 #[async_trait::async_trait]
 impl DeploymentReader for MysqlDatabase {
-    /// Sessions do not track the columns that they use, so this samples the sensitive columns and those that `before` lacks.
+    /// Sessions do not track the columns that they use, so this samples the sensitive columns and
+    /// those that `before` lacks.
     async fn read_snapshot(
         &self,
         before: Option<&DatabaseSnapshot>,
         _used: &UsedColumns,
     ) -> Result<DatabaseSnapshot, String> {
+        // The snapshot needs a current catalog.
         let is_refreshed = refresh_database(self).await;
         let state = if is_refreshed { self.latest_state() } else { None };
         let tables = &state.as_ref().ok_or("its catalog is not available")?.tables;
 
+        // Record the objects that the database has now.
         let opened = open_reader(self.main_login_target(), "", CATALOG_TIMEOUT_SECONDS).await;
         let mut connection = opened.map_err(|error| error.to_string())?;
         let listing = read_listing(&mut connection).await.map_err(|error| error.to_string())?;
@@ -46,6 +49,7 @@ impl DeploymentReader for MysqlDatabase {
             listing.objects(),
         );
 
+        // Add the hashes of sample values from each column.
         connection
             .query("SET group_concat_max_len = 1000000")
             .await
@@ -54,9 +58,9 @@ impl DeploymentReader for MysqlDatabase {
         for column in columns {
             // The main login may be unable to read a table, and then so is the deployment.
             let Ok(rows) = connection.query(value_hashes_query(&column)).await else { continue };
-            let rows: Vec<Vec<_>> =
+            let nullable_rows: Vec<Vec<_>> =
                 rows.into_iter().map(|row| row.into_iter().map(Some).collect()).collect();
-            snapshot.add_samples(&[column], &rows);
+            snapshot.add_samples(&[column], &nullable_rows);
         }
 
         connection.close().await;

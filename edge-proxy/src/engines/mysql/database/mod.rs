@@ -191,6 +191,8 @@ impl MysqlCatalogSource {
         Ok(view)
     }
 
+    /// Builds a new catalog if the listing in `inputs`, or the order of magnitude of a table's
+    /// size, has changed since the last one.
     async fn rebuild_if_changed(
         &mut self,
         connection: &mut MysqlConnection,
@@ -200,21 +202,26 @@ impl MysqlCatalogSource {
         self.sizes_checked_at = Instant::now();
         self.peaks.raise_estimates(&mut estimates, self.sizes_checked_at);
 
-        let magnitude = |row: &TextRow| {
-            let table = row.get(..2)?.to_vec();
-            let row_estimate: u64 = row.get(2)?.parse().ok()?;
-            let magnitude = row_estimate.checked_ilog2()?;
-            Some((table, magnitude))
+        // A row has the schema, the table's name and its estimated rows. Only the binary logarithm
+        // of the estimate is compared, so that a small change does not cause a new catalog.
+        let table_magnitude = |row: &TextRow| {
+            let [schema, table, row_estimate, ..] = row.as_slice() else { return None };
+            let magnitude = row_estimate.parse::<u64>().ok()?.checked_ilog2()?;
+            Some((vec![schema.clone(), table.clone()], magnitude))
         };
-        inputs.magnitudes = estimates.iter().filter_map(magnitude).collect();
-        if self.known.as_ref().is_some_and(|(_, known)| **known == inputs) {
+        inputs.magnitudes = estimates.iter().filter_map(table_magnitude).collect();
+
+        let is_unchanged =
+            self.known.as_ref().is_some_and(|(_, last_inputs)| **last_inputs == inputs);
+        if is_unchanged {
             return Ok(());
         }
 
+        // Build the catalog on a blocking thread, so that it does not delay other tasks.
         let inputs = Arc::new(inputs);
         let previous_catalog = self.known.as_ref().map(|(server, _)| Arc::clone(&server.catalog));
-        let rows = Arc::clone(&inputs);
-        let build = move || rows.listing.to_catalog(&estimates, previous_catalog.as_deref());
+        let task_inputs = Arc::clone(&inputs);
+        let build = move || task_inputs.listing.to_catalog(&estimates, previous_catalog.as_deref());
         let built = tokio::task::spawn_blocking(build).await;
         let catalog = built.ok().flatten().ok_or(MysqlReadError::Shape)?;
 

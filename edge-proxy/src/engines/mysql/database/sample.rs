@@ -71,7 +71,8 @@ impl MysqlSampler {
         Ok(rows.into_iter().map(|row| row.into_iter().map(value).collect()).collect())
     }
 
-    /// Adds the newest rows to the first rows of a large table, and values for the columns that are empty in both.
+    /// Adds the newest rows to the first rows of a large table, and values for the columns that are
+    /// empty in both. `table` is the table's quoted name with its alias.
     async fn extend_sample(
         &mut self,
         catalog: &Catalog,
@@ -87,20 +88,23 @@ impl MysqlSampler {
         }
 
         let empty_columns = empty_column_indexes(relation, rows);
-        let conditions: Vec<_> = empty_columns
+        let has_value_conditions: Vec<_> = empty_columns
             .iter()
             .filter_map(|index| relation.columns.get(*index))
             .map(|column| format!("LENGTH({}) > 0", sampled_value(column)))
             .collect();
-        if !conditions.is_empty() {
-            let columns: Vec<_> =
-                relation.columns.iter().map(|column| quote_name(&column.name)).collect();
-            let newest =
-                format!("SELECT {} FROM {table}{order} LIMIT {SEARCHED_ROWS}", columns.join(", "));
-            let source = format!("({newest}) AS t WHERE {}", conditions.join(" OR "));
-            let found = self.select(relation, &source).await?;
-            rows.extend(found.into_iter().map(|row| keep_only_columns(row, &empty_columns)));
+        if has_value_conditions.is_empty() {
+            return Ok(());
         }
+
+        // Search a limited number of rows for those that have a value in one of the empty columns.
+        let columns: Vec<_> =
+            relation.columns.iter().map(|column| quote_name(&column.name)).collect();
+        let searched_rows =
+            format!("SELECT {} FROM {table}{order} LIMIT {SEARCHED_ROWS}", columns.join(", "));
+        let source = format!("({searched_rows}) AS t WHERE {}", has_value_conditions.join(" OR "));
+        let matching_rows = self.select(relation, &source).await?;
+        rows.extend(matching_rows.into_iter().map(|row| keep_only_columns(row, &empty_columns)));
 
         Ok(())
     }
@@ -150,6 +154,7 @@ impl SampleConnection for MysqlSampler {
         let mut rows = match self.select(relation, &table).await {
             Ok(rows) if rows.is_empty() => return Ok((SampleOutcome::Empty, rows)),
             Ok(rows) => rows,
+            // An error from the server concerns only this table, and becomes its outcome.
             Err(MysqlQueryError::Server(error)) => {
                 let outcome = match error.number {
                     LOCK_TIMEOUT_ERROR => SampleOutcome::Locked,
@@ -161,7 +166,8 @@ impl SampleConnection for MysqlSampler {
             Err(lost @ MysqlQueryError::Lost(_)) => return Err(lost.into()),
         };
 
-        // If the server refuses the further queries, the first rows are the sample.
+        // A full sample may not be representative of a large table, so more rows are added. If the
+        // server refuses the further queries, the first rows are the sample.
         if rows.len() >= SAMPLE_ROWS_MAX as usize {
             let extended = self.extend_sample(catalog, relation, &table, &mut rows).await;
             if let Err(lost @ MysqlQueryError::Lost(_)) = extended {

@@ -145,29 +145,33 @@ impl EngineTask for MysqlTask {
         std::mem::take(&mut self.outbox.values_screened)
     }
 
+    /// Sends the client its remaining output, tells the server to quit, and closes both
+    /// connections. Errors are ignored, because the session is over.
     async fn flush_and_close(&mut self) {
-        // E1: a statement that was not sent completely is not sent at all. Nothing may follow its first part.
+        // E1: a statement that was not sent completely is not sent at all. Nothing may follow its
+        // first part, not even QUIT.
         let is_between_packets = self.outbox.to_server.is_empty();
         let client = &mut self.client.stream;
         let server = &mut self.server.peer.stream;
 
-        let to_client = async {
+        let close_client = async {
             client.write_all(&self.outbox.to_client).await?;
             client.shutdown().await
         };
-        let to_server = async {
+        let close_server = async {
             let mut quit = BytesMut::new();
             if is_between_packets {
-                put_packet(&mut quit, &mut 0, &[command::QUIT]);
+                let mut sequence = 0;
+                put_packet(&mut quit, &mut sequence, &[command::QUIT]);
             }
             server.write_all(&quit).await?;
             server.shutdown().await
         };
 
-        let timeout = self.supervisor.client_flush_timeout();
+        let client_timeout = self.supervisor.client_flush_timeout();
         let _ = tokio::join!(
-            tokio::time::timeout(timeout, to_client),
-            tokio::time::timeout(FINAL_FLUSH_TIMEOUT, to_server)
+            tokio::time::timeout(client_timeout, close_client),
+            tokio::time::timeout(FINAL_FLUSH_TIMEOUT, close_server)
         );
     }
 

@@ -80,20 +80,24 @@ impl MysqlTask {
     /// Writes to both peers and reads from them. Returns true if the core may be able to continue.
     fn exchange_bytes(&mut self, cx: &mut Context<'_>) -> bool {
         let Self { session, client, server: ServerLink { peer: server, .. }, outbox, .. } = self;
-        let ended_before = (client.eof, server.eof);
+        let eof_before = (client.eof, server.eof);
         let was_backlogged = outbox.to_client.len() >= BACKLOG_BYTES_MAX;
 
-        if matches!(client.poll_send(&mut outbox.to_client, cx), Poll::Ready(Err(_))) {
+        // A peer that cannot be written to counts as ended.
+        let sent_to_client = client.poll_send(&mut outbox.to_client, cx);
+        if matches!(sent_to_client, Poll::Ready(Err(_))) {
             // The reply must still be read, for its outcome.
             client.eof = true;
             outbox.to_client.clear();
         }
-        if matches!(server.poll_send(&mut outbox.to_server, cx), Poll::Ready(Err(_))) {
+        let sent_to_server = server.poll_send(&mut outbox.to_server, cx);
+        if matches!(sent_to_server, Poll::Ready(Err(_))) {
             server.eof = true;
         }
 
+        // A full inbox is read further only if the core is waiting for a packet, whose size it
+        // limits. The server is not read while the client's output is backlogged.
         let has_room = outbox.to_client.len() < BACKLOG_BYTES_MAX;
-        // The core limits the size of a packet that it waits for.
         let reads_client =
             client.inbox.len() < BACKLOG_BYTES_MAX || (has_room && session.wants_command());
         let reads_server =
@@ -101,7 +105,7 @@ impl MysqlTask {
         let has_read_client = reads_client && client.receive_or_end(cx);
         let has_read_server = reads_server && server.receive_or_end(cx);
 
-        let has_peer_ended = ended_before != (client.eof, server.eof);
+        let has_peer_ended = eof_before != (client.eof, server.eof);
         let has_backlog_cleared = was_backlogged && has_room;
         has_read_client || has_read_server || has_peer_ended || has_backlog_cleared
     }

@@ -93,12 +93,15 @@ pub(super) async fn log_in(
     let alternate_user = used.prepare_login_attempt(target).await?;
     request.user = alternate_user.unwrap_or_else(|| database.username.clone());
 
+    // The server speaks first. Its greeting has the challenge for the password.
     let tcp = stream::connect_tcp(database).await?;
-    let mut plain = PacketStream::new(tcp, 0);
+    let first_sequence = 0;
+    let mut plain = PacketStream::new(tcp, first_sequence);
     let payload = plain.read_login_packet().await.map_err(protocol_error)?;
     let greeting =
         Greeting::parse(&payload).ok_or_else(|| unexpected_packet_error(database, &payload))?;
 
+    // Put the answer to the challenge into the login request.
     let password = match database.credential {
         CredentialRef::None => Secret::new(String::new()),
         _ => used.password(target).await?,
@@ -114,16 +117,19 @@ pub(super) async fn log_in(
     request.response = respond(database, &challenge, &password)?;
     request.capabilities = (request.capabilities & capability::FORWARDED) | capability::MYSQL;
 
+    // Switch to TLS before the login request is sent, unless TLS is disabled.
     let mut packets = if database.tls == UpstreamTls::Disable {
         PacketStream::new(UpstreamStream::Plain(plain.stream), plain.sequence)
     } else {
-        if greeting.capabilities & capability::SSL == 0 {
+        let supports_tls = greeting.capabilities & capability::SSL != 0;
+        if !supports_tls {
             let reason = "the server does not support TLS; give it a certificate, or set the database's tls to disable if the network is private";
             return Err(ConnectError::Tls {
                 address: format_host_port(database),
                 reason: reason.to_owned(),
             });
         }
+
         request.capabilities |= capability::SSL;
         // The request for TLS is the start of the login request.
         let encoded = request.encode();
@@ -147,17 +153,22 @@ async fn authenticate(
     for _ in 0..LOGIN_PACKETS_MAX {
         let payload = packets.read_login_packet().await.map_err(protocol_error)?;
         let response = if let Some(challenge) = AuthChallenge::parse_switch(&payload) {
+            // The account has another authentication method, with a new challenge.
             respond(database, &challenge, password)?
         } else if payload == FAST_AUTHENTICATION {
+            // The server has accepted a cached password. Its OK packet follows.
             continue;
         } else if payload == FULL_AUTHENTICATION && packets.stream.is_tls() {
+            // The server asks for the password itself, which is sent only over TLS.
             [password.expose().as_bytes(), b"\0"].concat()
         } else if payload == FULL_AUTHENTICATION {
             let reason = format!(
                 "{CACHING_SHA2_PASSWORD} needs TLS; set --tls verify-full or --tls require for the database"
             );
-            return Err(refused_error(database, reason, false));
+            let is_rejected = false;
+            return Err(refused_error(database, reason, is_rejected));
         } else if let Some(ReplyPart::End { status, .. }) = ReplyReader::Result.advance(&payload) {
+            // An OK packet ends the login.
             return Ok(status);
         } else {
             return Err(unexpected_packet_error(database, &payload));

@@ -94,21 +94,26 @@ impl MysqlConnection {
         answer.map_err(io::Error::from)?
     }
 
+    /// Sends a query, and returns the rows of its result as text. Also records the status flags and
+    /// the number of warnings that the server reports.
     async fn exchange(&mut self, sql: &[u8]) -> Result<Vec<TextRow>, MysqlQueryError> {
+        const EOF_PACKET_HEADER: u8 = 0xfe;
         let invalid =
             |reason| MysqlQueryError::Lost(io::Error::new(io::ErrorKind::InvalidData, reason));
+
+        // Each command starts a new sequence of packets.
         self.packets.sequence = 0;
         let query = [&[command::QUERY], sql].concat();
         self.packets.write(&query).await?;
 
         let mut reader = ReplyReader::Result;
         let mut rows = Vec::new();
-        let mut bytes = 0;
+        let mut reply_bytes = 0;
         while reader != ReplyReader::Done {
             let payload = self.packets.read().await?;
-            bytes += payload.len();
+            reply_bytes += payload.len();
             let part = reader.advance(&payload).ok_or_else(|| invalid("the reply is invalid"))?;
-            if bytes > RESULT_BYTES_MAX {
+            if reply_bytes > RESULT_BYTES_MAX {
                 return Err(invalid("the result is too large"));
             }
 
@@ -119,8 +124,9 @@ impl MysqlConnection {
                     rows.push(row);
                 }
                 ReplyPart::End { status, .. } => {
+                    // The number of warnings is the first field of an EOF packet.
                     let warnings = payload
-                        .strip_prefix(&[0xfe])
+                        .strip_prefix(&[EOF_PACKET_HEADER])
                         .and_then(|fields| FieldReader(fields).short());
                     self.status = status;
                     self.warning_count = warnings.unwrap_or(0);

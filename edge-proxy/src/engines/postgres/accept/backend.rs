@@ -83,6 +83,7 @@ pub(super) async fn open_upstream_link(
     is_pooled: bool,
     parameters: Vec<(String, String)>,
 ) -> Result<(UpstreamLink, ServerGreeting), ClientRefusal> {
+    // Without pooling, the session keeps one connection for its whole life.
     let pool = if is_pooled { served.pool() } else { None };
     let Some(pool) = pool else {
         let (upstream, names) = connect(served, &parameters).await?;
@@ -92,12 +93,14 @@ pub(super) async fn open_upstream_link(
         return Ok((UpstreamLink::Own { peer, cancel_key }, greeting));
     };
 
+    // A pooled session needs only the server's greeting for now. If none is cached, it borrows a
+    // connection just long enough to copy the greeting.
     let key = pool.intern_key(principal, parameters);
     let greeting = match pool.cached_greeting(&key) {
         Some(greeting) => greeting,
         None => {
-            let leased = pool.acquire(&key, || connect(served, key.parameters())).await;
-            let leased = leased.map_err(|error| pool_acquire_refusal(served, error))?;
+            let acquired = pool.acquire(&key, || connect(served, key.parameters())).await;
+            let leased = acquired.map_err(|error| pool_acquire_refusal(served, error))?;
             let greeting = leased.pooled.greeting.clone();
             pool.release(&key, leased);
             greeting

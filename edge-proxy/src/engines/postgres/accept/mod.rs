@@ -83,8 +83,10 @@ impl PostgresAcceptor {
         mut tcp: TcpStream,
         address: SocketAddr,
     ) -> Option<Box<ScriptHandshake>> {
-        let mut login =
-            LoginTrace::begin(self.shared.login.services.journal.telemetry(), address, ENGINE);
+        let telemetry = self.shared.login.services.journal.telemetry();
+        let mut login = LoginTrace::begin(telemetry, address, ENGINE);
+
+        // Only a limited number of connections may be in the handshake at the same time.
         let Ok(handshake_permit) =
             Arc::clone(&self.shared.login.handshake_permits).try_acquire_owned()
         else {
@@ -95,17 +97,20 @@ impl PostgresAcceptor {
             return None;
         };
 
+        // Read the PROXY protocol header and run the handshake, both within the login timeout.
         let (acceptor, channel_binding) = self.tls_acceptor();
         let proxies = &self.shared.transport.proxies;
-        let opening = Box::pin(async move {
-            let client = read_client_address(proxies, &mut tcp, address).await?.map_err(Box::new);
-            run_handshake(tcp, &acceptor).await.map(|outcome| (outcome, client))
+        let handshake = Box::pin(async move {
+            let client_address =
+                read_client_address(proxies, &mut tcp, address).await?.map_err(Box::new);
+            run_handshake(tcp, &acceptor).await.map(|outcome| (outcome, client_address))
         });
-        let opening = tokio::time::timeout(self.shared.login.limits.login_timeout(), opening).await;
+        let result =
+            tokio::time::timeout(self.shared.login.limits.login_timeout(), handshake).await;
         drop(handshake_permit);
 
         let timed_out = || std::io::Error::other("timed out waiting for the startup message");
-        let (outcome, client) = match opening.unwrap_or_else(|_| Err(timed_out())) {
+        let (outcome, client_address) = match result.unwrap_or_else(|_| Err(timed_out())) {
             Ok(opened) => opened,
             Err(error) => {
                 self.note_non_postgres_client(address, &error.to_string());
@@ -115,7 +120,8 @@ impl PostgresAcceptor {
 
         match outcome {
             HandshakeOutcome::Session(mut stream, startup) => {
-                let address = match client {
+                // A refusal for the PROXY header is sent only now, when the client can read it.
+                let address = match client_address {
                     Ok(client_address) => client_address,
                     Err(refusal) => {
                         Box::pin(self.refuse_client(&mut stream, &startup, address, *refusal))
@@ -128,19 +134,18 @@ impl PostgresAcceptor {
                 }
 
                 login.finish_step(LoginTraceStep::Tls);
-                let channel = SessionChannel::Native;
                 let session = (self.shared.login.new_session_id)();
                 let origin = ClientOrigin {
                     address,
                     is_tls: stream.is_tls(),
-                    channel,
+                    channel: SessionChannel::Native,
                     session,
                     script: None,
                 };
                 self.run_session(stream, startup, Box::new((origin, channel_binding)), login).await;
             }
             HandshakeOutcome::Cancel(stream, request) => {
-                self.handle_cancel(&request, client.unwrap_or(address)).await;
+                self.handle_cancel(&request, client_address.unwrap_or(address)).await;
                 close_gracefully(stream).await;
             }
             HandshakeOutcome::Nothing(reason) => self.note_non_postgres_client(address, &reason),
@@ -208,7 +213,7 @@ impl PostgresAcceptor {
         origin: Box<BoundOrigin>,
         mut login: LoginTrace,
     ) -> Option<(Box<PostgresTask>, RecordedSession)> {
-        let (admitted, registered) =
+        let (client, registered) =
             self.admit_or_refuse(&mut stream, &startup, &origin, &mut login).await?;
         let AdmittedClient {
             gate,
@@ -219,8 +224,9 @@ impl PostgresAcceptor {
             greeting: server_greeting,
             profile,
             terms,
-        } = admitted;
+        } = client;
 
+        // Tell the client that its login has succeeded.
         let greeting = greeting::encode_login_success_messages(
             &server_greeting.parameters,
             registered.registration.process_id,
@@ -230,6 +236,7 @@ impl PostgresAcceptor {
         stream.write_all(&greeting).await.ok()?;
         stream.flush().await.ok()?;
 
+        // Record the start of the session.
         let opening = SessionOpening {
             profile: &profile,
             terms: &terms,
@@ -240,24 +247,25 @@ impl PostgresAcceptor {
         let (recorded, supervisor) =
             self.shared.login.open_session(admitted, registered, opening, &mut login);
 
+        // Set up the protocol state from what the login has established.
         let encoding = client_encoding(&server_greeting.parameters);
         let login_kind = gate.login_kind();
-        let mut core = match &link {
+        let mut session = match &link {
             UpstreamLink::Own { .. } => Session::new(gate, profile, encoding),
             UpstreamLink::Shared(_) => Session::pooled(gate, profile, encoding),
         };
-        writ_edge_postgres::login_change::set_initial_login(&mut core, login_kind);
+        writ_edge_postgres::login_change::set_initial_login(&mut session, login_kind);
 
         if let Some(id) = origin.0.script {
-            core.start_script(id);
+            session.start_script(id);
         }
         if let Ok(parameters) = ClientParameters::read(&startup) {
             for (name, value) in parameters.settings_affecting_sql_meaning() {
-                core.note_startup_setting(name, value);
+                session.note_startup_setting(name, value);
             }
         }
 
-        let parts = PostgresTaskParts { session: core, client: stream, link, main_login, database };
+        let parts = PostgresTaskParts { session, client: stream, link, main_login, database };
         Some((PostgresTask::new(parts, supervisor), recorded))
     }
 
@@ -328,6 +336,7 @@ impl PostgresAcceptor {
         shared.login.admit(reserved, proven, database, ENGINE, origin.channel).await
     }
 
+    /// Authenticates the client, checks that policy lets it connect, and links it to its database.
     async fn admit_client(
         &self,
         stream: &mut ClientStream,
@@ -341,17 +350,19 @@ impl PostgresAcceptor {
         let principal = identity.principal().clone();
         let served = downcast_database::<PostgresDatabase>(&admitted.database)?;
 
+        // Check the client's startup parameters, and ask the policy whether it may connect.
         let mut requested = ClientParameters::read(startup)?;
         let application = requested.application_name();
         let client = origin.describe_client(identity, &application);
-
         let now = (self.shared.login.services.clock)();
         let source = Arc::clone(&served) as Arc<dyn DatabaseStateSource>;
-        let mut gate = PolicyGate::connect(source, client, SessionNames::default(), now).map_err(
-            |denial| ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step),
-        )?;
+        let connected = PolicyGate::connect(source, client, SessionNames::default(), now);
+        let mut gate = connected.map_err(|denial| {
+            ClientRefusal::new(sqlstate::REFUSED, denial.reason, denial.next_step)
+        })?;
         requested.refuse_extension_settings(gate.catalog())?;
 
+        // Deployments and scripts always get a connection of their own.
         let session = origin.session.clone();
         let deployment = self.shared.login.begin_deployment(identity, &admitted.database).await?;
         let is_pooled = deployment.is_none() && origin.script.is_none() && served.pool().is_some();
@@ -359,6 +370,7 @@ impl PostgresAcceptor {
         let session_id = if is_pooled { None } else { Some(&session) };
         let label = served.database().label.label_for(&principal, session_id);
 
+        // Build the startup parameters for the database.
         let sets_search_path = requested.sets_search_path();
         let terms = gate.session_limits_and_notices();
         if let Some(max) = terms.lock_timeout {
@@ -371,6 +383,8 @@ impl PostgresAcceptor {
             gate.is_read_only(),
         );
         parameters.extend(backend::principal_startup_parameters(&gate, &self.shared.mask_key));
+
+        // A session of the writer role also gets a way to reach the main login.
         let is_writer = gate.login_kind() == LoginKind::Writer;
         let main_login =
             is_writer.then(|| MainLoginLink::new(backend::main_login_parameters(&parameters)));
@@ -379,17 +393,20 @@ impl PostgresAcceptor {
         gate.set_session_ownership_check(ownership_check);
         gate.set_application_name_label(label);
 
+        // Connect to the database, but stop waiting if the client disconnects.
         let (link, greeting) = tokio::select! {
             biased;
             linked = backend::open_upstream_link(&served, &principal, is_pooled, parameters) => linked?,
             () = stream.wait_closed() => return Err(client_gone_refusal()),
         };
+        // A deployment keeps track of its connections and of the columns that they use.
         if let (Some(deployment), UpstreamLink::Own { cancel_key, .. }) = (deployment, &link) {
             deployment.connections.add(cancel_key.process_id);
             gate.track_used_columns(Arc::clone(&deployment.used_columns));
         }
         login.finish_step(LoginTraceStep::Connection);
 
+        // An intermediary could have changed the role, so check the one that the server reports.
         let database_role = greeting.names.role.clone();
         backend::verify_server_reported_role(&gate, &database_role, &served)?;
         gate.set_initial_name_resolution(&greeting.names, sets_search_path);

@@ -47,27 +47,30 @@ pub(crate) async fn serve_session_or_script(
     address: SocketAddr,
 ) {
     let acceptor = PostgresAcceptor { shared: Arc::clone(&connector.acceptor) };
+    // An ordinary session runs to its end in this call. Only a script client is handed back.
     let Some(handshake) = acceptor.serve_connection(tcp, address).await else { return };
 
     // Boxed, so that ordinary sessions do not reserve the memory.
-    let serve = Box::pin(async move {
+    let serve_script = Box::pin(async move {
         let acceptor = PostgresAcceptor { shared: Arc::clone(&connector.acceptor) };
         let Some((connection, caller, script)) = acceptor.accept_script(*handshake).await else {
             return;
         };
+
         let (updates, outgoing) = unbounded_channel();
         let stop = CancellationToken::new();
         let connector = LocalConnector::clone(&connector);
         let job =
             ScriptJob { connector, caller, is_from_console: false, updates, stop: stop.clone() };
 
-        let send = async {
+        // Send the job's updates while it runs, and stop the job if the client disconnects.
+        let send_updates = async {
             let _disconnected = connection.send_updates(outgoing).await;
             stop.cancel();
         };
-        tokio::join!(job.serve(script), send);
+        tokio::join!(job.serve(script), send_updates);
     });
-    serve.await;
+    serve_script.await;
 }
 
 impl PostgresAcceptor {
@@ -78,11 +81,13 @@ impl PostgresAcceptor {
     ) -> Option<(ScriptConnection, TokenCaller, v1::QueryScript)> {
         let ScriptHandshake { mut stream, startup, address } = handshake;
         let login = async {
-            if matches!(stream, ClientStream::Plain(_)) && !self.shared.transport.plaintext {
+            let is_plaintext = matches!(stream, ClientStream::Plain(_));
+            if is_plaintext && !self.shared.transport.plaintext {
                 return Err(tls_required_refusal());
             }
             let permit = self.shared.login.reserve_session_permit()?;
 
+            // A script client always logs in with a token.
             let user = startup.get("user").unwrap_or_default();
             let config = || self.shared.login.databases.config();
             let (token, verified) = authenticate_with_token(
@@ -108,8 +113,9 @@ impl PostgresAcceptor {
             Ok((permit, caller, script))
         };
 
-        let login = tokio::time::timeout(self.shared.login.limits.login_timeout(), login).await;
-        match login.unwrap_or_else(|_| Err(authentication_timeout_refusal())) {
+        // One timeout covers both the login and the transfer of the script.
+        let outcome = tokio::time::timeout(self.shared.login.limits.login_timeout(), login).await;
+        match outcome.unwrap_or_else(|_| Err(authentication_timeout_refusal())) {
             Ok((permit, caller, script)) => {
                 Some((ScriptConnection { stream, _permit: permit }, caller, script))
             }
@@ -149,9 +155,12 @@ async fn read_script(stream: &mut ClientStream) -> io::Result<v1::QueryScript> {
 impl ScriptConnection {
     /// Sends the updates until there are no more. Returns early if the client disconnects.
     async fn send_updates(mut self, mut updates: UnboundedReceiver<Update>) -> io::Result<()> {
+        const COLUMN_COUNT: i16 = 1;
+
+        // RowDescription: the result has a single text column.
         let mut out = BytesMut::new();
         framed(b'T', &mut out, |out| {
-            out.put_i16(1);
+            out.put_i16(COLUMN_COUNT);
             out.put_slice(b"update\0");
             out.put_slice(TEXT_COLUMN);
         });
@@ -159,20 +168,23 @@ impl ScriptConnection {
         loop {
             let update = tokio::select! {
                 update = updates.recv() => update,
-                // The client has nothing more to say, except that it leaves.
+                // The client sends nothing after its script, so any input means that it is leaving.
                 _ = self.stream.read_u8() => return Ok(()),
             };
             let Some(update) = update else { break };
 
-            let digits = hex::encode(v1::QueryUpdate { update: Some(update) }.encode_to_vec());
+            // DataRow: each update is a protobuf message in hexadecimal digits.
+            let message = v1::QueryUpdate { update: Some(update) };
+            let digits = hex::encode(message.encode_to_vec());
             framed(b'D', &mut out, |out| {
-                out.put_i16(1);
+                out.put_i16(COLUMN_COUNT);
                 out.put_i32(i32::try_from(digits.len()).unwrap_or(i32::MAX));
                 out.put_slice(digits.as_bytes());
             });
             write_all(&mut self.stream, &out.split()).await?;
         }
 
+        // CommandComplete and ReadyForQuery end the result.
         framed(b'C', &mut out, |out| out.put_slice(b"SELECT\0"));
         framed(b'Z', &mut out, |out| out.put_u8(b'I'));
         write_all(&mut self.stream, &out).await?;

@@ -40,25 +40,31 @@ pub(super) async fn read_catalog(
     unread: &DefinitionOids,
     built_ins: Option<BuiltInObjects>,
 ) -> Result<ParsedCatalog, PostgresReadError> {
+    // If some definitions were unreadable last time, leave out the locked ones from the start.
     let mut left_out = DefinitionOids::default();
     if !unread.is_empty() {
         left_out = query_locked_definitions(upstream).await?;
     }
 
+    // Each retry also leaves out the definitions that are locked by then. The last attempt leaves
+    // out all definitions.
     let mut tries = 0;
     let json = loop {
-        let without = if tries < READ_ATTEMPTS_MAX { Some(&left_out) } else { None };
-        let mut query = catalog_query_without(without);
+        let is_last_attempt = tries >= READ_ATTEMPTS_MAX;
+        let omitted = if is_last_attempt { None } else { Some(&left_out) };
+        let mut query = catalog_query_without(omitted);
         if built_ins.is_some() {
             query = BuiltInObjects::omit_from_query(&query).into();
         }
+
         match run_query(upstream, &query).await {
             Ok(rows) => break expect_single_text_value(rows)?,
             // An object that a definition references is locked, or was dropped concurrently.
             Err(PostgresReadError::Query(error))
-                if tries < READ_ATTEMPTS_MAX && error.connection_is_usable() =>
+                if !is_last_attempt && error.connection_is_usable() =>
             {
                 tracing::debug!(%error, tries, "retrying the catalog query with fewer definitions");
+                // After a statement timeout, go straight to the last attempt.
                 tries = if is_timeout(&error) { READ_ATTEMPTS_MAX } else { tries + 1 };
                 let locked = query_locked_definitions(upstream).await?;
                 left_out.extend(locked);
@@ -67,7 +73,7 @@ pub(super) async fn read_catalog(
         }
     };
 
-    // Megabytes in a large database: not on a thread that serves clients.
+    // A large catalog has megabytes of JSON, so it is not parsed on a thread that serves clients.
     let parsing = tokio::task::spawn_blocking(move || {
         parse_catalog_with_built_ins(&json, before.as_deref(), built_ins.unwrap_or_default())
     });
@@ -188,32 +194,37 @@ impl PostgresCatalogSource {
         Ok(self.views.publish(catalog, || self.grants.clone()))
     }
 
-    /// Reloads the catalog after the database has changed.
+    /// Reloads the catalog after the database has changed. `previous_view` is the view that was
+    /// last published.
     async fn reload_catalog(
         &mut self,
         upstream: &mut UpstreamConnection,
-        known: Option<&DatabaseView>,
+        previous_view: Option<&DatabaseView>,
     ) -> Result<Arc<Catalog>, PostgresReadError> {
+        // Reuse the built-in objects of the previous catalog if their fingerprint is unchanged.
         let rows = run_query(upstream, BUILT_INS_FINGERPRINT_QUERY).await?;
         let built_ins_fingerprint = expect_single_text_value(rows)?;
-        let built_ins = match known {
+        let built_ins = match previous_view {
             Some(view) if built_ins_fingerprint == self.built_ins_fingerprint => {
                 BuiltInObjects::from_catalog(&view.catalog)
             }
             _ => None,
         };
-        let previous_catalog = known.map(|view| Arc::clone(&view.catalog));
+
+        let previous_catalog = previous_view.map(|view| Arc::clone(&view.catalog));
         let reading = read_catalog(upstream, previous_catalog, &self.unread, built_ins).await?;
 
         // E3: new code may copy masked values, and its analysis can take seconds. Masked sessions wait for
         // that, as they do after this edge's own DDL.
         let versions = &reading.catalog.implicit_code().versions;
         let has_new_code =
-            known.is_some_and(|view| view.catalog.implicit_code().versions != *versions);
+            previous_view.is_some_and(|view| view.catalog.implicit_code().versions != *versions);
         if has_new_code && self.observations.ddl.is_catalog_current() {
+            // Dropping the guard at once has the same effect as a DDL transaction that has ended.
             drop(self.observations.ddl.mark_transaction_ending());
         }
 
+        // Bring the privileges and the samples up to date with the new catalog.
         self.grants = grants::read_privileges(upstream, &self.database).await?;
         self.unread = reading.omitted;
         let catalog = Arc::new(reading.catalog);
@@ -249,6 +260,8 @@ impl PostgresCatalogSource {
 
 /// Starts watching a PostgreSQL database. Requires a tokio runtime. Errors are logged, and the task
 /// retries indefinitely.
+///
+/// With `census`, the task also records the server's session count and login roles.
 pub(super) fn start_watching(
     database: Database,
     credentials: Arc<CredentialSources>,
@@ -264,9 +277,10 @@ pub(super) fn start_watching(
     );
 
     DatabaseWatch::spawn(database.name.clone(), idle_after, |publish, observations| {
+        let census = census
+            .map(|ports| ServerCensus::new(ports, database.clone(), Arc::clone(&credentials)));
         PostgresCatalogSource {
-            census: census
-                .map(|ports| ServerCensus::new(ports, database.clone(), Arc::clone(&credentials))),
+            census,
             database,
             credentials,
             clock,

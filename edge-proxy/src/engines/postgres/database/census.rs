@@ -52,6 +52,10 @@ fn text_column(row: &ResultRow, at: usize) -> Option<&str> {
     std::str::from_utf8(row.get(at)?.as_deref()?).ok()
 }
 
+fn is_true_column(row: &ResultRow, at: usize) -> bool {
+    text_column(row, at) == Some("t")
+}
+
 fn timestamp_column(row: &ResultRow, at: usize) -> Option<Timestamp> {
     text_column(row, at)?.parse().ok().map(Timestamp)
 }
@@ -78,37 +82,44 @@ impl ServerCensus {
         upstream: &mut UpstreamConnection,
         now: Timestamp,
     ) -> Result<(), PostgresReadError> {
+        // The columns of `SESSION_COUNT_QUERY`.
+        const SESSION_COUNT: usize = 0;
+        const STATISTICS_RESET: usize = 1;
+
         let database_key = server_database_key(&upstream.cancel_key.server, &self.database.dbname);
         let target = census_target(&self.database, &database_key);
 
+        // The server counts a session only after a delay. Drop old entries until the front of the
+        // history is the newest of our own counts that the server must already have caught up with.
         let counter = self.credentials.connection_counts.counter_for(&target.server);
         self.opened_history.push_back((now, counter.opened_lower_bound()));
-        // Keep the newest count that is older than the lag of the server's statistics.
         while let Some((counted_at, _)) = self.opened_history.get(1)
             && has_elapsed(*counted_at, now, STATISTICS_LAG_MAX)
         {
             self.opened_history.pop_front();
         }
 
-        if self
+        let is_due = self
             .last_polled
-            .is_some_and(|polled_at| !has_elapsed(polled_at, now, self.ports.interval))
-        {
+            .is_none_or(|polled_at| has_elapsed(polled_at, now, self.ports.interval));
+        if !is_due {
             return Ok(());
         }
 
+        // Record the server's count next to the number of connections that this process opened.
         let rows = run_query(upstream, SESSION_COUNT_QUERY).await?;
         let row = rows.first();
         let sessions = ServerSessions {
             database: target.clone(),
-            server_count: row.and_then(|row| text_column(row, 0)?.parse().ok()),
-            counted_since: row.and_then(|row| timestamp_column(row, 1)),
+            server_count: row.and_then(|row| text_column(row, SESSION_COUNT)?.parse().ok()),
+            counted_since: row.and_then(|row| timestamp_column(row, STATISTICS_RESET)),
             process_since: self.ports.process_since,
             opened_count: self.opened_history.front().map_or(0, |(_, opened)| *opened),
             opened_max: counter.opened_upper_bound(),
             is_last: false,
         };
 
+        // If the record is not accepted, the census stays due.
         let is_recorded = (self.ports.records)(RecordBody::ServerSessions(sessions));
         if is_recorded {
             self.last_polled = Some(now);
@@ -130,34 +141,43 @@ impl ServerCensus {
         record_census_end(&self.ports, &self.database, &self.credentials);
     }
 
+    /// Records the server's login roles in the audit log, if they have changed or a record is due.
     async fn record_login_roles(
         &mut self,
         upstream: &mut UpstreamConnection,
         target: ServerDatabase,
         now: Timestamp,
     ) -> Result<(), PostgresReadError> {
+        // The columns of `LOGIN_ROLES_QUERY`.
+        const NAME: usize = 0;
+        const IS_SESSION_USER: usize = 1;
+        const IS_SUPERUSER: usize = 2;
+        const VALID_UNTIL: usize = 3;
+
         let rows = run_query(upstream, LOGIN_ROLES_QUERY).await?;
-        let is_true = |row: &ResultRow, index: usize| text_column(row, index) == Some("t");
         let parse_role = |row: &ResultRow| LoginRole {
-            name: text_column(row, 0).unwrap_or_default().to_owned(),
-            superuser: is_true(row, 2),
-            valid_until: timestamp_column(row, 3),
+            name: text_column(row, NAME).unwrap_or_default().to_owned(),
+            superuser: is_true_column(row, IS_SUPERUSER),
+            valid_until: timestamp_column(row, VALID_UNTIL),
         };
-        let main_login = match rows.iter().find(|row| is_true(row, 1)) {
+
+        // This connection uses the main login, so that login is the session's own role.
+        let main_login = match rows.iter().find(|row| is_true_column(row, IS_SESSION_USER)) {
             Some(row) => parse_role(row).name,
             None => String::new(),
         };
 
-        let limited =
+        let limited_logins =
             LoginKind::LIMITED.into_iter().filter_map(|kind| self.database.limited_login(kind));
         let roles = ServerRoles {
             target,
-            limited_roles: limited.map(|login| login.username.clone()).collect(),
+            limited_roles: limited_logins.map(|login| login.username.clone()).collect(),
             main_login,
             roles: rows.iter().take(LOGIN_ROLES_MAX).map(parse_role).collect(),
             omitted_count: rows.len().saturating_sub(LOGIN_ROLES_MAX) as u64,
         };
 
+        // Unchanged roles are recorded again only after an interval.
         if let Some((recorded_at, recorded_roles)) = &self.roles
             && *recorded_roles == roles
             && !has_elapsed(*recorded_at, now, ROLES_RECORD_INTERVAL)

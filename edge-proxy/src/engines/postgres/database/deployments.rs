@@ -54,19 +54,25 @@ impl DeploymentReader for PostgresDatabase {
         before: Option<&DatabaseSnapshot>,
         used: &UsedColumns,
     ) -> Result<DatabaseSnapshot, String> {
-        let state = if refresh_database(self).await { self.state() } else { None };
-        let state = state.ok_or("its catalog is not available")?;
+        // The snapshot must be based on a current catalog.
+        let is_refreshed = refresh_database(self).await;
+        let current_state = if is_refreshed { self.state() } else { None };
+        let state = current_state.ok_or("its catalog is not available")?;
 
         let mut connection = open_connection(self).await?;
         let rows = connection.query(OBJECTS_QUERY).await.map_err(|error| error.to_string())?;
         let mut snapshot = DatabaseSnapshot::new(&state, &rows);
+
+        // Sample the sensitive, written and new columns. A table that the main login cannot read
+        // is skipped, because the deployment cannot read it either.
         for columns in snapshot.columns_to_sample(before, used) {
-            // The main login may be unable to read a table, and then so is the deployment.
             if let Ok(rows) = connection.query(&sample_query(&columns)).await {
                 snapshot.add_samples(&columns, &rows);
             }
         }
 
+        // The samples of a large table and of its copy need not overlap, so also search the
+        // sensitive columns for the values of possible copies.
         for (columns, query) in snapshot.copy_source_search_queries(used) {
             if let Ok(rows) = connection.query(&query).await {
                 snapshot.add_samples(&columns, &rows);

@@ -76,10 +76,12 @@ impl DryRuns {
         catalog: &Catalog,
         request: &DryRunRequest,
     ) -> DryRunResult {
+        // The lock is held until the end, so that the dry runs of a database run one at a time.
         let Ok(mut recent) = tokio::time::timeout(QUEUE_WAIT_MAX, self.recent.lock()).await else {
             return DryRunResult::not_measured("too many dry runs are waiting for this database");
         };
 
+        // Each principal has a time budget within a sliding window.
         recent.retain(|(_, ended, _)| ended.elapsed() < BUDGET_WINDOW);
         let time_used: Duration = recent
             .iter()
@@ -92,8 +94,9 @@ impl DryRuns {
             );
         }
 
+        // Code in the database can ignore the statement timeout, so the whole run has a limit too.
         let began = Instant::now();
-        let work = async {
+        let dry_run = async {
             let mut upstream =
                 open_internal_connection(target, &READER_CONNECT_LIMITS, STATEMENT_TIME_MAX)
                     .await?;
@@ -103,10 +106,11 @@ impl DryRuns {
             upstream.close().await;
             result
         };
-        let result = tokio::time::timeout(TOTAL_TIME_MAX, work)
+        let result = tokio::time::timeout(TOTAL_TIME_MAX, dry_run)
             .await
             .unwrap_or(Err(PostgresReadError::Silent));
 
+        // The time counts against the budget even if the run has failed.
         recent.push_back((principal.clone(), Instant::now(), began.elapsed()));
         result.unwrap_or_else(|error| DryRunResult::not_measured(failure_reason(&error)))
     }
@@ -128,6 +132,8 @@ fn failure_reason(error: &PostgresReadError) -> String {
     }
 }
 
+/// Executes the statement of `request` in a transaction, and counts the rows that it changes in
+/// each table. The caller must roll the transaction back.
 async fn measure_impact(
     upstream: &mut UpstreamConnection,
     principal: &PrincipalId,
@@ -135,6 +141,8 @@ async fn measure_impact(
     request: &DryRunRequest,
 ) -> Result<DryRunResult, PostgresReadError> {
     let DryRunRequest { sql, bind, types, names, settings, obstacles, .. } = request;
+
+    // An obstacle's query returns rows if the statement must not be run as a dry run.
     for obstacle in obstacles {
         let rows = run_query(upstream, &obstacle.query).await?;
         if !rows.is_empty() {
@@ -142,11 +150,13 @@ async fn measure_impact(
         }
     }
 
+    // Repeat the client's SET statements. Errors are ignored, because a statement may have failed
+    // in the client's session too. An extended query cannot contain a second statement.
     for setting in settings {
-        // It may have failed in the client's session too. As an extended query, it is one statement.
         let _ = upstream.query_with_parameters(setting, QueryParameters::default()).await;
     }
 
+    // Begin a transaction with the role and the search path of the client's session.
     let parameters = QueryParameters { types, bind_tail: bind };
     let session = EstimateRequest {
         search_path: &names.search_path,
@@ -160,6 +170,7 @@ async fn measure_impact(
         format!("SET LOCAL standard_conforming_strings = {}", names.standard_conforming_strings);
     run_query(upstream, &format!("BEGIN READ WRITE; {set_context}; {set_strings}")).await?;
 
+    // Rolled-back rows take space until the next VACUUM, so a large change is not executed.
     let explain = format!("EXPLAIN (FORMAT JSON) {sql}");
     let plan = upstream.query_with_parameters(&explain, parameters).await?;
     let estimated_rows = parse_explain_row_estimate(plan)?;
@@ -169,6 +180,7 @@ async fn measure_impact(
         return Ok(DryRunResult::not_measured(reason));
     }
 
+    // The impact is the difference between the row counts before and after the statement.
     let Some(before) = read_row_counts(upstream, catalog).await? else {
         return Ok(DryRunResult::not_measured(
             "track_counts is off in the database, or it writes to a foreign table",

@@ -112,38 +112,46 @@ impl GrantKeeper {
         state: &Arc<DatabaseState>,
         is_current: bool,
     ) -> Option<RepairOutcome> {
-        if state.roles.privileges.is_empty()
-            || self.settled_state.as_ref().is_some_and(|settled| settled.shares_cache_with(state))
-        {
+        let has_limited_roles = !state.roles.privileges.is_empty();
+        if !has_limited_roles || self.is_settled_for(state) {
             return None;
         }
 
+        // An earlier attempt has succeeded once its repair is no longer needed.
         let needed = needed_privilege_repairs(state).await;
-        let mut outcome = RepairOutcome::default();
         let needed_keys: BTreeSet<_> =
             needed.iter().map(|(kind, repair)| (*kind, repair.oid)).collect();
-        // An attempt has succeeded once its repair is no longer needed.
         for (key, attempt) in &mut self.attempts {
             if !needed_keys.contains(key) {
                 attempt.has_succeeded = true;
             }
         }
 
+        // Choose the repairs to run now.
+        let mut outcome = RepairOutcome::default();
         let mut due = Repairs::new();
         for (kind, repair) in needed {
-            let last_attempt =
-                self.attempts.get(&(kind, repair.oid)).filter(|attempt| attempt.sql == repair.sql);
-            if last_attempt.is_some_and(|attempt| !attempt.has_succeeded) && repair.is_dangerous {
-                outcome.excess.insert((kind, repair.oid));
+            let key = (kind, repair.oid);
+            if let Some(attempt) = self.attempts.get(&key)
+                && attempt.sql == repair.sql
+            {
+                // Report a dangerous privilege that the same repair has failed to remove.
+                if repair.is_dangerous && !attempt.has_succeeded {
+                    outcome.excess.insert(key);
+                }
+
+                // A repair is repeated only after a cooldown, unless a revoked privilege is back.
+                let is_granted_again = attempt.has_succeeded && repair.revokes;
+                if attempt.at.elapsed() < REPAIR_COOLDOWN && !is_granted_again {
+                    continue;
+                }
             }
-            let is_repeat = last_attempt.is_some_and(|attempt| {
-                attempt.at.elapsed() < REPAIR_COOLDOWN && !(attempt.has_succeeded && repair.revokes)
-            });
-            if !is_repeat && (is_current || repair.is_new) {
+            if is_current || repair.is_new {
                 due.push((kind, repair));
             }
         }
 
+        // Forget an attempt once its repair is no longer needed and its cooldown has passed.
         self.attempts.retain(|key, attempt| {
             needed_keys.contains(key) || attempt.at.elapsed() < REPAIR_COOLDOWN
         });
@@ -161,7 +169,13 @@ impl GrantKeeper {
         Some(outcome)
     }
 
-    /// Runs each repair in a transaction of its own. Returns true if any got as far as the server could take it.
+    /// Returns true if the last state that left nothing to repair is equivalent to `state`.
+    fn is_settled_for(&self, state: &DatabaseState) -> bool {
+        self.settled_state.as_ref().is_some_and(|settled| settled.shares_cache_with(state))
+    }
+
+    /// Runs each repair in a transaction of its own. Returns true if the server completed or
+    /// refused at least one. A repair that conflicted with another session does not count.
     async fn run_privilege_repairs(
         &mut self,
         target: ConnectTarget<'_>,
@@ -175,6 +189,7 @@ impl GrantKeeper {
                 Ok(_) => {}
                 Err(PostgresReadError::Query(QueryError::Server(server_error))) => {
                     run_query(&mut upstream, "ROLLBACK").await?;
+                    // A conflict is not recorded as an attempt, so no cooldown delays the retry.
                     if CONFLICT_SQLSTATES.contains(&server_error.sqlstate.as_str()) {
                         continue;
                     }
@@ -186,6 +201,7 @@ impl GrantKeeper {
                 Err(error) => return Err(error),
             }
 
+            // The attempt counts as successful only when a later check finds the privileges right.
             has_run = true;
             let attempt = Attempt { sql, at: Instant::now(), has_succeeded: false };
             self.attempts.insert((kind, oid), attempt);

@@ -65,7 +65,7 @@ async fn open_internal_connection(
     statement_timeout: Duration,
 ) -> Result<UpstreamConnection, PostgresReadError> {
     let milliseconds = |timeout: Duration| timeout.as_millis().to_string();
-    let startup = [
+    let settings = [
         ("client_encoding", "UTF8"),
         ("application_name", APPLICATION_NAME),
         ("search_path", "pg_catalog"),
@@ -75,9 +75,10 @@ async fn open_internal_connection(
         ("lock_timeout", &milliseconds(LOCK_TIMEOUT)),
         // In a large catalog, compiling our queries takes far longer than running them.
         ("jit", "off"),
+        // This marker is read back below.
         ("writ.edge", "on"),
     ];
-    let startup = startup.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let startup = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
 
     let mut upstream = match connect(target, &startup, limits).await {
         Ok(upstream) => upstream,
@@ -85,6 +86,7 @@ async fn open_internal_connection(
         Err(error) => return Err(error.into()),
     };
 
+    // A pooler may drop startup parameters without an error. The marker is then missing.
     let marker_query = "SELECT COALESCE(pg_catalog.current_setting('writ.edge', true), '')";
     let rows = run_query(&mut upstream, marker_query).await?;
     let marker = expect_single_text_value(rows)?;

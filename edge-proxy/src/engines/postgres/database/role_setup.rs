@@ -21,15 +21,18 @@ pub async fn set_up_roles(
     script: &str,
     logins: &[&LimitedLogin],
 ) -> Result<(), RoleSetupError> {
-    let failed = |error: PostgresReadError| RoleSetupError::Failed(error.to_string());
-    let entries: Vec<Database> = logins.iter().map(|login| admin.with_login(login)).collect();
+    const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
-    let start = format!(
+    let failed = |error: PostgresReadError| RoleSetupError::Failed(error.to_string());
+    let roles: Vec<Database> = logins.iter().map(|login| admin.with_login(login)).collect();
+
+    // Build the script twice: with hashed passwords, and with the passwords themselves.
+    let common_sql = format!(
         "SET default_transaction_read_only = off; SET lock_timeout = '30s'; COMMIT; {script}"
     );
-    let mut sql = start.clone();
-    let mut plain_sql = start;
-    for database in &entries {
+    let mut sql = common_sql.clone();
+    let mut plain_sql = common_sql;
+    for database in &roles {
         let [hashed, plain] =
             enable_role_login_sql(ConnectTarget { database, credentials }).await.map_err(failed)?;
         sql += &hashed;
@@ -43,17 +46,15 @@ pub async fn set_up_roles(
 
     let mut outcome = upstream.query(&sql).await;
     // Neon accepts no hashed password. Only a verified server gets the password itself.
-    if admin.tls == UpstreamTls::VerifyFull
-        && matches!(&outcome, Err(QueryError::Server(error)) if error.message.contains("plaintext passwords"))
+    if admin.tls == UpstreamTls::VerifyFull && is_server_error_with(&outcome, "plaintext passwords")
     {
         let _ = upstream.query("ROLLBACK").await;
         sql = plain_sql;
         outcome = upstream.query(&sql).await;
     }
 
-    // An edge was correcting the same privileges at that moment.
-    if matches!(&outcome, Err(QueryError::Server(error)) if error.message.contains("concurrently"))
-    {
+    // Retry once if an edge was correcting the same privileges at that moment.
+    if is_server_error_with(&outcome, "concurrently") {
         let _ = upstream.query("ROLLBACK").await;
         outcome = upstream.query(&sql).await;
     }
@@ -61,13 +62,14 @@ pub async fn set_up_roles(
     upstream.close().await;
     match outcome {
         Ok(_) => {}
-        Err(QueryError::Server(error)) if error.sqlstate == "42501" => {
+        Err(QueryError::Server(error)) if error.sqlstate == INSUFFICIENT_PRIVILEGE => {
             return Err(RoleSetupError::NotPermitted(error.message));
         }
         Err(error) => return Err(RoleSetupError::Failed(error.to_string())),
     }
 
-    for database in &entries {
+    // The server's pg_hba.conf may still reject a role, so try each login.
+    for database in &roles {
         let target = ConnectTarget { database, credentials };
         match open_internal_connection(target, &READER_CONNECT_LIMITS, SCRIPT_TIME_MAX).await {
             Ok(connection) => connection.close().await,
@@ -79,6 +81,11 @@ pub async fn set_up_roles(
         }
     }
     Ok(())
+}
+
+/// Returns true if the server has answered with an error whose message contains `text`.
+fn is_server_error_with<T>(outcome: &Result<T, QueryError>, text: &str) -> bool {
+    matches!(outcome, Err(QueryError::Server(error)) if error.message.contains(text))
 }
 
 /// Returns the statement that lets a role log in: with a hash, which keeps the password out of the server's log, and without.

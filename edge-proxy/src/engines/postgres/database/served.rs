@@ -65,9 +65,10 @@ impl PostgresDatabase {
             dry_runs: DryRuns::default(),
         });
 
-        let changed = Arc::clone(&served.roles.changed);
-        let repairs = run_privilege_repair_loop(Arc::downgrade(&served), changed);
-        served.abort_on_drop(tokio::spawn(repairs));
+        // The repair task holds only a weak reference, so it does not keep the database alive.
+        let roles_changed = Arc::clone(&served.roles.changed);
+        let repair_loop = run_privilege_repair_loop(Arc::downgrade(&served), roles_changed);
+        served.abort_on_drop(tokio::spawn(repair_loop));
         served
     }
 
@@ -98,15 +99,19 @@ impl ServedDatabase for PostgresDatabase {
             return;
         };
 
-        let configured = self.override_bindings.lock().follow_renames(configured, &view.catalog);
-        let known = KnownColumns::new(&configured, &view.findings);
+        // Configured classifications follow their columns through renames.
+        let overrides = self.override_bindings.lock().follow_renames(configured, &view.catalog);
+        let mut known_columns = KnownColumns::new(&overrides, &view.findings);
+
         // A renamed table keeps its classification until it is sampled again.
-        let mut classified = self.classified.lock();
-        let renamed =
-            classified.as_ref().and_then(|before| known.copy_to_renamed(before, &view.catalog));
-        let known = renamed.unwrap_or(known);
+        let mut classified_catalog = self.classified.lock();
+        if let Some(old_catalog) = classified_catalog.as_ref()
+            && let Some(renamed) = known_columns.copy_to_renamed(old_catalog, &view.catalog)
+        {
+            known_columns = renamed;
+        }
         if view.is_classified {
-            *classified = Some(Arc::clone(&view.catalog));
+            *classified_catalog = Some(Arc::clone(&view.catalog));
         }
 
         let mut state = DatabaseState::new(
@@ -114,15 +119,17 @@ impl ServedDatabase for PostgresDatabase {
             Arc::clone(&applied.policies),
             self.database().clone(),
             Arc::clone(&view.catalog),
-            known,
+            known_columns,
         );
         let excess = self.roles.excess.lock().clone();
         state.roles = LimitedRoles { privileges: privileges.clone(), excess };
-        let state = match self.state.load_full() {
-            Some(before) => state.with_cache_from_predecessor(&before, self.catalog_as_of()),
-            None => state,
-        };
 
+        // Cached decisions carry over from the previous state if their inputs are unchanged.
+        if let Some(previous) = self.state.load_full() {
+            state = state.with_cache_from_predecessor(&previous, self.catalog_as_of());
+        }
+
+        // Publish the state, and wake the task that repairs privileges.
         self.state.store(Some(Arc::new(state)));
         self.roles.changed.notify_one();
     }

@@ -12,7 +12,7 @@ use crate::engines::postgres::upstream::{
     UpstreamConnection, affects_all_servers, connect as connect_upstream,
 };
 use crate::refusal::{ClientRefusal, unreachable_refusal};
-use crate::upstream::{ConnectError, ConnectLimits};
+use crate::upstream::{ConnectError, ConnectLimits, ConnectTarget};
 
 /// The startup parameter that sets the session's role.
 pub(crate) const ROLE_PARAMETER: &str = "role";
@@ -26,12 +26,14 @@ pub(crate) async fn connect(
     served: &DatabaseHandle,
     parameters: &[(String, String)],
 ) -> Result<(UpstreamConnection, SessionNames), ClientRefusal> {
-    let name = served.database().name.as_str();
+    // The client is told only that the database is unreachable. The reason goes to the log.
+    let database_name = served.database().name.as_str();
     let failed = |reason: String| {
-        tracing::warn!(database = name, %reason, "could not connect a session to the database");
-        unreachable_refusal(name)
+        tracing::warn!(database = database_name, %reason, "could not connect a session to the database");
+        unreachable_refusal(database_name)
     };
 
+    // Log in with the login that the parameters select.
     let login = requested_login(parameters);
     let target = served
         .connect_target_for_login(login)
@@ -40,9 +42,9 @@ pub(crate) async fn connect(
     let connected = connect_upstream(target, parameters, &ConnectLimits::default()).await;
     let mut upstream = connected.map_err(|error| match error {
         ConnectError::Server(server) if sets_role => {
-            set_role_failed_refusal(name, &server.to_string())
+            set_role_failed_refusal(database_name, &server.to_string())
         }
-        // The server rejected the value of one of the client's startup parameters.
+        // SQLSTATE class 22 means that the value of a client's startup parameter is invalid.
         ConnectError::Server(server) if server.sqlstate.starts_with("22") => {
             let hint = "correct or remove the startup parameter";
             ClientRefusal::new(SqlState("22023"), server.message, hint)
@@ -54,18 +56,13 @@ pub(crate) async fn connect(
     })?;
 
     if login != LoginKind::Main {
-        // E9: the edge checks the privileges of the configured role only.
-        for (parameter, user) in &upstream.parameters {
-            if parameter == "session_authorization" && !target.database.logs_in_as(user) {
-                let reason = format!(
-                    "its secret names the user {user}; only the main login can have alternating users"
-                );
-                return Err(login_failed_refusal(served, login, &reason));
-            }
-        }
+        check_session_user(served, login, target, &upstream.parameters)?;
 
-        let faults =
-            upstream.query(&role_faults_query()).await.map_err(|e| failed(e.to_string()))?;
+        // A limited role is used only if it has no fault that would expose masked columns.
+        let faults = upstream
+            .query(&role_faults_query())
+            .await
+            .map_err(|error| failed(error.to_string()))?;
         if let Some([Some(kind), Some(object)]) = faults.first().map(Vec::as_slice) {
             let kind = String::from_utf8_lossy(kind).into_owned();
             let object = String::from_utf8_lossy(object).into_owned();
@@ -77,11 +74,32 @@ pub(crate) async fn connect(
         }
     }
 
-    let rows = upstream.query(NAME_RESOLUTION_QUERY).await.map_err(|e| failed(e.to_string()))?;
+    // Ask the server how it resolves names in this session.
+    let rows =
+        upstream.query(NAME_RESOLUTION_QUERY).await.map_err(|error| failed(error.to_string()))?;
     let row = rows.first().ok_or_else(|| failed("the search path query returned no row".into()))?;
-    let columns: Vec<Option<&[u8]>> = row.iter().map(|c| c.as_deref()).collect();
-    let names = parse_name_resolution_row(&columns).map_err(|e| failed(e.to_string()))?;
+    let columns: Vec<Option<&[u8]>> = row.iter().map(Option::as_deref).collect();
+    let names = parse_name_resolution_row(&columns).map_err(|error| failed(error.to_string()))?;
     Ok((upstream, names.into()))
+}
+
+/// Checks that the server's `reported` parameters name the configured user of a limited login.
+/// E9: the edge checks the privileges of the configured role only.
+fn check_session_user(
+    served: &DatabaseHandle,
+    login: LoginKind,
+    target: ConnectTarget<'_>,
+    reported: &[(String, String)],
+) -> Result<(), ClientRefusal> {
+    for (parameter, user) in reported {
+        if parameter == "session_authorization" && !target.database.logs_in_as(user) {
+            let reason = format!(
+                "its secret names the user {user}; only the main login can have alternating users"
+            );
+            return Err(login_failed_refusal(served, login, &reason));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the limited login that `parameters` name, or else the main login.

@@ -22,23 +22,25 @@ impl PostgresTask {
             return Box::pin(std::future::ready(None));
         }
 
-        let served = Arc::clone(&self.database);
+        // The future outlives this call, so it needs its own copy of each input.
+        let database = Arc::clone(&self.database);
         let role = self.session.gate_mut().role().map(str::to_owned);
         let login = self.session.gate_mut().login_kind();
-        let path = ask.binding.search_path.clone();
+        let search_path = ask.binding.search_path.clone();
         let principal = ask.binding.principal.clone();
-        let text = String::from_utf8_lossy(&ask.forwarded_text).into_owned();
+        let sql = String::from_utf8_lossy(&ask.forwarded_text).into_owned();
         let bind = ask.binding.bind.clone();
 
         Box::pin(async move {
             let request = EstimateRequest {
-                search_path: &path,
+                search_path: &search_path,
                 role: role.as_deref(),
                 principal: &principal,
-                sql: &text,
+                sql: &sql,
                 parameters: QueryParameters { types: &[], bind_tail: &bind },
             };
-            estimate_rows(served.connect_target_for_login(login)?, request).await
+            let target = database.connect_target_for_login(login)?;
+            estimate_rows(target, request).await
         })
     }
 

@@ -14,7 +14,7 @@ use crate::supervision::CLOSE_AFTER_ERROR_DELAY;
 use crate::supervision::event_loop::execute_admission_event;
 
 impl PostgresTask {
-    /// Executes one effect.
+    /// Executes one effect that the session's protocol state machine has requested.
     pub(super) fn execute_effect(&mut self, effect: Effect) {
         match effect {
             Effect::Sync(seq) => execute_admission_event(self, AdmissionEvent::Sync(seq)),
@@ -40,6 +40,7 @@ impl PostgresTask {
                 let events = self.supervisor.events.clone();
                 self.cancel_upstream(move || events.reply(EffectReply::CancelSent));
             }
+            // The client wants to cancel or terminate another session of its principal.
             Effect::Stop(stop) => {
                 let now = self.supervisor.now();
                 let principal = &self.session.profile().principal;
@@ -50,11 +51,13 @@ impl PostgresTask {
                     self.step(|session, cx| session.warn_no_session_to_stop(stop.process_id, cx));
                 }
             }
+            // While the guard exists, other sessions know that DDL is about to commit.
             Effect::Redefining => {
                 self.ddl_guard = Some(self.database.ddl_tracker().mark_transaction_ending())
             }
             Effect::Redefined => self.ddl_guard = None,
             Effect::RefreshDatabase => self.supervisor.reload_catalog(&self.database),
+            // A COMMIT or ROLLBACK could not be recorded, so the transaction is still open.
             Effect::EndIfStillFailed => self.supervisor.send_event_after_delay(
                 CLOSE_AFTER_ERROR_DELAY,
                 SessionEvent::Reply(EffectReply::RollbackOverdue),
@@ -63,6 +66,7 @@ impl PostgresTask {
             Effect::End(reason) => {
                 self.supervisor.end_reason = Some(reason);
                 let now = self.supervisor.now();
+                // A statement that was still waiting for a connection gets its audit record now.
                 let mut cx = StepContext {
                     now,
                     journal: &mut self.supervisor.journal,

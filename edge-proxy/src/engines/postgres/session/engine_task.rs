@@ -141,6 +141,7 @@ impl EngineTask for PostgresTask {
         acquire_buffer(&mut self.outbox.to_client);
         acquire_buffer(self.outbox.upstream_bytes_mut());
 
+        // Progress on one side can unblock the other, so repeat until a pass does nothing.
         let mut was_active = false;
         loop {
             let from_upstream = self.process_replies(now);
@@ -160,6 +161,8 @@ impl EngineTask for PostgresTask {
             was_active = true;
         }
 
+        // Report a connection that has closed. A withheld result may contain the server's final
+        // error, so the server's close is not reported while there is one.
         let mut cx =
             StepContext { now, journal: &mut self.supervisor.journal, out: &mut self.outbox };
         let can_end = !self.session.is_withholding_result() && self.session.end_reason().is_none();

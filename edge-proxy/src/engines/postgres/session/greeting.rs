@@ -30,25 +30,33 @@ pub(crate) fn encode_login_success_messages(
     key: &Secret<Vec<u8>>,
     notices: &[String],
 ) -> BytesMut {
+    const AUTHENTICATION_OK: i32 = 0;
+    const SUCCESSFUL_COMPLETION: SqlState = SqlState("00000");
+
     let mut out = BytesMut::new();
-    framed(b'R', &mut out, |out| out.put_i32(0));
+    // AuthenticationOk, followed by the server's parameters.
+    framed(b'R', &mut out, |out| out.put_i32(AUTHENTICATION_OK));
     for (name, value) in parameters {
         put_parameter_status(name, value, &mut out);
     }
+
+    // BackendKeyData: the client needs these values to send a cancel request.
     framed(b'K', &mut out, |out| {
         out.put_i32(process_id);
         out.put_slice(key.expose());
     });
 
+    // Each notice is a NoticeResponse in the client's encoding.
     for text in notices {
         let notice = DiagnosticMessage {
             severity: "NOTICE",
-            ..DiagnosticMessage::error(SqlState("00000"), text, "")
+            ..DiagnosticMessage::error(SUCCESSFUL_COMPLETION, text, "")
         };
         let charset = Charset::from_name(client_encoding(parameters)).unwrap_or(Charset::NOT_KNOWN);
         notice.write_encoded(charset, b'N', &mut out);
     }
 
+    // ReadyForQuery, with the transaction status "idle".
     framed(b'Z', &mut out, |out| out.put_u8(b'I'));
     out
 }

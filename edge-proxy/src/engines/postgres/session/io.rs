@@ -26,10 +26,12 @@ pub(super) fn poll_sockets(
     outbox: &mut Outbox,
     cx: &mut Context<'_>,
 ) -> Poll<Result<(), FailedPeer>> {
+    // Send the queued output first.
     if let Poll::Ready(Err(_)) = client.poll_send(&mut outbox.to_client, cx) {
         return Poll::Ready(Err(FailedPeer::Client));
     }
     if let Some(upstream) = &mut upstream {
+        // Read batching applies to one reply, so it stops when a new request is sent.
         if !outbox.upstream_bytes_mut().is_empty() {
             upstream.stop_read_batching();
         }
@@ -38,34 +40,36 @@ pub(super) fn poll_sockets(
         }
     }
 
-    let mut read = false;
-    if !client.eof
+    // Read from the client, unless its input is piling up here or on the way to the server.
+    let mut has_read = false;
+    let wants_client_input = !client.eof
         && client.inbox.len() < receive_buffer_limit(&client.inbox)
-        && outbox.upstream_bytes_mut().len() < BACKLOG_BYTES_MAX
-    {
+        && outbox.upstream_bytes_mut().len() < BACKLOG_BYTES_MAX;
+    if wants_client_input {
         match client.poll_receive(cx) {
-            Poll::Ready(Ok(())) => read = true,
+            Poll::Ready(Ok(())) => has_read = true,
             Poll::Ready(Err(_)) => return Poll::Ready(Err(FailedPeer::Client)),
             Poll::Pending => {}
         }
     }
 
+    // Read from the server, unless the client is not keeping up with its output.
     if let Some(upstream) = &mut upstream
         && !upstream.eof
         && outbox.to_client.len() < BACKLOG_BYTES_MAX
     {
-        let before = upstream.inbox.len();
+        let bytes_before = upstream.inbox.len();
         match upstream.poll_receive(cx) {
             Poll::Ready(Ok(())) => {
-                read = true;
-                upstream.update_read_batching(upstream.inbox.len() - before);
+                has_read = true;
+                upstream.update_read_batching(upstream.inbox.len() - bytes_before);
             }
             Poll::Ready(Err(_)) => return Poll::Ready(Err(FailedPeer::Upstream)),
             Poll::Pending => upstream.poll_batch_timeout(cx),
         }
     }
 
-    if read {
+    if has_read {
         return Poll::Ready(Ok(()));
     }
 

@@ -55,20 +55,21 @@ impl PostgresTask {
         }
     }
 
+    /// Makes a connection from the pool the session's current server connection.
     fn attach_connection(&mut self, mut leased: LeasedConnection) {
-        let UpstreamLink::Shared(sharing) = &mut self.link else { return };
+        let UpstreamLink::Shared(pooled_link) = &mut self.link else { return };
         let greeting = &leased.pooled.greeting;
-        if !Arc::ptr_eq(&greeting.parameters, &sharing.reported_parameters) {
-            for (name, value) in greeting.parameters.iter() {
-                let is_reported =
-                    sharing.reported_parameters.iter().any(|(reported_name, reported_value)| {
-                        reported_name == name && reported_value == value
-                    });
-                if !is_reported {
+
+        // This connection's parameters may differ from those that the client was last told.
+        // Send a ParameterStatus message for each value that differs.
+        if !Arc::ptr_eq(&greeting.parameters, &pooled_link.reported_parameters) {
+            for parameter in greeting.parameters.iter() {
+                if !pooled_link.reported_parameters.contains(parameter) {
+                    let (name, value) = parameter;
                     put_parameter_status(name, value, &mut self.outbox.to_client);
                 }
             }
-            sharing.reported_parameters = Arc::clone(&greeting.parameters);
+            pooled_link.reported_parameters = Arc::clone(&greeting.parameters);
         }
 
         if let Some(trace) = self.supervisor.journal.trace() {
@@ -76,13 +77,14 @@ impl PostgresTask {
             trace.set_server(&self.database.database().dbname, server);
         }
 
+        // The session takes over the server-side state that earlier sessions left behind.
         let backend = std::mem::take(&mut leased.pooled.backend);
         self.session.attach_pooled_connection(
             backend,
             &greeting.names,
             client_encoding(&greeting.parameters),
         );
-        sharing.leased = Some(leased);
+        pooled_link.leased = Some(leased);
     }
 
     /// Releases the connection between transactions if other sessions are waiting, so that a

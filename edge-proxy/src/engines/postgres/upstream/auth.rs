@@ -34,16 +34,16 @@ pub(super) async fn authenticate(
     used: &mut UsedCredentials,
 ) -> Result<(), ConnectError> {
     let database = target.database;
-    let refused = |reason: &str| auth_refused_error(database, reason.to_owned());
     match read_auth_request(upstream, database).await? {
         ServerAuthRequest::Nothing => return Ok(()),
         ServerAuthRequest::ClearText => {
             // Without a verified certificate, an impostor could receive the password.
-            let is_known = matches!(database.tls, UpstreamTls::VerifyCa | UpstreamTls::VerifyFull);
-            if !is_known || matches!(upstream.stream, UpstreamStream::Plain(_)) {
-                return Err(refused(
-                    "the server requests a cleartext password, but its identity is not verified; set --tls verify-full for the database, or let the server use scram-sha-256",
-                ));
+            let verifies_certificate =
+                matches!(database.tls, UpstreamTls::VerifyCa | UpstreamTls::VerifyFull);
+            let is_plaintext = matches!(upstream.stream, UpstreamStream::Plain(_));
+            if !verifies_certificate || is_plaintext {
+                let reason = "the server requests a cleartext password, but its identity is not verified; set --tls verify-full for the database, or let the server use scram-sha-256";
+                return Err(auth_refused_error(database, reason.to_owned()));
             }
             let password = used.password(target).await?;
             send_auth_response(upstream, &[password.expose().as_bytes(), b"\0"]).await?;
@@ -56,17 +56,21 @@ pub(super) async fn authenticate(
         ServerAuthRequest::Sasl(mechanisms) => {
             return authenticate_scram(upstream, target, &mechanisms, used).await;
         }
+        // These requests are valid only within a SASL exchange.
         ServerAuthRequest::SaslContinue(_) | ServerAuthRequest::SaslFinal(_) => {
             return Err(unexpected_message_error(b'R'));
         }
     }
 
+    // After a password, the server must send AuthenticationOk, which requests nothing more.
     match read_auth_request(upstream, database).await? {
         ServerAuthRequest::Nothing => Ok(()),
         _ => Err(unexpected_message_error(b'R')),
     }
 }
 
+/// Runs a SCRAM exchange, in which both sides prove that they know the password. `mechanisms` are
+/// the SASL mechanisms that the server offers.
 async fn authenticate_scram(
     upstream: &mut UpstreamConnection,
     target: ConnectTarget<'_>,
@@ -78,12 +82,14 @@ async fn authenticate_scram(
         auth_refused_error(database, "the server's SCRAM response does not prove that it knows the password; check the credential and that this is the right server".to_owned())
     };
 
+    // Bind the exchange to the server's certificate if both sides can. Otherwise, tell the server
+    // whether binding was possible, so that it can detect a downgrade.
     let offers = |name: &str| mechanisms.iter().any(|mechanism| mechanism == name);
-    let end_point = match &upstream.stream {
+    let certificate_hash = match &upstream.stream {
         UpstreamStream::Tls(stream) => tls::server_channel_binding(stream),
         UpstreamStream::Plain(_) | UpstreamStream::Local(..) => None,
     };
-    let (mechanism, binding) = match end_point {
+    let (mechanism, binding) = match certificate_hash {
         Some(hash) if offers(SCRAM_PLUS) => {
             (SCRAM_PLUS, ChannelBinding::tls_server_end_point(hash))
         }
@@ -98,12 +104,14 @@ async fn authenticate_scram(
         return Err(auth_refused_error(database, reason));
     }
 
+    // Send the client-first message.
     let password = used.password(target).await?;
     let mut scram = ScramSha256::new(password.expose().as_bytes(), binding);
     let client_first = scram.message().to_vec();
     let length = u32::try_from(client_first.len()).unwrap_or(u32::MAX).to_be_bytes();
     send_auth_response(upstream, &[mechanism.as_bytes(), b"\0", &length, &client_first]).await?;
 
+    // Answer the server's challenge with our proof.
     let ServerAuthRequest::SaslContinue(data) = read_auth_request(upstream, database).await? else {
         return Err(unexpected_message_error(b'R'));
     };
@@ -111,7 +119,7 @@ async fn authenticate_scram(
     let proof = scram.message().to_vec();
     send_auth_response(upstream, &[&proof]).await?;
 
-    // Only a server that knows the password can sign: AuthenticationOk without that is not accepted.
+    // The server must sign the exchange before AuthenticationOk, to prove that it has the password.
     let ServerAuthRequest::SaslFinal(data) = read_auth_request(upstream, database).await? else {
         return Err(unexpected_message_error(b'R'));
     };

@@ -99,6 +99,8 @@ pub async fn connect(
     }
 }
 
+/// Tries the database's servers in order, and returns a connection to the first one that accepts
+/// the login and matches the database's `session_attrs`.
 async fn connect_to_first_suitable_server(
     target: ConnectTarget<'_>,
     startup: &[(String, String)],
@@ -107,12 +109,16 @@ async fn connect_to_first_suitable_server(
 ) -> Result<UpstreamConnection, ConnectError> {
     let database = target.database;
     let servers = database.servers().map_err(|error| ConnectError::NoServer(error.to_string()))?;
+
+    // A single server gets the whole timeout, and its error is returned unchanged.
     if let [server] = servers.as_slice() {
         let attrs = database.session_attrs;
         return connect_to_server(target, server, startup, attrs, limits.connect, used).await;
     }
 
-    let wait = limits.connect.min(MULTI_HOST_CONNECT_TIMEOUT);
+    let timeout_per_server = limits.connect.min(MULTI_HOST_CONNECT_TIMEOUT);
+
+    // If a standby is only preferred, a second pass accepts any server.
     let mut passes = vec![database.session_attrs];
     if database.session_attrs == SessionAttrs::PreferStandby {
         passes.push(SessionAttrs::Any);
@@ -121,7 +127,8 @@ async fn connect_to_first_suitable_server(
     let mut reasons = Vec::new();
     for attrs in passes {
         for server in &servers {
-            match connect_to_server(target, server, startup, attrs, wait, used).await {
+            match connect_to_server(target, server, startup, attrs, timeout_per_server, used).await
+            {
                 Ok(upstream) => return Ok(upstream),
                 // A bad role, password or database name would fail on the other servers too.
                 Err(error) if affects_all_servers(&error) => return Err(error),
@@ -152,6 +159,7 @@ async fn connect_to_server(
     log_in_and_check_session_attrs(target, server, startup, SessionAttrs::Any, wait, used).await
 }
 
+/// Logs in to `server` within `wait`. Fails if the server is not of the kind that `attrs` asks for.
 async fn log_in_and_check_session_attrs(
     target: ConnectTarget<'_>,
     server: &ServerAddress,
@@ -160,21 +168,28 @@ async fn log_in_and_check_session_attrs(
     wait: Duration,
     used: &mut UsedCredentials,
 ) -> Result<UpstreamConnection, ConnectError> {
+    const INSUFFICIENT_PRIVILEGE: &str = "42501";
+    const INVALID_PARAMETER_VALUE: &str = "22023";
+
     let database = &target.database.with_server(server);
     let target = ConnectTarget { database, ..target };
+
+    // A rotated secret may name another user than the configured one.
     let alternate_user = used.prepare_login_attempt(target).await?;
     let upstream = match alternate_user {
         None => open_and_log_in(target, server, startup, wait, used).await?,
-        // With alternating users, the second is a member of the first. Acting as the first gives all new objects one owner.
+        // That user is a member of the configured one. It acts as the configured role, so that
+        // all new objects have the same owner.
         Some(username) => {
             let role_parameter = ("role".to_owned(), database.username.clone());
             let startup_with_role = [&[role_parameter], startup].concat();
             let alternate_login = Database { username, ..database.clone() };
             let target = ConnectTarget { database: &alternate_login, ..target };
             match open_and_log_in(target, server, &startup_with_role, wait, used).await {
-                // The user may not assume the role, or the role does not exist.
+                // If the role is missing or may not be assumed, log in without it.
                 Err(ConnectError::Server(error))
-                    if ["42501", "22023"].contains(&error.sqlstate.as_str()) =>
+                    if [INSUFFICIENT_PRIVILEGE, INVALID_PARAMETER_VALUE]
+                        .contains(&error.sqlstate.as_str()) =>
                 {
                     open_and_log_in(target, server, startup, wait, used).await?
                 }
@@ -220,13 +235,18 @@ pub async fn send_cancel_request(
     target: impl Into<ConnectTarget<'_>>,
     key: &CancelKey,
 ) -> Result<(), ConnectError> {
+    // The size of the length field, the request code and the process id.
+    const FIXED_BYTES: usize = 12;
+
     let target = target.into();
     let CancelKey { server, process_id, secret } = key;
     let database = &target.database.with_server(server);
-    let work = async {
+
+    // A CancelRequest is sent on a new connection, in place of a StartupMessage.
+    let send_request = async {
         let mut stream = stream::open(ConnectTarget { database, ..target }, None).await?;
         let mut request = BytesMut::new();
-        let length = i32::try_from(12 + secret.len())
+        let length = i32::try_from(FIXED_BYTES + secret.len())
             .map_err(|_| protocol_error("the cancel key is too long"))?;
         request.put_i32(length);
         request.put_i32(CANCEL_CODE);
@@ -237,12 +257,12 @@ pub async fn send_cancel_request(
 
         // The server closes the connection once it has forwarded the request. A reset counts as a
         // close.
-        let mut nothing = [0_u8; 1];
-        let _ = stream.read(&mut nothing).await;
+        let mut ignored = [0_u8; 1];
+        let _ = stream.read(&mut ignored).await;
         Ok(())
     };
 
-    with_connect_timeout(database, ConnectLimits::default().connect, work).await
+    with_connect_timeout(database, ConnectLimits::default().connect, send_request).await
 }
 
 /// Terminates the backend with this key. `target` must have that backend's login.
@@ -269,6 +289,8 @@ pub async fn terminate_backend(
     with_connect_timeout(database, limits.connect, work).await
 }
 
+/// Sends the StartupMessage on `stream`, authenticates, and waits until the server is ready for a
+/// query.
 async fn log_in(
     target: ConnectTarget<'_>,
     server: &ServerAddress,
@@ -281,6 +303,7 @@ async fn log_in(
     stream.write_all(&hello).await.map_err(FrameIoError::Io)?;
     stream.flush().await.map_err(FrameIoError::Io)?;
 
+    // The parameters and the cancel key are filled in as the server reports them.
     let mut upstream = UpstreamConnection {
         stream,
         leftover: BytesMut::new(),
@@ -289,10 +312,13 @@ async fn log_in(
     };
     auth::authenticate(&mut upstream, target, used).await?;
 
+    // The number of messages is limited, so that a server cannot prolong the login forever.
     for _ in 0..LOGIN_MESSAGES_MAX {
         let BackendFrame { tag, body } = upstream.read_login_message().await?;
         match tag {
+            // ReadyForQuery ends the login.
             b'Z' => return Ok(upstream),
+            // BackendKeyData has a four-byte process id, followed by the secret key.
             b'K' => {
                 let (process_id, secret) = match body.split_first_chunk::<4>() {
                     Some((process_id, secret)) if CANCEL_KEY_BYTES.contains(&secret.len()) => {
@@ -307,6 +333,7 @@ async fn log_in(
             b'E' => {
                 return Err(auth::classify_login_error(database, error::parse_server_error(&body)));
             }
+            // NoticeResponse and NegotiateProtocolVersion need no action.
             b'N' | b'v' => {}
             _ => return Err(unexpected_message_error(tag)),
         }
@@ -319,22 +346,26 @@ fn unexpected_message_error(tag: u8) -> ConnectError {
     protocol_error(format!("unexpected message type `{}`", char::from(tag)))
 }
 
+/// Encodes a StartupMessage for the login of `database`, with the extra parameters in `startup`.
 fn startup_message(
     database: &Database,
     startup: &[(String, String)],
 ) -> Result<BytesMut, ConnectError> {
     let login_parameters = [("user", &database.username), ("database", &database.dbname)];
-    let other_parameters = startup_options::to_startup_parameters(startup);
-    let other_parameters = other_parameters.iter().map(|(name, value)| (*name, value));
+    let settings = startup_options::to_startup_parameters(startup);
+    let other_parameters = settings.iter().map(|(name, value)| (*name, value));
 
+    // The message starts with its length, which is filled in at the end.
     let mut message = BytesMut::new();
     message.put_i32(0);
     message.put_i32(PROTOCOL_VERSION);
+
+    // Each name and value ends with a NUL byte, and one more NUL byte ends the list.
     for (name, value) in login_parameters.into_iter().chain(other_parameters) {
         for text in [name, value.as_str()] {
             if text.contains('\0') {
-                let why = format!("the startup parameter {name:?} contains a NUL byte");
-                return Err(protocol_error(why));
+                let reason = format!("the startup parameter {name:?} contains a NUL byte");
+                return Err(protocol_error(reason));
             }
             message.put_slice(text.as_bytes());
             message.put_u8(0);

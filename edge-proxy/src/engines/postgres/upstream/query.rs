@@ -65,30 +65,33 @@ impl UpstreamConnection {
         self.send_and_read_rows(&out).await
     }
 
-    /// Sends `out` and reads until the server is ready again.
+    /// Sends the messages in `out`, and returns the rows that arrive before ReadyForQuery.
     async fn send_and_read_rows(&mut self, out: &[u8]) -> Result<Vec<ResultRow>, QueryError> {
         self.send(out).await?;
 
+        // After a failure, reading continues to ReadyForQuery, so that the connection stays usable.
         let mut rows = Vec::new();
-        let mut bytes = 0_usize;
+        let mut result_bytes = 0_usize;
         let mut failure: Option<QueryError> = None;
         loop {
-            let read =
+            let frame =
                 frames::read_frame(&mut self.stream, &mut self.leftover, MESSAGE_BYTES_MAX).await;
-            let BackendFrame { tag, body } = match read {
+            let BackendFrame { tag, body } = match frame {
                 Ok(message) => message,
                 // A server that ends the session says why, and then closes.
                 Err(error) => return Err(failure.unwrap_or_else(|| error.into())),
             };
 
             match tag {
+                // ReadyForQuery
                 b'Z' => match failure {
                     Some(error) => return Err(error),
                     None => return Ok(rows),
                 },
+                // DataRow
                 b'D' => {
-                    bytes = bytes.saturating_add(body.len());
-                    if bytes > RESULT_BYTES_MAX {
+                    result_bytes = result_bytes.saturating_add(body.len());
+                    if result_bytes > RESULT_BYTES_MAX {
                         rows.clear();
                         failure.get_or_insert(QueryError::TooLarge(RESULT_BYTES_MAX));
                     } else {
@@ -96,8 +99,10 @@ impl UpstreamConnection {
                         rows.push(row);
                     }
                 }
+                // ErrorResponse
                 b'E' => failure = Some(QueryError::Server(parse_server_error(&body))),
                 b'S' => self.store_parameter_status(&body),
+                // The server would now wait for COPY data, which the edge never sends.
                 b'G' | b'W' => {
                     return Err(QueryError::Protocol("the query began a COPY".to_owned()));
                 }

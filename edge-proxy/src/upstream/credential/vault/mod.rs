@@ -111,12 +111,14 @@ impl VaultClient {
     }
 }
 
+/// Extracts the login from Vault's response for `reference`, which is either a static database
+/// role or a KV version 2 secret.
 fn login_from_response(
     reference: &VaultRef,
     status: StatusCode,
     answer: &serde_json::Value,
 ) -> StoreAnswer {
-    let refused = |why: String| Err(StoreError::Refused(why));
+    let refused = |reason: String| Err(StoreError::Refused(reason));
     match status {
         StatusCode::OK => {}
         StatusCode::FORBIDDEN => {
@@ -139,9 +141,12 @@ fn login_from_response(
     }
 
     let data = &answer["data"];
+
+    // A static role has its fields directly in `data`. A KV secret has them one level deeper.
     let is_static_role = reference.is_static_role();
     let fields = if is_static_role { data } else { &data["data"] };
     let username = if is_static_role { data["username"].as_str() } else { None };
+
     let lifetime = if is_static_role {
         // A static role has no lease. Its `ttl` is the time until the next rotation.
         let seconds = data["ttl"].as_u64().unwrap_or(0);
@@ -153,12 +158,12 @@ fn login_from_response(
         }
     };
 
-    match fields[reference.field()].as_str().filter(|password| !password.is_empty()) {
-        Some(password) => Ok((StoredLogin::new(username, password), lifetime)),
-        None if fields.is_null() => {
-            refused("has no such secret, or its version was deleted".into())
+    match fields[reference.field()].as_str() {
+        Some(password) if !password.is_empty() => {
+            Ok((StoredLogin::new(username, password), lifetime))
         }
-        None => refused(format!("has no string value in the secret's field {}", reference.field())),
+        _ if fields.is_null() => refused("has no such secret, or its version was deleted".into()),
+        _ => refused(format!("has no string value in the secret's field {}", reference.field())),
     }
 }
 

@@ -176,28 +176,31 @@ impl AuthExchange<'_> {
         Ok(VerifiedIdentity::new(shown, method))
     }
 
+    /// Runs a SCRAM exchange that starts with `client_first`. Returns the actor whose password
+    /// the client has proved.
     async fn authenticate_scram(
         &mut self,
         mechanism: &str,
-        first: &[u8],
+        client_first: &[u8],
     ) -> Result<Actor, ClientRefusal> {
+        // Answer the client's first message with a challenge.
         let mut nonce = [0; NONCE_BYTES];
         (self.attempt.authenticator.random)(&mut nonce);
         let verifier = self.attempt.scram_verifier()?;
         let exchange = ExpectClientFirst::new(&verifier, self.channel_binding.clone(), &nonce);
 
-        let (exchange, challenge) = exchange.on_client_first(mechanism, first)?;
+        let (exchange, challenge) = exchange.on_client_first(mechanism, client_first)?;
         self.send(&login::sasl_continue(&challenge)).await?;
 
+        // Throttle right before the proof is checked, so that concurrent guesses are limited too.
         let client_final = self.read_sasl_response().await?;
         self.attempt.throttle_login(LoginFailureKind::Password).await?;
 
+        // The password may have changed during the exchange, so the verifier is read again.
         let latest_verifier = self.attempt.scram_verifier()?;
-        let proven = match exchange.on_client_final(
-            &latest_verifier,
-            self.attempt.user,
-            client_final.expose(),
-        ) {
+        let user = self.attempt.user;
+        let outcome = exchange.on_client_final(&latest_verifier, user, client_final.expose());
+        let proven = match outcome {
             Ok(proven) => proven,
             Err(refused) => {
                 if refused.code == sqlstate::BAD_PASSWORD {

@@ -33,18 +33,19 @@ pub enum HandshakeOutcome {
 
 /// Runs the handshake up to the StartupMessage. The caller must apply a timeout.
 pub async fn run_handshake(tcp: TcpStream, tls: &TlsAcceptor) -> io::Result<HandshakeOutcome> {
-    let mut first = [0];
-    if tcp.peek(&mut first).await? == 0 {
+    let mut peeked = [0];
+    if tcp.peek(&mut peeked).await? == 0 {
         return Ok(HandshakeOutcome::Nothing("closed before sending any data".into()));
     }
 
-    let [first] = first;
-    let direct_tls = is_direct_tls(first);
+    // A client may start TLS without an SSLRequest, but it must then select PostgreSQL by ALPN.
+    let [first_byte] = peeked;
+    let direct_tls = is_direct_tls(first_byte);
     let mut stream = ClientStream::Plain(tcp);
     if direct_tls {
         stream = accept_tls(stream, tls).await?;
         if !is_postgres_alpn(stream.alpn()) {
-            // Closed either way; the client may have gone before it could be told.
+            // The error is ignored, because the client may already have disconnected.
             let _ = stream.shutdown().await;
             return Ok(HandshakeOutcome::Nothing(
                 "direct TLS connection without the PostgreSQL ALPN protocol".into(),
@@ -52,10 +53,11 @@ pub async fn run_handshake(tcp: TcpStream, tls: &TlsAcceptor) -> io::Result<Hand
         }
     }
 
+    // Answer requests for encryption until the client asks for a session or a cancellation.
     let mut preamble = StartupNegotiation::new(direct_tls);
     loop {
         match read_startup_packet(&mut stream, &mut preamble).await? {
-            // `read_startup_packet` has read all that it was to read.
+            // `read_startup_packet` performs the reads itself.
             StartupAction::Read(_) => {}
             StartupAction::StartTls => {
                 send(&mut stream, TLS_ACCEPTED).await?;

@@ -39,19 +39,22 @@ pub(crate) struct ClientParameters(Vec<(String, String)>);
 impl ClientParameters {
     /// Parses the client's startup parameters. Fails on any parameter that may not be forwarded.
     pub(crate) fn read(startup: &StartupMessage) -> Result<Self, ClientRefusal> {
-        let mut asked = Self(Vec::new());
+        // Apply `options` first, because a parameter overrides the same setting in `options`.
+        let mut settings = Self(Vec::new());
         for (name, value) in &startup.parameters {
             if name.eq_ignore_ascii_case("options") {
                 for (name, value) in parse_options(value)? {
-                    asked.set(&name, value);
+                    settings.set(&name, value);
                 }
             }
         }
 
         for (name, value) in &startup.parameters {
-            let lower = name.to_ascii_lowercase();
-            match lower.as_str() {
+            let lower_name = name.to_ascii_lowercase();
+            match lower_name.as_str() {
+                // These select the login or were applied above, and are not forwarded.
                 "user" | "database" | "options" => {}
+                // `replication` is accepted only if it is turned off.
                 "replication" if !matches!(value.as_str(), "false" | "off" | "0" | "no") => {
                     return Err(ClientRefusal::new(
                         sqlstate::REFUSED,
@@ -64,12 +67,12 @@ impl ClientParameters {
                 "search_path" if mentions_pg_temp(value) => {
                     return Err(disallowed_parameter_refusal(name));
                 }
-                known if is_forwardable(known) => asked.set(known, value.clone()),
+                setting if is_forwardable(setting) => settings.set(setting, value.clone()),
                 _ => return Err(disallowed_parameter_refusal(name)),
             }
         }
 
-        Ok(asked)
+        Ok(settings)
     }
 
     fn set(&mut self, name: &str, value: String) {

@@ -55,18 +55,19 @@ impl SampleConnection for UpstreamConnection {
 }
 
 /// Reads sample rows. Returns no rows if the server refuses; the table is then classified by column
-/// names and types alone.
+/// names and types alone. `live_rows` is the best known number of rows in the table.
 async fn read_sample(
     upstream: &mut UpstreamConnection,
     relation: &Relation,
-    live: u64,
+    live_rows: u64,
     is_standby: bool,
 ) -> Result<(SampleOutcome, Vec<ResultRow>), PostgresReadError> {
-    let is_scattered = tablesample_clause(relation, live).is_some();
-    // If sampling across the whole table times out, fall back to its first rows.
-    let clauses = tablesample_clause(relation, live).into_iter().chain([String::new()]);
-    for scatter in clauses {
-        let query = sample_query(relation, &scatter);
+    // A large table is sampled across all its pages. If that times out or finds nothing, an empty
+    // clause reads its first rows instead.
+    let tablesample = tablesample_clause(relation, live_rows);
+    let is_known_large = tablesample.is_some();
+    for clause in tablesample.into_iter().chain([String::new()]) {
+        let query = sample_query(relation, &clause);
         let mut rows = match run_query(upstream, &query).await {
             Ok(rows) => rows,
             Err(PostgresReadError::Query(error)) if error.connection_is_usable() => {
@@ -75,7 +76,7 @@ async fn read_sample(
                     _ => "too large",
                 };
                 let outcome = match code {
-                    STATEMENT_TIMEOUT_SQLSTATE if !scatter.is_empty() => continue,
+                    STATEMENT_TIMEOUT_SQLSTATE if !clause.is_empty() => continue,
                     STATEMENT_TIMEOUT_SQLSTATE => SampleOutcome::Busy,
                     LOCK_TIMEOUT_SQLSTATE => SampleOutcome::Locked,
                     _ => SampleOutcome::Refused,
@@ -88,18 +89,17 @@ async fn read_sample(
             continue;
         }
 
-        // The table is larger than the server thinks, as after a loss of its statistics.
-        if rows.len() >= SAMPLE_ROWS_MAX as usize
-            && !is_scattered
-            && relation.kind != RelationKind::ForeignTable
-        {
-            let counted = count_rows_up_to_limit(upstream, relation).await?;
-            if tablesample_clause(relation, counted).is_some() {
-                return Box::pin(read_sample(upstream, relation, counted, is_standby)).await;
+        // A full sample of a supposedly small table suggests that the server has lost its
+        // statistics. Count the rows, and start again if the table is in fact large.
+        let is_full_sample = rows.len() >= SAMPLE_ROWS_MAX as usize;
+        if is_full_sample && !is_known_large && relation.kind != RelationKind::ForeignTable {
+            let counted_rows = count_rows_up_to_limit(upstream, relation).await?;
+            if tablesample_clause(relation, counted_rows).is_some() {
+                return Box::pin(read_sample(upstream, relation, counted_rows, is_standby)).await;
             }
         }
 
-        sample_empty_columns(upstream, relation, live, &mut rows).await?;
+        sample_empty_columns(upstream, relation, live_rows, &mut rows).await?;
         return Ok((SampleOutcome::Rows, rows));
     }
 
@@ -137,15 +137,17 @@ pub(crate) fn empty_sample_outcome(relation: &Relation, is_standby: bool) -> Sam
 async fn sample_empty_columns(
     upstream: &mut UpstreamConnection,
     relation: &Relation,
-    live: u64,
+    live_rows: u64,
     rows: &mut Vec<ResultRow>,
 ) -> Result<(), PostgresReadError> {
+    // A sample of the whole table has missed nothing. A foreign table has no TABLESAMPLE.
     let empty_columns = empty_column_indexes(relation, rows);
     let is_whole_table = rows.len() < SAMPLE_ROWS_MAX as usize;
     if empty_columns.is_empty() || is_whole_table || relation.kind == RelationKind::ForeignTable {
         return Ok(());
     }
 
+    // Search for rows that have a value in any of the empty columns.
     let conditions: Vec<String> = empty_columns
         .iter()
         .filter_map(|index| relation.columns.get(*index))
@@ -153,17 +155,19 @@ async fn sample_empty_columns(
             format!("pg_catalog.length(t.{}::pg_catalog.text) > 0", quote_ident(&column.name))
         })
         .collect();
-    let table_rows = relation.row_estimate.max(live as f32).max(1.0);
+
+    // Read only as many pages as hold about `SEARCHED_ROWS` rows.
+    let table_rows = relation.row_estimate.max(live_rows as f32).max(1.0);
     let percent = (100.0 * SEARCHED_ROWS / table_rows).min(100.0);
     let search =
         format!(" TABLESAMPLE SYSTEM ({percent}) REPEATABLE (0) WHERE {}", conditions.join(" OR "));
 
-    let found = match run_query(upstream, &sample_query(relation, &search)).await {
-        Ok(found) => found,
+    let extra_rows = match run_query(upstream, &sample_query(relation, &search)).await {
+        Ok(extra_rows) => extra_rows,
         // The columns stay empty, so the search is repeated after the next write.
         Err(PostgresReadError::Query(error)) if error.connection_is_usable() => return Ok(()),
         Err(error) => return Err(error),
     };
-    rows.extend(found.into_iter().map(|row| keep_only_columns(row, &empty_columns)));
+    rows.extend(extra_rows.into_iter().map(|row| keep_only_columns(row, &empty_columns)));
     Ok(())
 }

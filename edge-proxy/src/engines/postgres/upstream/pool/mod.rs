@@ -352,15 +352,18 @@ impl ConnectionPool {
             return Err(AcquireError::Busy);
         }
 
+        // The permit is returned to the pool if this function fails or is cancelled.
         let permit = PoolPermit(self, key.held_permit_count());
         loop {
             match self.choose_reuse_or_connect(key) {
                 AcquireStep::Take(idle) => {
+                    // An unhealthy connection is dropped, and the loop chooses again.
                     if let Some(pooled) = idle.into_connection_if_healthy() {
                         return Ok(permit.into_lease(pooled));
                     }
                 }
                 AcquireStep::Connect(slot, evicted) => {
+                    // A full pool makes room by evicting an idle connection of another key.
                     self.close_in_background(evicted);
                     let (upstream, names) = connect().await.map_err(AcquireError::Connect)?;
                     let pooled = self.register_new_connection(key, upstream, names, slot);
@@ -400,6 +403,7 @@ impl ConnectionPool {
         }
     }
 
+    /// Wraps a new connection for the pool, and caches its greeting under `key`.
     fn register_new_connection(
         &self,
         key: &PoolKey,
@@ -408,6 +412,8 @@ impl ConnectionPool {
         slot: ConnectionSlot,
     ) -> Box<PooledConnection> {
         let UpstreamConnection { stream, leftover, parameters, cancel_key } = upstream;
+
+        // An unchanged greeting is shared, so that sessions can compare greetings by pointer.
         let mut state = self.state.lock();
         let greeting = match state.greetings.get(key) {
             Some(cached) if *cached.names == names && *cached.parameters == parameters => {
