@@ -165,11 +165,12 @@ pub fn start_follower(
     let contact_file = LastContactFile::new(node.data_dir.join("last-contact.pb"));
     let renew_at = identity.renewal_due_at();
 
-    let (config, config_seen) = watch::channel(Arc::new(EdgeConfig::default()));
-    let (identity, identity_seen) = watch::channel(Arc::new(identity));
+    // These channels connect the follower to its handle. Only replies flow to the follower.
+    let (config, config_receiver) = watch::channel(Arc::new(EdgeConfig::default()));
+    let (identity, identity_receiver) = watch::channel(Arc::new(identity));
     let (contact_sender, contact_receiver) = watch::channel(LastContact::never());
-    let (removed, removed_seen) = watch::channel(None);
-    let (commands, commands_seen) = mpsc::channel(QUEUED_COMMANDS_MAX);
+    let (removed, removed_receiver) = watch::channel(None);
+    let (commands, command_receiver) = mpsc::channel(QUEUED_COMMANDS_MAX);
     let (reply_sender, replies) = mpsc::channel(QUEUED_REPLIES_MAX);
 
     let mut follower = ConfigFollower {
@@ -189,21 +190,25 @@ pub fn start_follower(
         renew_at,
     };
 
+    // Restore before the task starts, so that the caller sees the saved configuration at once.
     follower.restore_saved_state()?;
     let task = tokio::spawn(async move { follower.run().await });
     Ok(FollowerHandle {
-        config: config_seen,
-        identity: identity_seen,
+        config: config_receiver,
+        identity: identity_receiver,
         last_contact: contact_receiver,
-        removed: removed_seen,
-        commands: commands_seen,
+        removed: removed_receiver,
+        commands: command_receiver,
         replies: CommandReplies(reply_sender),
         task,
     })
 }
 
 impl ConfigFollower {
+    /// Applies what an earlier run has saved: the node's removal, or else its last known good
+    /// configuration.
     fn restore_saved_state(&mut self) -> Result<(), NodeError> {
+        // A removed node serves nothing, unless it has been readmitted since.
         if let Some(removal) = NodeRemoval::load(&self.node.data_dir)? {
             if self.is_removal_still_in_effect(removal) {
                 self.stop_serving_after_removal(removal);
@@ -212,6 +217,7 @@ impl ConfigFollower {
             NodeRemoval::delete_saved(&self.node.data_dir)?;
         }
 
+        // The saved configuration is verified like one from the control plane.
         let Some(bytes) = files::read(&self.last_known_good)? else { return Ok(()) };
         let loaded = match v1::Snapshot::decode(bytes.as_slice()) {
             Ok(snapshot) => {
@@ -224,6 +230,7 @@ impl ConfigFollower {
 
         match loaded {
             Ok(issued_at) => {
+                // Staleness counts from the last contact before the restart, not from now.
                 let now = (self.ports.clock)();
                 let contact = self.contact_file.load_for_epoch(self.store.epoch(), issued_at, now);
                 self.last_contact.send_replace(contact);
@@ -311,9 +318,10 @@ impl ConfigFollower {
 
         let channel =
             self.identity.borrow().channel(&self.node.control_plane, PeerRole::ControlPlane);
-        let channel = channel.map_err(|e| e.to_string())?;
+        let channel = channel.map_err(|error| error.to_string())?;
 
-        let (send, outgoing) = mpsc::channel(OUTGOING_MESSAGES_MAX);
+        // Subscribe. The first message tells the control plane which epoch this node has.
+        let (outbox, outgoing) = mpsc::channel(OUTGOING_MESSAGES_MAX);
         let hello = v1::EdgeHello {
             software_version: env!("CARGO_PKG_VERSION").to_owned(),
             epoch: self.store.epoch().0,
@@ -321,7 +329,7 @@ impl ConfigFollower {
             can_upload_config: self.store.size_bytes() <= SENT_CONFIG_BYTES_MAX,
             key_version: self.identity.borrow().key_version,
         };
-        send_to_control(&send, ToControl::Hello(hello)).await?;
+        send_to_control(&outbox, ToControl::Hello(hello)).await?;
 
         let mut incoming = EdgeServiceClient::new(channel)
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
@@ -349,30 +357,36 @@ impl ConfigFollower {
                         }
                     };
 
+                    // A large message arrives in chunks, and is handled once it is complete.
                     if let Some(FromControl::Chunk(chunk)) = message {
                         let assembled = assembler.add(&chunk).map_err(|error| error.to_string())?;
-                        if let Some(whole) = assembled {
-                            self.handle_message(whole.message, &send).await?;
+                        if let Some(complete) = assembled {
+                            self.handle_message(complete.message, &outbox).await?;
                         }
                     } else {
-                        self.handle_message(message, &send).await?;
+                        self.handle_message(message, &outbox).await?;
                     }
                 }
-                Some(answer) = self.replies.recv() => send_to_control(&send, answer).await?,
+                Some(answer) = self.replies.recv() => send_to_control(&outbox, answer).await?,
                 _ = heartbeat_timer.tick() => {
                     let now_micros = (self.ports.clock)().0;
                     let heartbeat = v1::EdgeHeartbeat { now_micros, ..(self.ports.heartbeat)() };
-                    send_to_control(&send, ToControl::Heartbeat(heartbeat)).await?;
-                    self.persist_and_ack(&send).await?;
+                    send_to_control(&outbox, ToControl::Heartbeat(heartbeat)).await?;
+
+                    // Retry a configuration that could not be saved earlier.
+                    self.persist_and_ack(&outbox).await?;
+
+                    // End the connection to reconnect with a new certificate, or after a removal.
                     let is_renewed = self.renew_certificate_if_due().await;
                     if is_renewed || self.is_removed() {
-                        return Ok(()); // connects again with the new certificate
+                        return Ok(());
                     }
                 }
             }
         }
     }
 
+    /// Handles one message from the control plane. An error ends the connection.
     async fn handle_message(
         &mut self,
         message: Option<FromControl>,
@@ -380,24 +394,27 @@ impl ConfigFollower {
     ) -> Result<(), String> {
         self.fail_if_signing_key_changed(message.as_ref())?;
 
+        // Only a snapshot or a delta has an outcome: its epoch, and whether it was applied.
         let mut is_newest = false;
         let update_outcome = match message {
             Some(FromControl::Snapshot(snapshot)) => {
-                let offered = snapshot.signed.as_ref().map_or(0, offered_epoch);
+                let epoch = snapshot.signed.as_ref().map_or(0, offered_epoch);
                 let applied = self.verify_and_apply_config(|store| store.accept_snapshot(snapshot));
-                Some((offered, applied))
+                Some((epoch, applied))
             }
             Some(FromControl::Delta(delta)) => {
-                let offered = delta.signed.as_ref().map_or(0, offered_epoch);
+                let epoch = delta.signed.as_ref().map_or(0, offered_epoch);
                 let applied = self.apply_delta(delta);
-                Some((offered, applied))
+                Some((epoch, applied))
             }
             Some(FromControl::Keepalive(keepalive)) => {
                 is_newest = self.handle_keepalive(keepalive, send).await?;
                 None
             }
+            // The remaining messages are commands, which the node executes.
             Some(FromControl::EndSessions(v1::EndSessions { principal })) => {
-                let principal = principal.parse().map_err(|e| format!("end_sessions: {e}"))?;
+                let principal =
+                    principal.parse().map_err(|error| format!("end_sessions: {error}"))?;
                 let _ = self.commands.send(NodeCommand::EndSessions(principal)).await;
                 None
             }
@@ -419,6 +436,7 @@ impl ConfigFollower {
             Some(FromControl::QueryOffer(command)) => {
                 self.forward(NodeCommand::OfferQuery(command)).await
             }
+            // Chunks are assembled before this point. `None` is a message of an unknown type.
             Some(FromControl::Chunk(_)) | None => {
                 return Err(
                     "the control plane sent a message that this version does not know".into()
@@ -461,25 +479,28 @@ impl ConfigFollower {
         }
     }
 
-    /// Acknowledges or rejects an offered epoch. `is_newest` is true if the control plane reported
-    /// that this node has the latest epoch.
+    /// Acknowledges or rejects an offered epoch. `update` has that epoch and the result of applying
+    /// it, if the message was an update. `is_newest` is true if the control plane reported that
+    /// this node has the latest epoch.
     async fn ack_or_reject_epoch(
         &mut self,
-        answer: Option<(u64, Result<(), String>)>,
+        update: Option<(u64, Result<(), String>)>,
         is_newest: bool,
         send: &mpsc::Sender<v1::EdgeToControl>,
     ) -> Result<(), String> {
         // E5: contact only counts if the node has the current configuration. A rejected or missing
         // update must not keep old permissions in effect beyond the environment's staleness limit.
-        if is_newest || matches!(answer, Some((_, Ok(())))) {
+        let was_applied = matches!(update, Some((_, Ok(()))));
+        if is_newest || was_applied {
             let contact = LastContact::just_now((self.ports.clock)());
             self.last_contact.send_replace(contact);
             self.contact_file.save_if_due(self.store.epoch(), contact);
         }
 
-        match answer {
+        match update {
             None => Ok(()),
             Some((epoch, Ok(()))) => {
+                // An epoch is acknowledged only after it has been written to disk.
                 self.unsaved_epoch = Some(epoch);
                 self.persist_and_ack(send).await
             }
@@ -574,19 +595,22 @@ impl ConfigFollower {
 
         let identity = Arc::clone(&self.identity.borrow());
         match renew_certificate(&self.node, &identity, now).await {
-            Ok(fresh) => {
+            Ok(renewed) => {
                 // A clock that is weeks ahead must not cause a renewal on every heartbeat.
-                self.renew_at = fresh.renewal_due_at().max(now.plus(RENEWAL_RETRY_DELAY));
-                self.store.set_trusted_key(&fresh.config_key_id, &fresh.config_key);
-                self.identity.send_replace(Arc::new(fresh));
+                self.renew_at = renewed.renewal_due_at().max(now.plus(RENEWAL_RETRY_DELAY));
+
+                // A renewal also brings the current key for verifying configurations.
+                self.store.set_trusted_key(&renewed.config_key_id, &renewed.config_key);
+                self.identity.send_replace(Arc::new(renewed));
                 return true;
             }
             Err(NodeError::Removed(removal)) => self.apply_removal(removal),
             Err(error) => {
                 tracing::warn!(%error, "the certificate could not be renewed; will try again");
-                let expired = now >= identity.expires_at;
-                let wait = if expired { EXPIRED_RENEWAL_RETRY_DELAY } else { RENEWAL_RETRY_DELAY };
-                self.renew_at = now.plus(wait);
+                let is_expired = now >= identity.expires_at;
+                let delay =
+                    if is_expired { EXPIRED_RENEWAL_RETRY_DELAY } else { RENEWAL_RETRY_DELAY };
+                self.renew_at = now.plus(delay);
             }
         }
         false

@@ -347,6 +347,7 @@ fn config_from_resources(epoch: Epoch, resources: &ResourceMap) -> Result<EdgeCo
     Ok(config)
 }
 
+/// Converts one resource from its wire format, and adds it to the matching part of `config`.
 fn add_resource(config: &mut EdgeConfig, resource: v1::Resource) -> Result<(), ConvertError> {
     use v1::resource::Kind;
     // A kind from a newer control plane decodes as `None`. Fail closed instead of skipping it.
@@ -356,10 +357,9 @@ fn add_resource(config: &mut EdgeConfig, resource: v1::Resource) -> Result<(), C
             config.principals.insert(principal.id.clone(), principal);
         }
         Kind::Group(v1::Group { name, owns }) => {
-            let id = |field| move |source| ConvertError::Id { field, source };
-            let name: writ_model::GroupName = name.parse().map_err(id("group.name"))?;
+            let name: writ_model::GroupName = parse_id("group.name", &name)?;
             for database in owns {
-                let database = database.parse().map_err(id("group.owns"))?;
+                let database = parse_id("group.owns", &database)?;
                 config.owners.entry(name.clone()).or_default().insert(database);
             }
             config.groups.insert(name);
@@ -369,9 +369,7 @@ fn add_resource(config: &mut EdgeConfig, resource: v1::Resource) -> Result<(), C
             config.databases.insert(database.name.clone(), database);
         }
         Kind::Classification(v1::DatabaseClassification { database, columns }) => {
-            let database = database
-                .parse()
-                .map_err(|source| ConvertError::Id { field: "classification.database", source })?;
+            let database = parse_id("classification.database", &database)?;
             let columns = columns.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
             config.classifications.insert(database, columns);
         }
@@ -391,26 +389,32 @@ fn add_resource(config: &mut EdgeConfig, resource: v1::Resource) -> Result<(), C
         Kind::DisclosureIndex(wire) => config.disclosure_index = Some(wire.try_into()?),
         Kind::RevokedTokens(v1::RevokedTokens { ids }) => config.revoked_tokens.extend(ids),
         Kind::Node(v1::EnrolledNode { name, key, environment }) => {
-            let id = |field| move |source| ConvertError::Id { field, source };
-            let name = name.parse().map_err(id("node.name"))?;
+            let name = parse_id("node.name", &name)?;
+            // An empty string means that the node serves no environment.
             let environment = if environment.is_empty() {
                 None
             } else {
-                Some(environment.parse().map_err(id("node.environment"))?)
+                Some(parse_id("node.environment", &environment)?)
             };
             let key = parse_node_key(&key)?;
             config.nodes.insert(name, EnrolledNode { key, environment });
         }
         Kind::DepartedNode(v1::DepartedNode { name, key }) => {
-            let name = name
-                .parse()
-                .map_err(|source| ConvertError::Id { field: "departed_node.name", source })?;
+            let name = parse_id("departed_node.name", &name)?;
             let key = parse_node_key(&key)?;
             config.departed_nodes.insert((name, key));
         }
     }
 
     Ok(())
+}
+
+/// Parses an identifier. The error names the wire format's `field`.
+fn parse_id<T>(field: &'static str, text: &str) -> Result<T, ConvertError>
+where
+    T: std::str::FromStr<Err = writ_model::ids::IdError>,
+{
+    text.parse().map_err(|source| ConvertError::Id { field, source })
 }
 
 fn parse_node_key(bytes: &[u8]) -> Result<[u8; 32], ConvertError> {

@@ -42,14 +42,17 @@ impl HandshakeLimiter {
         handshake: F,
     ) -> impl Future<Output = Option<F::Output>> + use<F> {
         let eviction = Arc::new(Notify::new());
+
+        // At the limit, first forget the handshakes that have ended, which is usually most of them.
         if self.in_progress.len() >= self.capacity {
-            // Most have ended by now.
             self.in_progress.retain(|signal| signal.strong_count() > 0);
         }
+        // If all are still running, evict the oldest.
         if self.in_progress.len() >= self.capacity
-            && let Some(oldest) = self.in_progress.pop_front().and_then(|oldest| oldest.upgrade())
+            && let Some(oldest) = self.in_progress.pop_front()
+            && let Some(signal) = oldest.upgrade()
         {
-            oldest.notify_one();
+            signal.notify_one();
         }
         self.in_progress.push_back(Arc::downgrade(&eviction));
 
@@ -58,6 +61,7 @@ impl HandshakeLimiter {
                 output = tokio::time::timeout(HANDSHAKE_DURATION_MAX, handshake) => output.ok(),
                 () = eviction.notified() => None,
             };
+            // The queue has only a weak reference, so this marks the handshake as ended.
             drop(eviction);
             output
         }

@@ -63,30 +63,38 @@ impl RetryingChannel {
         Self { channel_factory: Some(Arc::new(others)), ..channel.into() }
     }
 
+    /// Sends a request, and retries it on other nodes until one answers or the retry window ends.
     async fn send_with_retries(
         self,
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, StdError> {
         let Self { channel: preferred, channel_factory } = self;
         let mut channel = preferred.lock().clone();
+
+        // Without a way to reach another node, there is only one attempt.
         let Some(new_channel) = channel_factory else {
             return send_once(&mut channel, request).await;
         };
 
+        // Buffer the body so that it can be resent. All attempts carry the same request id, so the
+        // request takes effect only once.
         let (mut parts, body) = request.into_parts();
-        let body = body.collect().await?.to_bytes();
+        let body_bytes = body.collect().await?.to_bytes();
         let request_id = random_request_id()?;
-        let request_id = http::HeaderValue::from_str(&request_id)?;
-        parts.headers.insert(REQUEST_ID_HEADER, request_id);
+        let header_value = http::HeaderValue::from_str(&request_id)?;
+        parts.headers.insert(REQUEST_ID_HEADER, header_value);
 
         let deadline = Instant::now() + RETRY_WINDOW;
         let mut outcome = RetryOutcome::default();
         loop {
-            let body = Body::new(Full::new(body.clone()));
+            let body = Body::new(Full::new(body_bytes.clone()));
             let attempt = http::Request::from_parts(parts.clone(), body);
-            let answer = send_once(&mut channel, attempt).await;
-            let answer = answer.unwrap_or_else(|error| transport_error_status(&*error).into_http());
+            let answer = match send_once(&mut channel, attempt).await {
+                Ok(response) => response,
+                Err(error) => transport_error_status(&*error).into_http(),
+            };
             if !is_retryable(&answer) {
+                // The next request starts with the node that has answered.
                 *preferred.lock() = channel;
                 return Ok(answer);
             }

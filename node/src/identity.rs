@@ -273,11 +273,14 @@ fn parse_key_pair(identity: &NodeIdentity) -> Result<KeyPair, NodeError> {
     KeyPair::from_pem(&identity.key_pem).map_err(|e| NodeError::Certificate(e.to_string()))
 }
 
+/// Exchanges the node's join token for a certificate for `key`, and saves the new identity.
 async fn enroll(config: &NodeConfig, key: &KeyPair) -> Result<NodeIdentity, NodeError> {
-    let join_token =
-        config.join_token.as_deref().map(|token| crate::token_secret(token).to_owned());
-    let join_token = join_token.ok_or_else(|| NodeError::NotEnrolled(config.name.clone()))?;
+    let Some(configured_token) = config.join_token.as_deref() else {
+        return Err(NodeError::NotEnrolled(config.name.clone()));
+    };
+    let join_token = crate::token_secret(configured_token).to_owned();
 
+    // The control plane is verified against the CA file. This node has no certificate to show yet.
     let ca_pem = std::fs::read(&config.ca_file)
         .map_err(|source| NodeError::File { path: config.ca_file.clone(), source })?;
     let channel = lazy_tls_channel(

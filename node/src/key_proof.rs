@@ -68,7 +68,8 @@ pub fn verify(
     }
 }
 
-/// Like [`verify`], but accepts any principal and returns it.
+/// Verifies that `proof` is recent, is signed by one of `keys`, and is for `purpose`. Returns the
+/// principal that it names.
 pub fn verified_subject(
     proof: &str,
     purpose: ProofPurpose,
@@ -79,22 +80,26 @@ pub fn verified_subject(
         return Err(TokenError::Malformed);
     }
 
+    // The proof is a JWT, whose header names the signing key.
     let header = jsonwebtoken::decode_header(proof).map_err(|_| TokenError::Malformed)?;
-    let key = keys.iter().find(|key| header.kid.as_ref() == Some(&key.id));
-    let key = key.ok_or(TokenError::Signature)?;
+    let Some(key) = keys.iter().find(|key| header.kid.as_ref() == Some(&key.id)) else {
+        return Err(TokenError::Signature);
+    };
 
+    // A proof has no expiry or audience claim, so the library checks only its signature.
     let mut rules = Validation::new(Algorithm::EdDSA);
     rules.validate_exp = false;
     rules.validate_aud = false;
     rules.required_spec_claims.clear();
 
-    let key = DecodingKey::from_ed_der(&key.ed25519_public);
-    let claims = jsonwebtoken::decode::<ProofClaims>(proof, &key, &rules);
-    let claims = claims.map_err(|_| TokenError::Signature)?.claims;
+    let decoding_key = DecodingKey::from_ed_der(&key.ed25519_public);
+    let decoded = jsonwebtoken::decode::<ProofClaims>(proof, &decoding_key, &rules);
+    let claims = decoded.map_err(|_| TokenError::Signature)?.claims;
     if claims.purpose != purpose {
         return Err(TokenError::Signature);
     }
 
+    // A proof is valid for a fixed time after it was issued. The signer's clock may be a bit ahead.
     let age = now.seconds().saturating_sub(claims.iat);
     if age >= PROOF_LIFETIME_SECONDS {
         return Err(TokenError::Expired(age.saturating_sub(PROOF_LIFETIME_SECONDS)));

@@ -78,8 +78,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for PrefaceTimeout<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.stream_unless_stopped(cx)?;
+
+        // Once the preface is complete, reads have no deadline.
         let Self { stream, pending_preface, .. } = &mut *self;
-        let Some((deadline, missing)) = pending_preface else {
+        let Some((deadline, missing_bytes)) = pending_preface else {
             return Pin::new(stream).poll_read(cx, buffer);
         };
 
@@ -90,10 +92,12 @@ impl<S: AsyncRead + Unpin> AsyncRead for PrefaceTimeout<S> {
             )));
         }
 
-        let before = buffer.filled().len();
+        // Count the bytes of this read toward the preface.
+        let filled_before = buffer.filled().len();
         ready!(Pin::new(stream).poll_read(cx, buffer))?;
-        *missing = missing.saturating_sub(buffer.filled().len() - before);
-        if *missing == 0 {
+        let read_bytes = buffer.filled().len() - filled_before;
+        *missing_bytes = missing_bytes.saturating_sub(read_bytes);
+        if *missing_bytes == 0 {
             *pending_preface = None;
         }
         Poll::Ready(Ok(()))

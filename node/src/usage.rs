@@ -155,16 +155,21 @@ impl UsageTable {
         self.last_change != before
     }
 
-    fn merge_count(&mut self, count: UsageKey, usage: Usage) {
-        let stored = self.counts.get(&count).copied();
-        let (is_bits, node) = count.quota_key();
+    /// Raises the count stored under `key` to at least `usage`, and records that as a change. A new
+    /// count is dropped if there is no room for it.
+    fn merge_count(&mut self, key: UsageKey, usage: Usage) {
+        let stored = self.counts.get(&key).copied();
+        let (is_bits, node) = key.quota_key();
         match stored {
+            // Counts only grow, so a report that raises nothing is not a change.
             Some((previous_usage, _)) if max_usage(previous_usage, usage) == previous_usage => {
                 return;
             }
+            // The index keeps only the latest change of each count.
             Some((_, change)) => {
                 self.changes.remove(&change);
             }
+            // A new count must fit both its node's quota and the total for its kind of counter.
             None => {
                 let total: usize = self
                     .quota_usage
@@ -181,9 +186,9 @@ impl UsageTable {
         }
 
         self.last_change += 1;
-        self.changes.insert(self.last_change, count.clone());
+        self.changes.insert(self.last_change, key.clone());
         let previous_usage = stored.map(|(usage, _)| usage).unwrap_or_default();
-        self.counts.insert(count, (max_usage(previous_usage, usage), self.last_change));
+        self.counts.insert(key, (max_usage(previous_usage, usage), self.last_change));
     }
 
     /// Drops the counts that have left their budget's time window.

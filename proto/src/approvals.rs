@@ -91,10 +91,12 @@ impl TryFrom<v1::Template> for Template {
             groups,
             principals,
             search_path,
-            definitions_digest: definitions,
+            definitions_digest,
         } = wire;
 
-        let definitions = DigestList::from_bytes(&definitions).filter(|it| it.0.len() == 1);
+        // A template has exactly one digest, which covers all the objects that it uses.
+        let definitions =
+            DigestList::from_bytes(&definitions_digest).filter(|digests| digests.0.len() == 1);
         Ok(Self {
             name,
             description,

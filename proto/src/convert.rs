@@ -101,7 +101,7 @@ impl TryFrom<v1::Principal> for Principal {
     type Error = ConvertError;
     fn try_from(wire: v1::Principal) -> Result<Self, ConvertError> {
         let v1::Principal {
-            id: name,
+            id,
             display_name,
             groups,
             on_behalf_of,
@@ -110,21 +110,19 @@ impl TryFrom<v1::Principal> for Principal {
             temporary,
         } = wire;
 
-        Ok(Self {
-            id: parse_id("principal.id", &name)?,
-            display_name,
-            groups: groups
-                .iter()
-                .map(|g| parse_id("principal.groups", g))
-                .collect::<Result<_, _>>()?,
-            on_behalf_of: match on_behalf_of.as_str() {
-                "" => None,
-                behind => Some(parse_id("principal.on_behalf_of", behind)?),
-            },
-            disabled,
-            token_generation,
-            temporary: temporary.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
-        })
+        let id = parse_id("principal.id", &id)?;
+        let groups = groups
+            .iter()
+            .map(|group| parse_id("principal.groups", group))
+            .collect::<Result<_, _>>()?;
+        // The wire format uses an empty string for a principal that acts for nobody else.
+        let on_behalf_of = match on_behalf_of.as_str() {
+            "" => None,
+            other_id => Some(parse_id("principal.on_behalf_of", other_id)?),
+        };
+        let temporary = temporary.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
+
+        Ok(Self { id, display_name, groups, on_behalf_of, disabled, token_generation, temporary })
     }
 }
 
@@ -233,6 +231,8 @@ impl TryFrom<v1::Database> for Database {
                 return Err(unknown_value_error("database.tls", tls));
             }
         };
+
+        // A pool size of 0 gives each session its own connection.
         let pooling = match u16::try_from(pool_connections_max) {
             Ok(0) => ConnectionPooling::Session,
             Ok(connections_max) => ConnectionPooling::Transaction { connections_max },
@@ -295,6 +295,18 @@ impl From<&Database> for v1::Database {
             engine,
         } = model;
 
+        let tls = match tls {
+            UpstreamTls::Disable => v1::UpstreamTls::Disable,
+            UpstreamTls::Require => v1::UpstreamTls::Require,
+            UpstreamTls::VerifyCa => v1::UpstreamTls::VerifyCa,
+            UpstreamTls::VerifyFull => v1::UpstreamTls::VerifyFull,
+        };
+        // A pool size of 0 gives each session its own connection.
+        let pool_connections_max = match pooling {
+            ConnectionPooling::Session => 0,
+            ConnectionPooling::Transaction { connections_max } => u32::from(*connections_max),
+        };
+
         Self {
             name: name.to_string(),
             environment: environment.to_string(),
@@ -305,21 +317,12 @@ impl From<&Database> for v1::Database {
             dbname: dbname.clone(),
             username: username.clone(),
             credential: Some(credential.into()),
-            tls: match tls {
-                UpstreamTls::Disable => v1::UpstreamTls::Disable,
-                UpstreamTls::Require => v1::UpstreamTls::Require,
-                UpstreamTls::VerifyCa => v1::UpstreamTls::VerifyCa,
-                UpstreamTls::VerifyFull => v1::UpstreamTls::VerifyFull,
-            }
-            .into(),
-            pool_connections_max: match pooling {
-                ConnectionPooling::Session => 0,
-                ConnectionPooling::Transaction { connections_max } => u32::from(*connections_max),
-            },
+            tls: tls.into(),
+            pool_connections_max,
             target_session_attrs: session_attrs.as_str().to_owned(),
             label: label.as_str().to_owned(),
-            client_certificate: client_certificate.as_ref().map(|shown| {
-                let ClientCertificate { certificate_file, key_file } = shown.clone();
+            client_certificate: client_certificate.as_ref().map(|files| {
+                let ClientCertificate { certificate_file, key_file } = files.clone();
                 v1::ClientCertificate { certificate_file, key_file }
             }),
             roles: roles.iter().map(ToString::to_string).collect(),
@@ -345,6 +348,7 @@ impl TryFrom<v1::ColumnClassification> for ColumnClassification {
             other_tags,
         } = wire;
 
+        // An empty tag means that the column was examined and is not sensitive.
         let tag = match tag.as_str() {
             "" => None,
             text => Some(parse_id::<Tag>("classification.tag", text)?),
@@ -361,11 +365,14 @@ impl TryFrom<v1::ColumnClassification> for ColumnClassification {
             }
         };
 
+        // A confidence above 100 percent is clamped instead of refused.
+        let confidence_percent = u8::try_from(confidence_percent).unwrap_or(100).min(100);
+
         Ok(Self {
             column: ColumnRef { schema, relation, column },
             tag,
             other_tags,
-            confidence_percent: u8::try_from(confidence_percent).unwrap_or(100).min(100),
+            confidence_percent,
             reason,
             source,
         })
@@ -418,12 +425,16 @@ impl TryFrom<v1::Environment> for Environment {
             }
         };
 
+        // The wire format defines both optional flags as true when they are absent.
+        let protected = protected.unwrap_or(true);
+        let console = writ_model::login::ConsoleFeatures {
+            connect: console_connect.unwrap_or(true),
+            query: console_query,
+        };
+
         Ok(Self {
-            protected: protected.unwrap_or(true),
-            console: writ_model::login::ConsoleFeatures {
-                connect: console_connect.unwrap_or(true),
-                query: console_query,
-            },
+            protected,
+            console,
             name,
             staleness_max: DurationMs(staleness_max_ms),
             logins,
