@@ -252,7 +252,8 @@ impl Policies {
 
         // Rules can also refer to the schemas that DDL changes and to the called functions.
         let schemas: Vec<&str> = facts.ddl.schemas.iter().filter_map(Option::as_deref).collect();
-        let functions = calls::functions_to_authorize(facts, subject.database.engine, self.forbids_calls);
+        let functions =
+            calls::functions_to_authorize(facts, subject.database.engine, self.forbids_calls);
         let extra_entities = ExtraEntities {
             schemas: &schemas,
             functions: &functions,

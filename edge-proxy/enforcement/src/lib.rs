@@ -11,6 +11,7 @@ mod approval;
 mod authorization;
 pub mod cache;
 mod decision;
+pub mod deployment;
 mod diagnostic;
 pub mod disclosure;
 mod disclosure_plan;

@@ -16,7 +16,6 @@ pub mod policy_gate;
 pub mod screen;
 pub mod session;
 mod stop_session;
-pub mod used_columns;
 pub mod wire;
 
 use writ_enforcement::secrets;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use writ_edge_postgres::auth::scram::ScramVerifier;
 use writ_enforcement::login::LoginMethod;
+use writ_enforcement::login::passwords::ScramVerifier;
 use writ_enforcement::login::throttle::{
     LoginFailureKind, LoginThrottle, LoginVerdict, THROTTLE_DELAY,
 };

@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use writ_edge_postgres::deployment_report::DatabaseSnapshot;
-use writ_edge_postgres::used_columns::UsedColumns;
+use writ_enforcement::deployment::{DatabaseSnapshot, UsedColumns};
 
 /// The time in which a cancelled statement must answer before its backend is terminated.
 pub(crate) const OUTCOME_WAIT_MAX: Duration = Duration::from_secs(2);

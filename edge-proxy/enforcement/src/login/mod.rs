@@ -1,6 +1,7 @@
 //! The parts of a login that no protocol affects.
 
 pub mod certificate;
+pub mod passwords;
 pub mod throttle;
 
 /// The method by which a client authenticated, as named in audit records.

@@ -10,7 +10,7 @@ use super::PolicyGate;
 
 impl PolicyGate {
     /// Collects the columns that this session uses, for its deployment's report.
-    pub fn track_used_columns(&mut self, used: Arc<crate::used_columns::UsedColumns>) {
+    pub fn track_used_columns(&mut self, used: Arc<writ_enforcement::deployment::UsedColumns>) {
         self.evaluator.earlier_statements.get_or_insert_default().used_columns = Some(used);
     }
 

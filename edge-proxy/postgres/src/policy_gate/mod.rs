@@ -75,7 +75,7 @@ struct ConnectionDetails {
 #[derive(Default)]
 struct EarlierStatements {
     rolled_back: RolledBackStatements,
-    used_columns: Option<Arc<crate::used_columns::UsedColumns>>,
+    used_columns: Option<Arc<writ_enforcement::deployment::UsedColumns>>,
     /// The size of `has_read` in the decision on the last forwarded statement.
     tags_when_forwarded: usize,
 }
@@ -502,7 +502,11 @@ impl Gate for PolicyGate {
         if let Some(delegated) = &self.evaluator.inputs.authorization().client().delegated {
             let earlier = self.evaluator.earlier_statements.get_or_insert_default();
             earlier.tags_when_forwarded = delegated.has_read.len();
-            earlier.used_columns.iter().for_each(|it| it.record_statement(&decision.text, facts));
+            if let Some(used) = &earlier.used_columns {
+                used.record_statement(facts, || {
+                    writ_postgres::column_assignments(&String::from_utf8_lossy(&decision.text))
+                });
+            }
             if let (None, Ok(masks)) =
                 (self.evaluator.inputs.authorization().deployment(), &self.evaluator.scope.masks)
             {

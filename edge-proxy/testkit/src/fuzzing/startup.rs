@@ -1,11 +1,12 @@
 //! Fuzzes startup packets, split in any way, and SCRAM authentication.
 
 use writ_edge_postgres::auth::scram::{
-    ChannelBindingData, ExpectClientFirst, NONCE_BYTES, SCRAM, SCRAM_PLUS, ScramVerifier,
+    ChannelBindingData, ExpectClientFirst, NONCE_BYTES, SCRAM, SCRAM_PLUS,
 };
 use writ_edge_postgres::wire::startup::{
     CANCEL_KEY_BYTES, ProtocolVersion, STARTUP_BYTES_MAX, StartupAction, StartupNegotiation,
 };
+use writ_enforcement::login::passwords::ScramVerifier;
 use writ_model::Secret;
 
 use super::choices::Choices;

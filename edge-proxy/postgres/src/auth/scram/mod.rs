@@ -5,12 +5,9 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hmac::digest::CtOutput;
-use hmac::{Hmac, Mac};
-use sha2::{Digest, Sha256};
 use writ_enforcement::DiagnosticMessage;
-use writ_model::Secret;
-use writ_model::password::{ITERATIONS, KEY_BYTES, PASSWORDS_MAX, PasswordVerifiers, SALT_BYTES};
+use writ_enforcement::login::passwords::{ScramVerifier, constant_time_eq};
+use writ_model::password::{ITERATIONS, KEY_BYTES, SALT_BYTES};
 use writ_model::sqlstate::{self, SqlState};
 
 #[cfg(test)]
@@ -26,92 +23,6 @@ pub const MESSAGE_BYTES_MAX: usize = 1_024;
 pub const NONCE_BYTES: usize = 18;
 /// The only channel binding type that PostgreSQL supports.
 const CHANNEL_BINDING_TYPE: &str = "tls-server-end-point";
-/// The domain separator for deriving mock salts. It must not be used for anything else.
-const MOCK_SALT_DOMAIN: &[u8] = b"writ scram mock salt\0";
-
-type ScramKey = [u8; KEY_BYTES];
-
-/// The keys of one password.
-#[derive(Clone, Copy)]
-struct ScramKeyPair {
-    stored_key: ScramKey,
-    server_key: ScramKey,
-}
-
-/// The salt and keys that verify a principal's passwords without containing them.
-#[derive(Clone)]
-pub struct ScramVerifier {
-    salt: [u8; SALT_BYTES],
-    /// `None` is an empty slot, which no proof matches.
-    keys: [Option<ScramKeyPair>; PASSWORDS_MAX],
-}
-
-impl std::fmt::Debug for ScramVerifier {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Verifier(…)")
-    }
-}
-
-impl ScramVerifier {
-    /// Creates a verifier that accepts any of the principal's passwords.
-    #[must_use]
-    pub fn from_passwords(passwords: &PasswordVerifiers) -> Self {
-        let mut keys = [None; PASSWORDS_MAX];
-        keys.iter_mut().zip(&passwords.keys).for_each(|(to, from)| {
-            let stored_key = *from.stored_key.expose();
-            let server_key = *from.server_key.expose();
-            *to = Some(ScramKeyPair { stored_key, server_key });
-        });
-        Self { salt: passwords.salt, keys }
-    }
-
-    /// Creates a verifier for a `user` that does not exist or has no password. Its salt is derived
-    /// deterministically from `secret`, and it rejects every proof.
-    #[must_use]
-    pub fn mock(secret: &Secret<ScramKey>, user: &str) -> Self {
-        let derived = hmac(secret.expose(), &[MOCK_SALT_DOMAIN, user.as_bytes()]);
-        let mut salt = [0; SALT_BYTES];
-        salt.iter_mut().zip(derived).for_each(|(to, from)| *to = from);
-        Self { salt, keys: [None; PASSWORDS_MAX] }
-    }
-
-    /// Returns true if `password` is one of the principal's. It is not normalized, which changes no ASCII text.
-    #[must_use]
-    pub fn accepts_password(&self, password: &str) -> bool {
-        let mut block = hmac(password.as_bytes(), &[&self.salt, &1_u32.to_be_bytes()]);
-        let mut salted = block;
-        for _ in 1..ITERATIONS {
-            block = hmac(password.as_bytes(), &[&block]);
-            salted.iter_mut().zip(block).for_each(|(sum, byte)| *sum ^= byte);
-        }
-        let stored_key = Sha256::digest(hmac(&salted, &[b"Client Key"]));
-        let matches = self.keys.map(|keys| {
-            constant_time_eq(&stored_key, &keys.map_or([0; KEY_BYTES], |it| it.stored_key))
-        });
-        matches.contains(&true)
-    }
-
-    /// Returns the server key of the password that `proof` matches. Every slot is checked,
-    /// including empty ones, so that timing reveals nothing.
-    fn matching_server_key(&self, proof: &ScramKey, auth_message: &[&[u8]]) -> Option<ScramKey> {
-        let mut proven = None;
-        for keys in &self.keys {
-            let stored_key = keys.map_or([0; KEY_BYTES], |keys| keys.stored_key);
-            let mut client_key = *proof;
-            client_key
-                .iter_mut()
-                .zip(hmac(&stored_key, auth_message))
-                .for_each(|(key, s)| *key ^= s);
-            let known = constant_time_eq(&Sha256::digest(client_key), &stored_key);
-            if let Some(keys) = keys
-                && known
-            {
-                proven = Some(keys.server_key);
-            }
-        }
-        proven
-    }
-}
 
 /// The channel binding data of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -176,7 +87,7 @@ impl ExpectClientFirst {
         link: ChannelBindingData,
         nonce: &[u8; NONCE_BYTES],
     ) -> Self {
-        Self { salt: verifier.salt, channel_binding: link, nonce: STANDARD.encode(nonce) }
+        Self { salt: verifier.salt(), channel_binding: link, nonce: STANDARD.encode(nonce) }
     }
 
     /// Parses the client-first-message. Returns the next state and the server-first-message.
@@ -250,7 +161,7 @@ impl ExpectClientFinal {
         let Some((without_proof, encoded_proof)) = text.rsplit_once(",p=") else {
             return Err(malformed_error("The proof is missing or is not the last attribute."));
         };
-        let proof: ScramKey = decode_base64(encoded_proof)
+        let proof: [u8; KEY_BYTES] = decode_base64(encoded_proof)
             .ok_or_else(|| malformed_error("Malformed proof in client-final-message."))?;
 
         let mut attributes = without_proof.split(',');
@@ -284,11 +195,11 @@ impl ExpectClientFinal {
 
         // The client's proof and the server's signature both cover all three messages.
         let auth_message = [self.auth_message_prefix.as_bytes(), b",", without_proof.as_bytes()];
-        let Some(server_key) = verifier.matching_server_key(&proof, &auth_message) else {
+        let Some(signature) = verifier.verify_proof(&proof, &auth_message) else {
             let reason = format!("password authentication failed for user \"{user}\"");
             return Err(fatal_error(sqlstate::BAD_PASSWORD, reason, ""));
         };
-        let server_signature = STANDARD.encode(hmac(&server_key, &auth_message));
+        let server_signature = STANDARD.encode(signature);
         Ok(ScramSuccess(format!("v={server_signature}")))
     }
 }
@@ -380,19 +291,6 @@ fn is_extension_attribute(attribute: &str) -> bool {
 
 fn decode_base64<const N: usize>(text: &str) -> Option<[u8; N]> {
     STANDARD.decode(text).ok()?.try_into().ok()
-}
-
-fn hmac(key: &[u8], parts: &[&[u8]]) -> ScramKey {
-    // HMAC accepts keys of any length, so this cannot fail.
-    let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(key) else { return [0; KEY_BYTES] };
-    parts.iter().for_each(|part| mac.update(part));
-    mac.finalize().into_bytes().into()
-}
-
-/// Compares hashes in constant time, so that the lengths do not leak either.
-fn constant_time_eq(left: &[u8], right: &[u8]) -> bool {
-    let hashed = |bytes| CtOutput::<Sha256>::new(Sha256::digest(bytes));
-    hashed(left) == hashed(right)
 }
 
 fn malformed_error(detail: &'static str) -> DiagnosticMessage {

@@ -1,9 +1,12 @@
 //! Tests the exchange against the example in RFC 7677, a real client, and malicious clients.
 
+use hmac::{Hmac, Mac};
 use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
 use postgres_protocol::password::scram_sha_256;
 use proptest::prelude::*;
-use writ_model::password::PasswordKeys;
+use sha2::{Digest, Sha256};
+use writ_model::Secret;
+use writ_model::password::{PasswordKeys, PasswordVerifiers};
 
 use super::*;
 
@@ -27,7 +30,7 @@ fn parse_verifier(text: &str) -> Option<PasswordVerifiers> {
     Some(PasswordVerifiers { salt: decode_base64(salt)?, keys: vec![keys] })
 }
 
-fn mock_salts(byte: u8) -> Secret<ScramKey> {
+fn mock_salts(byte: u8) -> Secret<[u8; KEY_BYTES]> {
     Secret::new([byte; KEY_BYTES])
 }
 
@@ -58,7 +61,7 @@ fn tls_binding(hash: &[u8]) -> ChannelBinding {
 
 /// The password's verifier, made without the code under test.
 fn derive_verifier(password: &[u8], salt: [u8; SALT_BYTES]) -> PasswordVerifiers {
-    let mac = |key: &[u8], text: &[u8]| -> ScramKey {
+    let mac = |key: &[u8], text: &[u8]| -> [u8; KEY_BYTES] {
         let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("a key");
         mac.update(text);
         mac.finalize().into_bytes().into()
@@ -155,7 +158,10 @@ fn unknown_user_is_indistinguishable_from_a_wrong_password() {
     let unknown = refusal(&ScramVerifier::mock(&mock_salts(1), "robot"), PASSWORD);
     assert_eq!(unknown, refusal(&verifier(), b"wrong"));
     // The placeholder keys must not admit a service whose passwords were all removed.
-    let none = ScramVerifier { keys: [None; PASSWORDS_MAX], ..verifier() };
+    let none = ScramVerifier::from_passwords(&PasswordVerifiers {
+        salt: verifier().salt(),
+        keys: Vec::new(),
+    });
     assert_eq!(refusal(&none, PASSWORD).code.0, "28P01");
 }
 

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use writ_edge_mysql::MysqlStateSource;
-use writ_edge_postgres::deployment_report::{DatabaseSnapshot, SAMPLE_ROWS, VALUE_CHARS_MIN};
-use writ_edge_postgres::used_columns::UsedColumns;
+use writ_enforcement::deployment::{DatabaseSnapshot, SAMPLE_ROWS, UsedColumns, VALUE_CHARS_MIN};
 use writ_model::ColumnRef;
 use writ_mysql::quote_name;
 

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use writ_edge_postgres::deployment_report::{
-    DatabaseSnapshot, OBJECTS_QUERY, role_hardening_problems, sample_query,
+    OBJECTS_QUERY, copy_source_query, role_hardening_problems, sample_query, snapshot_from_rows,
 };
 use writ_edge_postgres::policy_gate::DatabaseStateSource;
-use writ_edge_postgres::used_columns::UsedColumns;
+use writ_enforcement::deployment::{DatabaseSnapshot, UsedColumns};
 
 use super::APPLICATION_NAME;
 use super::served::PostgresDatabase;
@@ -61,7 +61,7 @@ impl DeploymentReader for PostgresDatabase {
 
         let mut connection = open_connection(self).await?;
         let rows = connection.query(OBJECTS_QUERY).await.map_err(|error| error.to_string())?;
-        let mut snapshot = DatabaseSnapshot::new(&state, &rows);
+        let mut snapshot = snapshot_from_rows(&state, &rows);
 
         // Sample the sensitive, written and new columns. A table that the main login cannot read
         // is skipped, because the deployment cannot read it either.
@@ -73,9 +73,9 @@ impl DeploymentReader for PostgresDatabase {
 
         // The samples of a large table and of its copy need not overlap, so also search the
         // sensitive columns for the values of possible copies.
-        for (columns, query) in snapshot.copy_source_search_queries(used) {
-            if let Ok(rows) = connection.query(&query).await {
-                snapshot.add_samples(&columns, &rows);
+        for search in snapshot.copy_source_searches(used) {
+            if let Ok(rows) = connection.query(&copy_source_query(&search)).await {
+                snapshot.add_samples(&search.columns, &rows);
             }
         }
 

@@ -24,9 +24,13 @@ impl UsedColumns {
         uses.read.len() + uses.written.len() + uses.assignments.len()
     }
 
-    /// Adds the columns that the statement `text` reads, writes and assigns to those already used.
+    /// Adds the columns that a statement reads, writes and assigns to those already used.
     #[cold]
-    pub(crate) fn record_statement(&self, text: &[u8], facts: &StatementFacts) {
+    pub fn record_statement(
+        &self,
+        facts: &StatementFacts,
+        find_assignments: impl FnOnce() -> Vec<ColumnAssignment>,
+    ) {
         use StatementKind as K;
         let columns_of = |relation: &RelationUse| {
             relation.columns.iter().map(|name| (relation.oid, name.clone())).collect::<Vec<_>>()
@@ -36,11 +40,7 @@ impl UsedColumns {
         let may_assign = facts.rows.retention != ValueRetention::No
             || !facts.opaque.is_empty()
             || !facts.defines.is_empty();
-        let assignments = if may_assign {
-            writ_postgres::column_assignments(&String::from_utf8_lossy(text))
-        } else {
-            Default::default()
-        };
+        let assignments = if may_assign { find_assignments() } else { Vec::new() };
 
         let mut uses = self.lock();
         for assignment in assignments {
