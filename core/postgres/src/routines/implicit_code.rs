@@ -252,7 +252,9 @@ impl Analyzer<'_> {
         use HookEvent as E;
         let catalog = self.resolver.catalog;
         let mut pending = vec![written_oid];
-        let mut visited = BTreeSet::from([written_oid]);
+        // The written table is not visited yet: a key that refers to its own table can turn a
+        // DELETE into an UPDATE there.
+        let mut visited = BTreeSet::new();
 
         while let Some(changed_oid) = pending.pop() {
             for key in catalog.constraints(changed_oid) {

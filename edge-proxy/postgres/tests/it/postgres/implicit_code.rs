@@ -415,7 +415,8 @@ fn reads_by_cast_and_domain_functions_count_as_statement_reads() {
         CREATE CAST (handle AS text) WITH FUNCTION of_handle(handle) AS ASSIGNMENT;
         CREATE FUNCTION known(text) RETURNS boolean LANGUAGE sql STABLE
           AS 'SELECT EXISTS (SELECT 1 FROM public.customers WHERE ssn = $1)';
-        CREATE DOMAIN known_ssn AS text CHECK (known(VALUE));";
+        CREATE DOMAIN known_ssn AS text CHECK (known(VALUE));
+        CREATE TABLE tree (id int PRIMARY KEY, parent int REFERENCES tree ON DELETE SET NULL, label text CHECK (known(label)));";
     assert_eq!(server.run_script(script), "");
     let catalog = catalog(&server);
     let reads_ssn = |text: &str| {
@@ -433,6 +434,10 @@ fn reads_by_cast_and_domain_functions_count_as_statement_reads() {
     }
     // Control: it is the cast that reads.
     assert!(!reads_ssn("SELECT id, 'x'::text FROM customers"));
+
+    // The foreign key sets `parent` to NULL, which runs the check.
+    let delete = analyze("DELETE FROM tree WHERE id = 1", &catalog, &NameContext::default());
+    assert!(delete.facts().functions.contains("public.known"));
 }
 
 #[test]
