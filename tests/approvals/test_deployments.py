@@ -76,8 +76,8 @@ def test_the_guard_holds_only_what_loses_data_or_changes_privileges(dev):
            "CREATE TABLE kept (id int, parent int REFERENCES parent, unused int, named int, m mood); INSERT INTO kept VALUES (1, NULL, NULL, 1, 'a');"
            "CREATE TABLE schema_migrations AS SELECT 1 AS version; CREATE SCHEMA old; CREATE TABLE old.t AS SELECT 1 AS n")
     held = ["DROP TABLE kept", "TRUNCATE parent CASCADE", "ALTER TABLE kept DROP id", "DROP TYPE mood CASCADE", "DROP SCHEMA old CASCADE",
-            "ALTER TABLE kept RENAME TO gone; DROP TABLE gone", "SET search_path = old; DROP TABLE t", "GRANT SELECT ON kept TO PUBLIC",
-            "DROP DOMAIN IF EXISTS base CASCADE", "ALTER TYPE pair DROP ATTRIBUTE b CASCADE"]
+            "ALTER TABLE kept RENAME TO gone; DROP TABLE gone", "SET search_path = old; DROP TABLE t", 'SET "Search_Path" = old; DROP TABLE t',
+            "GRANT SELECT ON kept TO PUBLIC", "DROP DOMAIN IF EXISTS base CASCADE", "ALTER TYPE pair DROP ATTRIBUTE b CASCADE"]
     run = Deployment(dev, "psql", "-X", *(f"-c{it}" for it in held), "-cBEGIN", "-cALTER TABLE kept ADD extra int DEFAULT 1",
                      "-cALTER TABLE kept DROP extra", "-cCOMMIT", options=["--may-drop", "kept.named"])
     for number, statement in enumerate(held, 1):

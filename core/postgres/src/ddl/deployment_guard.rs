@@ -184,8 +184,10 @@ impl<'c> GuardScan<'c> {
                 }
             }
             N::VariableSetStmt(set) => {
-                // The name is empty in RESET ALL.
-                let may_change_path = matches!(set.name.as_str(), "search_path" | "role" | "");
+                // The role decides what `$user` means. The name is empty in RESET ALL.
+                let name = set.name.to_ascii_lowercase();
+                let may_change_path =
+                    matches!(name.as_str(), "search_path" | "role" | "session_authorization" | "");
                 self.is_path_known &= !may_change_path;
             }
             N::DiscardStmt(_) => self.temporary.clear(),
