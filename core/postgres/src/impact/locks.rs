@@ -12,6 +12,8 @@ use writ_model::{OpaqueReason, Relation, StatementFacts, StatementKind as Kind};
 use super::{ImpactContext, qualified_name};
 use crate::mask_sql::mask_expressions::split_type_and_length;
 use crate::names::search_path::ResolvedRelation;
+use crate::statements::guardrails::find_option;
+use crate::statements::utility::is_option_off;
 use crate::syntax_tree::parse;
 
 /// The statement copies the table's rows into new files while it holds the lock.
@@ -94,8 +96,8 @@ struct LockFinder<'c, 't> {
     locks: Vec<(&'c Relation, LockMode, bool)>,
 }
 
-fn has_option(options: &[Node], name: &str) -> bool {
-    options.iter().any(|it| matches!(&it.node, Some(NodeEnum::DefElem(it)) if it.defname == name))
+fn is_option_on(options: &[Node], name: &str) -> bool {
+    find_option(options, name).is_some_and(|option| !is_option_off(option))
 }
 
 impl<'c> LockFinder<'c, '_> {
@@ -134,7 +136,7 @@ impl<'c> LockFinder<'c, '_> {
             N::TruncateStmt(truncate) => {
                 return self.add_locks(&truncate.relations, AccessExclusive, NO_REWRITE);
             }
-            N::VacuumStmt(vacuum) if has_option(&vacuum.options, "full") => {
+            N::VacuumStmt(vacuum) if is_option_on(&vacuum.options, "full") => {
                 return self.add_locks(&vacuum.rels, AccessExclusive, REWRITES_TABLE);
             }
             N::VacuumStmt(vacuum) => {
@@ -147,7 +149,7 @@ impl<'c> LockFinder<'c, '_> {
                 (&index.relation, mode, NO_REWRITE)
             }
             N::ReindexStmt(reindex) => {
-                let is_concurrent = has_option(&reindex.params, "concurrently");
+                let is_concurrent = is_option_on(&reindex.params, "concurrently");
                 let mode = if is_concurrent { ShareUpdateExclusive } else { Share };
                 (&reindex.relation, mode, NO_REWRITE)
             }

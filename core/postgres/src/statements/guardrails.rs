@@ -82,7 +82,7 @@ fn blocks_writes_to_table(statement: &NodeEnum) -> bool {
 }
 
 /// Returns the last option of this name, as the server does.
-fn find_option<'n>(options: &'n [Node], name: &str) -> Option<&'n pb::DefElem> {
+pub(crate) fn find_option<'n>(options: &'n [Node], name: &str) -> Option<&'n pb::DefElem> {
     options.iter().rev().find_map(|option| match &option.node {
         Some(NodeEnum::DefElem(option)) if option.defname == name => Some(&**option),
         _ => None,

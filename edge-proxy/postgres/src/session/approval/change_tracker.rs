@@ -146,7 +146,10 @@ fn may_hold_blocking_locks(facts: &StatementFacts) -> bool {
     ];
 
     // FOR UPDATE and ON CONFLICT lock existing rows.
-    if facts.session.contains(&SessionEffect::RowLocks) || facts.rows.upserts {
+    let locks_rows = facts.session.contains(&SessionEffect::RowLocks) || facts.rows.upserts;
+    let takes_advisory_lock =
+        facts.functions.iter().any(|name| name.starts_with("pg_catalog.pg_advisory"));
+    if locks_rows || takes_advisory_lock {
         return true;
     }
 
@@ -166,9 +169,7 @@ fn may_hold_blocking_locks(facts: &StatementFacts) -> bool {
         && !is_standalone_table;
 
     let has_blocking_kind = facts.kinds.iter().any(|kind| BLOCKING_KINDS.contains(kind));
-    let takes_advisory_lock =
-        facts.functions.iter().any(|name| name.starts_with("pg_catalog.pg_advisory"));
-    has_blocking_kind || locks_referenced_relations || takes_advisory_lock
+    has_blocking_kind || locks_referenced_relations
 }
 
 impl<G: Gate> Session<G> {
