@@ -73,9 +73,13 @@ impl ServerAddress {
             return match bracketed.split_once(']') {
                 None => Err(ServerListError::UnclosedBracket(text.to_owned())),
                 Some((host, "")) => Ok((host, None)),
-                Some((host, suffix)) => {
-                    Ok((host, Some(suffix.strip_prefix(':').unwrap_or(suffix))))
-                }
+                Some((host, suffix)) => match suffix.strip_prefix(':') {
+                    Some(port_text) => Ok((host, Some(port_text))),
+                    None => Err(ServerListError::InvalidPort {
+                        port: suffix.to_owned(),
+                        entry: text.to_owned(),
+                    }),
+                },
             };
         }
 
@@ -220,7 +224,9 @@ mod tests {
             let server = ServerAddress::parse(text, 5432).expect(text);
             assert_eq!(server.to_string(), expected);
         }
-        for wrong in ["", "db:", "db:x", "db:70000", "db:0", "[::1", "[::1]x", ":5432", "[]:1"] {
+        for wrong in
+            ["", "db:", "db:x", "db:70000", "db:0", "[::1", "[::1]x", "[::1]5432", ":5432", "[]:1"]
+        {
             assert!(ServerAddress::parse(wrong, 5432).is_err(), "{wrong}");
         }
     }

@@ -481,7 +481,7 @@ const TRANSLATED_PEOPLE_TABLES: &str = "\
     alumnos pacientes funcionarios clienti utenti dipendenti soci kunden kunde \
     mitarbeiter benutzer personen patienten mitglieder klanten medewerkers leden kunder \
     anstallda brukere asiakkaat klienci pracownicy uzytkownicy zakaznici ugyfelek \
-    musteriler calisanlar pelanggan karyawan khach_hang сотрудники клиенты пользователи \
+    musteriler calisanlar pelanggan karyawan khach сотрудники клиенты пользователи \
     пациенты клієнти πελατες 客户 用户 员工 顧客 会員 社員 患者 고객 회원 직원 ลูกค้า العملاء לקוחות";
 
 /// Returns true if the table name suggests that its rows are people.

@@ -303,13 +303,14 @@ fn edge_connection_count_bounds(
     reading: &CounterReading,
     death_times: &[Moment],
 ) -> (i64, i64) {
-    let mut lower = 0;
-    let mut upper = 0;
+    // The sums saturate, because a faulty edge can report any count.
+    let mut lower = 0_i64;
+    let mut upper = 0_i64;
     for (process, readings) in readings_by_process {
         // The process that took the reading reported its own bounds with it.
         if **process == reading.process {
-            lower += reading.opened_count;
-            upper += reading.opened_max;
+            lower = lower.saturating_add(reading.opened_count);
+            upper = upper.saturating_add(reading.opened_max);
             continue;
         }
 
@@ -322,7 +323,7 @@ fn edge_connection_count_bounds(
         let next_index = readings.partition_point(|other| other.at < reading.at);
         let (earlier, later) = readings.split_at(next_index);
         if let Some(previous) = earlier.last() {
-            lower += previous.opened_count;
+            lower = lower.saturating_add(previous.opened_count);
         }
         let process_upper = match (earlier.last(), later.first()) {
             (_, Some(next)) => next.opened_max,
@@ -333,8 +334,8 @@ fn edge_connection_count_bounds(
             (None, None) => 0,
         };
 
-        // The sum is capped, because several unbounded counts would overflow.
-        upper = (upper + process_upper).min(UNBOUNDED_COUNT);
+        // Several unbounded counts add up to one.
+        upper = upper.saturating_add(process_upper).min(UNBOUNDED_COUNT);
     }
 
     (lower, upper)
