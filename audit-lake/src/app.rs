@@ -126,11 +126,14 @@ pub fn start(
     Box::pin(start_services(config, ports))
 }
 
+/// Binds the ports, opens the lake, and starts all of its servers and background tasks.
 async fn start_services(config: LakeConfig, ports: LakePorts) -> Result<RunningLake, StartError> {
-    // Another part of the same process may have installed it already: the same one.
+    // This fails only if another part of the process has already installed the same provider.
     let _installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
     prepare_data_directory(&config.data_dir)?;
 
+    // The ports are bound first, so a port that is in use fails the start before the lake is
+    // opened.
     let ingest_listener = listen::bind(config.ingest_listen, "ingest_listen").await?;
     let sql_listener = listen::bind(config.sql_listen, "sql_listen").await?;
     let metrics_listener = match config.metrics_listen {
@@ -141,8 +144,9 @@ async fn start_services(config: LakeConfig, ports: LakePorts) -> Result<RunningL
     let node = node_config(&config);
     let identity = enroll_or_load(&node).await?;
     let lake = Lake::open(&config.storage_config(), Arc::clone(&ports.clock)).await?;
-    let configs = tls::build_configs(&identity)?;
+    let tls_configs = tls::build_configs(&identity)?;
 
+    // The supervisor exists only if SQL sessions run in separate processes.
     let tables = config.data_dir.join(TABLES_DIRECTORY);
     let (connector, supervisor) = ports.sql.clone().into_connector_and_supervisors(
         &lake.engine(),
@@ -150,25 +154,26 @@ async fn start_services(config: LakeConfig, ports: LakePorts) -> Result<RunningL
         &tables,
     )?;
 
+    // The record of this start is queued now, ahead of any record that is ingested.
     let clock = Arc::clone(&ports.clock);
     let rule = lake.retention().to_recorded_rule();
     let chain_end_file = OwnChainEndFile::read(&config.data_dir.join(KEYS_DIRECTORY));
     let recorder = LakeRecorder::new(lake.ingest(), &config.name, &chain_end_file, clock, rule);
-    let begun = recorder.record_startup().await;
+    let startup_commit = recorder.record_startup().await;
 
     let follower = start_follower(node, identity, config_follower_ports(&ports.clock))?;
     let engine = lake.engine();
-    let shared = lake.lake_state();
-    let workers = WorkerRegistry::new(
-        lake.mirror().map(|_| lake.public_key()),
-        follower.config.clone(),
-        config.worker_share_bytes,
-    );
+    let lake_state = lake.lake_state();
+
+    // Workers read the bucket, so only a lake that has one gives the registry its key.
+    let key_for_workers = lake.mirror().map(|_| lake.public_key());
+    let workers =
+        WorkerRegistry::new(key_for_workers, follower.config.clone(), config.worker_share_bytes);
 
     let mut running = RunningLake {
         ingest_address: bound_address(&ingest_listener, "ingest_listen")?,
         sql_address: bound_address(&sql_listener, "sql_listen")?,
-        metrics_address: metrics_listener.as_ref().and_then(|l| l.local_addr().ok()),
+        metrics_address: metrics_listener.as_ref().and_then(|listener| listener.local_addr().ok()),
         public_key: lake.public_key(),
         lake: Some(lake),
         chain_end_file,
@@ -178,13 +183,14 @@ async fn start_services(config: LakeConfig, ports: LakePorts) -> Result<RunningL
         tasks: TaskTracker::new(),
     };
 
+    // From here on, dropping `running` stops the tasks that are spawned.
     running.supervise_sql_and_workers(&engine, supervisor, &workers);
     if let Some(listener) = metrics_listener {
-        running.serve_metrics(listener, shared, workers.watch_pool());
+        running.serve_metrics(listener, lake_state, workers.watch_pool());
     }
-    running.spawn_until_stopped(begun);
+    running.spawn_until_stopped(startup_commit);
     let sql = SqlServerParts { listener: sql_listener, connector, recorder, clock: ports.clock };
-    running.spawn_ingest_and_sql_servers(ingest_listener, workers, sql, configs);
+    running.spawn_ingest_and_sql_servers(ingest_listener, workers, sql, tls_configs);
 
     Ok(running)
 }
@@ -260,6 +266,8 @@ impl RunningLake {
         supervisor: Option<SessionSupervisors>,
         workers: &Arc<WorkerRegistry>,
     ) {
+        // With a supervisor, the roster reaches the SQL process through this channel. Without one,
+        // SQL runs here and the roster goes straight to the engine's pool.
         let (roster_sender, roster_receiver) = watch::channel(WorkerRoster::default());
         let in_process_pool =
             if supervisor.is_none() { Some(Arc::clone(engine.workers())) } else { None };
@@ -271,6 +279,8 @@ impl RunningLake {
                 pool.set_roster(roster);
                 return;
             }
+
+            // The supervisor is notified only if the roster has changed.
             roster_sender.send_if_modified(|last| {
                 let is_changed = *last != roster;
                 *last = roster;
@@ -278,6 +288,7 @@ impl RunningLake {
             });
         };
 
+        // Keep the roster current as workers announce themselves and expire.
         self.spawn_until_stopped(Arc::clone(workers).expire_periodically());
         let updates =
             WorkerRoster::watch_updates(workers.watch_pool(), &self.follower, publish_roster);
@@ -288,6 +299,8 @@ impl RunningLake {
         }
     }
 
+    /// Starts the ingest server and the SQL server, with the tasks that they depend on. No tasks
+    /// are spawned after these.
     fn spawn_ingest_and_sql_servers(
         &mut self,
         ingest_listener: TcpListener,
@@ -296,20 +309,25 @@ impl RunningLake {
         configs: tls::PortTlsConfigs,
     ) {
         let SqlServerParts { listener: sql_listener, connector, recorder, clock } = sql;
-        let (ingest_tls, ingest_tls_seen) = watch::channel(configs.ingest);
-        let (sql_tls, sql_tls_seen) = watch::channel(configs.sql);
+        let (ingest_tls_sender, ingest_tls) = watch::channel(configs.ingest);
+        let (sql_tls_sender, sql_tls) = watch::channel(configs.sql);
 
+        // Commands to end sessions are passed on to the SQL server. The follower's receiver is
+        // taken by leaving an unused one in its place.
         let (revocations, _) = broadcast::channel(END_SESSION_QUEUE_MAX);
-        let commands = std::mem::replace(&mut self.follower.commands, mpsc::channel(1).1);
+        let (_, unused_receiver) = mpsc::channel(1);
+        let commands = std::mem::replace(&mut self.follower.commands, unused_receiver);
         self.spawn_until_stopped(end_sessions_on_command(commands, revocations.clone()));
 
+        // Both servers get a new TLS configuration whenever the certificate is renewed.
         let identity = self.follower.identity.clone();
-        self.tasks.spawn(tls::apply_certificate_renewals(
+        let renewals = tls::apply_certificate_renewals(
             identity,
-            ingest_tls,
-            sql_tls,
+            ingest_tls_sender,
+            sql_tls_sender,
             self.stop.clone(),
-        ));
+        );
+        self.tasks.spawn(renewals);
 
         if let Some(lake) = &self.lake {
             let config = self.follower.config.clone();
@@ -320,22 +338,24 @@ impl RunningLake {
                 lake.mirror(),
                 workers,
                 config,
-                ingest_tls_seen,
+                ingest_tls,
                 stop,
             );
             self.tasks.spawn(serving);
         }
 
-        let authenticator = Arc::new(TokenAuthenticator::from_follower(
-            &self.follower,
-            self.lake.as_ref().and_then(Lake::mirror),
-        ));
-        let connector = Arc::new(connector);
-        let tls = sql_tls_seen;
-        let stop = self.stop.clone();
-        let usage = Arc::clone(&self.usage);
-        let ports =
-            PgPorts { connector, authenticator, recorder, clock, tls, revocations, stop, usage };
+        let mirror = self.lake.as_ref().and_then(Lake::mirror);
+        let authenticator = Arc::new(TokenAuthenticator::from_follower(&self.follower, mirror));
+        let ports = PgPorts {
+            connector: Arc::new(connector),
+            authenticator,
+            recorder,
+            clock,
+            tls: sql_tls,
+            revocations,
+            stop: self.stop.clone(),
+            usage: Arc::clone(&self.usage),
+        };
 
         self.tasks.spawn(writ_lake_pg_server::serve(sql_listener, ports));
         self.tasks.close();

@@ -48,6 +48,7 @@ impl TokenAuthenticator {
         &self,
         now: Timestamp,
     ) -> Result<Arc<EdgeConfig>, AuthError> {
+        // A lake that was removed from the fleet no longer learns of changes to access.
         if let Some(removal) = *self.removed.borrow() {
             let text = format!(
                 "this lake no longer accepts queries: {removal}; its log tells the operator how to restore it"
@@ -55,6 +56,7 @@ impl TokenAuthenticator {
             return Err(AuthError::NotAllowed(text));
         }
 
+        // The epoch is zero until the first configuration arrives.
         let config = Arc::clone(&self.config.borrow());
         if config.epoch.0 == 0 {
             let text = "the lake has no configuration yet and cannot check tokens; \
@@ -62,11 +64,12 @@ impl TokenAuthenticator {
             return Err(AuthError::NotAllowed(text.to_owned()));
         }
 
+        // Access may have been revoked while the control plane was out of reach.
         let age = now.since(self.last_contact.borrow().effective_time(now));
         if age > CONFIGURATION_AGE_MAX {
+            let minutes = age.0 / 60_000;
             let text = format!(
-                "the lake has not heard from its control plane for {} minutes and cannot check access; check its connection to the control plane",
-                age.0 / 60_000
+                "the lake has not heard from its control plane for {minutes} minutes and cannot check access; check its connection to the control plane"
             );
             return Err(AuthError::NotAllowed(text));
         }
@@ -82,10 +85,13 @@ impl Authenticator for TokenAuthenticator {
         password: &str,
         now: Timestamp,
     ) -> Result<AuditorIdentity, AuthError> {
+        // The password is a token, which must have been issued for the lake.
         let config = self.require_fresh_config(now)?;
-        let token = TokenVerifier::from(&*config).verify(password, &Audience::Lake, now);
-        let token = token.map_err(to_auth_error)?;
+        let token = TokenVerifier::from(&*config)
+            .verify(password, &Audience::Lake, now)
+            .map_err(to_auth_error)?;
 
+        // The user name must match the token's principal, by its full identifier or by its name.
         let id = token.principal();
         if user != id.to_string() && user != id.name() {
             // Truncate the user name: it may be the token, passed in the wrong field.
@@ -96,12 +102,12 @@ impl Authenticator for TokenAuthenticator {
             return Err(AuthError::BadToken(text));
         }
 
-        // A client that knows several lakes takes the one that accepts its login.
-        if self.mirror.as_ref().is_some_and(|it| !it.is_term_confirmed()) {
-            return Err(AuthError::NotAllowed(
-                "the lake cannot reach its bucket, so it cannot record queries; see the lake's log"
-                    .to_owned(),
-            ));
+        // A lake that cannot confirm that it is its bucket's writer refuses the login. A client
+        // that knows several lakes then tries the next one.
+        if self.mirror.as_ref().is_some_and(|mirror| !mirror.is_term_confirmed()) {
+            let text =
+                "the lake cannot reach its bucket, so it cannot record queries; see the lake's log";
+            return Err(AuthError::NotAllowed(text.to_owned()));
         }
 
         let scope = readable_scope_for_actor(token.actor(), &config)?;

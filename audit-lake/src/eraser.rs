@@ -101,16 +101,22 @@ impl Eraser {
         progress: ProgressCallback<'_>,
     ) -> Result<Self, LakeError> {
         let refused = |why: String| Err(StoreError::NotErased(why).into());
-        if let Some(hold) = config.retention.legal_hold.as_ref().filter(|it| !it.is_empty()) {
+
+        // Nothing may be erased under a legal hold.
+        if let Some(hold) = &config.retention.legal_hold
+            && !hold.is_empty()
+        {
             return refused(active_holds_message(hold));
         }
+
         if !config.directory.join(table::DIRECTORY).is_dir() {
             return refused(format!("{} holds no lake", config.directory.display()));
         }
 
-        // The lake could not read files that another user writes.
-        let owner =
-            std::fs::metadata(&config.directory).map_err(file_error(&config.directory))?.uid();
+        // Erasing rewrites files, and the lake could not read them if another user wrote them.
+        let metadata =
+            std::fs::metadata(&config.directory).map_err(file_error(&config.directory))?;
+        let owner = metadata.uid();
         if owner != rustix::process::geteuid().as_raw() {
             return refused(format!(
                 "the lake's files are owned by user {owner}; run the command as that user"
@@ -140,10 +146,12 @@ impl Eraser {
         self.counts
     }
 
+    /// Reads all records, and notes those that are erasable and the files that hold them. Fails if
+    /// the lake is under a legal hold.
     fn scan_for_erasable(&mut self, progress: ProgressCallback<'_>) -> Result<(), StoreError> {
-        let LockedStorage { opened, directory, key, .. } = &self.storage;
-        // Regardless of this command's options, a legal hold must be recorded as lifted before
-        // anything is erased.
+        let LockedStorage { opened, .. } = &self.storage;
+
+        // Each retention record replaces the legal hold of the one before.
         let mut hold = None;
         for listed in opened.table.visible_files() {
             let erasable_before = self.counts.erasable;
@@ -155,12 +163,11 @@ impl Eraser {
                     if let RecordBody::Retention(rule) = &record.body {
                         hold.clone_from(&rule.legal_hold);
                     }
-                    let is_erasable = self.filter.matches(&record)
-                        && detachable::strip_detachable_section(bytes).is_some();
-                    if !is_erasable {
+                    if !Self::is_erasable(&self.filter, &record, bytes) {
                         continue;
                     }
 
+                    // An approval request also quotes the text, but is not erased.
                     if let RecordBody::Intent(intent) = &record.body
                         && intent.approval.is_some()
                     {
@@ -173,32 +180,44 @@ impl Eraser {
                 }
             }
 
+            // Only the files that hold an erasable record need to be rewritten.
             if self.counts.erasable > erasable_before {
                 self.files.push(listed.clone());
             }
             progress(listed.file.end_index(), opened.position.frontier.size());
         }
+
+        // Regardless of this command's options, a legal hold must be recorded as lifted before
+        // anything is erased.
         if let Some(hold) = hold {
             return Err(StoreError::NotErased(active_holds_message(&hold)));
         }
 
-        // Statements that were running when retention deleted older records exist only in the
-        // derived tables.
+        self.scan_initial_open_records()
+    }
+
+    /// Counts the erasable records of the statements that were running when retention deleted older
+    /// records. These exist only in the derived tables.
+    fn scan_initial_open_records(&mut self) -> Result<(), StoreError> {
+        let LockedStorage { directory, key, .. } = &self.storage;
         let open_batches = derived::initial_open_records(directory, key.public_key())?;
         for batch in open_batches {
             for row in decode_rows(&batch) {
                 let StoredRecordRow { bytes, record, .. } = row?;
-                if self.filter.matches(&record)
-                    && detachable::strip_detachable_section(bytes).is_some()
-                {
+                if Self::is_erasable(&self.filter, &record, bytes) {
                     self.counts.erasable += 1;
                     self.first_derived = Some(0);
                     self.first_received_at = Some(0);
                 }
             }
         }
-
         Ok(())
+    }
+
+    /// Returns true if `filter` selects the record, and its stored `bytes` still have text to
+    /// erase.
+    fn is_erasable(filter: &ErasureFilter, record: &Record, bytes: &[u8]) -> bool {
+        filter.matches(record) && detachable::strip_detachable_section(bytes).is_some()
     }
 
     /// Returns a function that finds the bucket's old object versions that hold the records' text. Call it after the erasure.
@@ -235,8 +254,11 @@ impl Eraser {
             storage;
         let mut table = opened.table;
         let position = opened.position;
+
+        // This index is set only if the scan found something to erase.
         let Some(first_derived) = first_derived else { return Ok(()) };
 
+        // The signed order goes into every commit, as the proof of this erasure.
         let records = position.frontier.size();
         let order = ErasureOrder {
             lake: table.id().to_owned(),
@@ -248,11 +270,13 @@ impl Eraser {
         };
         let erasure = order.sign(&key);
 
+        // The derived tables hold copies of the text, so they are cut first.
         derived::truncate_tables_from_index(&directory, first_derived, &key)?;
         if let Some(publisher) = publisher {
             publisher.publish_after_erasure(now)?;
         }
 
+        // Each file is its own commit, so an interrupted erasure leaves the lake intact.
         let checkpoint_number = checkpoint.as_ref().map_or(0, |last| last.number);
         for CommittedFile { file, sha256: committed_hash } in files {
             // Rewriting a tampered file would make it look authentic.
@@ -272,9 +296,11 @@ impl Eraser {
             table.remove_all_replaced_files();
         }
 
+        // If the lake has a bucket, bring it up to date with the rewritten files.
         let Some(mirror) = mirror else { return Ok(()) };
-        let files = table.visible_files().map(|listed| listed.file.clone()).collect();
-        let state = LakeState::new(directory, key.public_key(), files, position, None, checkpoint);
+        let current_files = table.visible_files().map(|listed| listed.file.clone()).collect();
+        let state =
+            LakeState::new(directory, key.public_key(), current_files, position, None, checkpoint);
         mirror.sync_bucket(&state)
     }
 }

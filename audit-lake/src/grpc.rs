@@ -161,19 +161,23 @@ async fn receive_and_submit_batches(
     stop: CancellationToken,
 ) {
     loop {
-        let batch = tokio::select! {
+        let received = tokio::select! {
             () = stop.cancelled() => return,
-            batch = batches.message() => batch,
+            received = batches.message() => received,
         };
 
-        let next = match batch {
+        let submitted = match received {
             Ok(Some(batch)) => submit_batch(&ingest, &shipper, batch).await,
+            // The client has finished sending.
             Ok(None) => return,
             Err(error) => Err(error),
         };
 
-        let failed = next.is_err();
-        if pending.send(next).await.is_err() || failed {
+        // An error is queued like a batch, so that the client gets it after the earlier
+        // acknowledgements. Nothing is read after it.
+        let has_failed = submitted.is_err();
+        let is_queue_closed = pending.send(submitted).await.is_err();
+        if has_failed || is_queue_closed {
             return;
         }
     }
@@ -253,14 +257,15 @@ pub(crate) async fn serve(
 ) {
     let tasks = TaskTracker::new();
     let read_back = read_back::control_log_service(Arc::clone(ingest.lake_state()), config.clone());
-    let service =
+    let handler =
         IngestHandler { ingest, mirror, config, stop: stop.clone(), tasks: tasks.clone() };
-    let service =
-        IngestServiceServer::new(service).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+    let ingest_service =
+        IngestServiceServer::new(handler).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
 
+    // One future accepts connections and completes their TLS handshakes. The other serves them.
     let (accepting, incoming) = incoming_connections(listener, tls, stop.clone());
     let serving = tonic::transport::Server::builder()
-        .add_service(service)
+        .add_service(ingest_service)
         .add_service(read_back)
         .add_service(WorkerRegistryServiceServer::from_arc(workers))
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned());
@@ -270,6 +275,7 @@ pub(crate) async fn serve(
         tracing::error!(%error, "the ingest server ended");
     }
 
+    // Wait for the tasks that still acknowledge batches.
     tasks.close();
     tasks.wait().await;
 }
@@ -294,6 +300,8 @@ fn is_control_plane_peer(stream: &TlsStream<TcpStream>) -> bool {
     peer.is_some_and(|peer| peer.role == PeerRole::ControlPlane)
 }
 
+/// Accepts connections until `stop` is cancelled, and passes those that complete their TLS
+/// handshake to `accepted`.
 async fn accept_connections(
     listener: TcpListener,
     tls: watch::Receiver<Arc<ServerConfig>>,
@@ -307,31 +315,38 @@ async fn accept_connections(
             next = listen::accept(&listener) => next,
         };
 
-        let mut renewed = tls.clone();
-        let acceptor = TlsAcceptor::from(Arc::clone(&renewed.borrow_and_update()));
+        // The current TLS configuration is marked as seen, so that only a later renewal is
+        // reported.
+        let mut tls_updates = tls.clone();
+        let acceptor = TlsAcceptor::from(Arc::clone(&tls_updates.borrow_and_update()));
         let accepted = accepted.clone();
         let stop = stop.clone();
-        let goodbye = async move {
+
+        // After a shutdown, the client has a short time to read its last acknowledgements.
+        let shutdown_deadline = async move {
             stop.cancelled().await;
             tokio::time::sleep(SHUTDOWN_GRACE_MAX).await;
         };
 
+        // The task is not tracked, because the handshake has a time limit of its own.
         let handshake = handshakes.run_handshake(acceptor.accept(socket));
-        // Ends by itself within the handshake's limit.
         tokio::spawn(async move {
             match handshake.await {
                 Some(Ok(stream)) => {
                     // C6: only the CA vouches for a control plane node, and a renewal may replace
-                    // the CA. Other peers are also checked against their enrolled keys.
-                    let rests_on_ca = is_control_plane_peer(&stream);
-                    let end = async move {
+                    // the CA. Its connection therefore closes at a renewal. Other peers are also
+                    // checked against their enrolled keys.
+                    let is_trusted_by_ca_alone = is_control_plane_peer(&stream);
+                    let must_close = async move {
                         tokio::select! {
-                            () = goodbye => {}
-                            Ok(()) = renewed.changed(), if rests_on_ca => {}
+                            () = shutdown_deadline => {}
+                            Ok(()) = tls_updates.changed(), if is_trusted_by_ca_alone => {}
                         }
                     };
-                    // A server that stopped needs no more connections.
-                    let stream = PrefaceTimeout::new(stream, PREFACE_WAIT_MAX).with_shutdown(end);
+                    let stream =
+                        PrefaceTimeout::new(stream, PREFACE_WAIT_MAX).with_shutdown(must_close);
+
+                    // Sending fails only if the server has stopped and needs no more connections.
                     let _stopped = accepted.send(Ok(stream)).await;
                 }
                 Some(Err(error)) => tracing::info!(%peer, %error, "TLS handshake refused"),

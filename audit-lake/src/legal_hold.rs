@@ -35,16 +35,18 @@ pub(crate) async fn resolve_retention_and_holds(
     private: &Path,
     records: Option<&SqlEngine>,
 ) -> Result<RetentionConfig, LakeError> {
+    // The holds of the last start are stored in a file. If it is missing, the records have them.
     let file = private.join(LEGAL_HOLD_FILE);
     let stored_holds = match std::fs::read_to_string(&file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        read => Some(read.map_err(file_error(&file))?),
+        result => Some(result.map_err(file_error(&file))?),
     };
     let previous_holds = match (&stored_holds, records) {
         (None, Some(records)) => last_recorded_holds(records).await?,
         _ => stored_holds.clone(),
     };
 
+    // Earlier holds stay in force unless the options lift them. Save the result if it differs.
     let holds = add_and_lift_holds(previous_holds.as_deref(), options)?;
     if stored_holds.as_ref() != Some(&holds) {
         atomic_file::write(&file, holds.as_bytes(), FileAccess::Shared)

@@ -50,7 +50,7 @@ pub(crate) async fn serve(
     metrics_port::serve(listener, router, stopped).await;
 }
 
-/// Returns the metrics of a writer.
+/// Renders the metrics of a lake that is the writer, in the OpenMetrics text format.
 pub fn render_lake(status: &LakeStatus, sql: &PortUsage, workers: usize) -> String {
     let LakeStatus {
         records,

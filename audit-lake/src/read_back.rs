@@ -104,20 +104,27 @@ impl ControlLogService for ControlLogHandler {
         let v1::ReadBackRequest { source, after } = request.get_ref().clone();
         self.authorize_control_plane(&request, &source)?;
 
-        let head = fs::read(self.log_head_path(&source)).ok();
-        let head = head.and_then(|bytes| v1::LogHead::decode(bytes.as_slice()).ok());
+        // A log head that is missing or cannot be decoded is left out of the reply.
+        let head = match fs::read(self.log_head_path(&source)) {
+            Ok(bytes) => v1::LogHead::decode(bytes.as_slice()).ok(),
+            Err(_) => None,
+        };
 
         let (replies, stream) = mpsc::channel(1);
         let shared = Arc::clone(&self.shared);
         tokio::task::spawn_blocking(move || {
-            // Stop once the client has disconnected.
-            let tell = |reply: ReadBackResult| replies.blocking_send(reply).is_ok();
-            if !tell(Ok(v1::ReadBackReply { head, records: Vec::new() })) {
+            // This closure returns false once the client has disconnected, which ends the task.
+            let send = |reply: ReadBackResult| replies.blocking_send(reply).is_ok();
+
+            // The first reply carries only the head, and the later ones only records.
+            let is_connected = send(Ok(v1::ReadBackReply { head, records: Vec::new() }));
+            if !is_connected {
                 return;
             }
-            let mut give = |records| tell(Ok(v1::ReadBackReply { head: None, records }));
-            if let Err(error) = stream_source_records(&shared, &source, after, &mut give) {
-                let _ = tell(Err(internal_error(&error)));
+
+            let mut send_records = |records| send(Ok(v1::ReadBackReply { head: None, records }));
+            if let Err(error) = stream_source_records(&shared, &source, after, &mut send_records) {
+                let _ = send(Err(internal_error(&error)));
             }
         });
 
@@ -205,41 +212,47 @@ fn batch_to_framed_records(batch: &RecordBatch) -> impl Iterator<Item = v1::Fram
     })
 }
 
-/// Passes the records of `source` later than `after` to `give`, in order, until it returns false.
+/// Passes the records of `source` with a sequence number above `after` to `send`, in order, until
+/// it returns false.
 fn stream_source_records(
     shared: &LakeState,
     source: &str,
     after: u64,
-    give: &mut dyn FnMut(Vec<v1::FramedRecord>) -> bool,
+    send: &mut dyn FnMut(Vec<v1::FramedRecord>) -> bool,
 ) -> Result<(), StoreError> {
+    // The lake has no later records of this source.
     if shared.source_chain_head(source).seq <= after {
         return Ok(());
     }
 
     let directory = shared.directory.join(table::DIRECTORY);
     let files = shared.files();
+
     // Search the newest files first, because the requested records are recent.
-    let mut from = VecDeque::new();
+    let mut files_to_read = VecDeque::new();
     for file in files.iter().rev() {
-        let first = first_source_seq_after(&directory, file, source, after)?;
-        if first.is_some() {
-            from.push_front(file);
+        let first_seq = first_source_seq_after(&directory, file, source, after)?;
+        if first_seq.is_some() {
+            files_to_read.push_front(file);
         }
-        if first == Some(after.saturating_add(1)) {
+        // This file has the first requested record, so older files have none.
+        if first_seq == Some(after.saturating_add(1)) {
             break;
         }
     }
 
+    // Collect the records into replies, and send each reply when it is full.
     let mut records = Vec::new();
-    let mut bytes = 0;
-    for file in from {
+    let mut reply_bytes = 0;
+    for file in files_to_read {
         for batch in read_source_records_after(&directory, file, source, after)? {
             for record in batch_to_framed_records(&batch?) {
-                bytes += record.record.len();
+                reply_bytes += record.record.len();
                 records.push(record);
-                if bytes >= REPLY_BYTES_MAX {
-                    bytes = 0;
-                    if !give(std::mem::take(&mut records)) {
+                if reply_bytes >= REPLY_BYTES_MAX {
+                    reply_bytes = 0;
+                    let wants_more = send(std::mem::take(&mut records));
+                    if !wants_more {
                         return Ok(());
                     }
                 }
@@ -248,7 +261,7 @@ fn stream_source_records(
     }
 
     if !records.is_empty() {
-        give(records);
+        send(records);
     }
     Ok(())
 }

@@ -129,7 +129,8 @@ impl BucketCopy {
     }
 }
 
-/// Runs a standby until it is promoted. Drop the returned lock once the lake [has started](app::start).
+/// Runs a standby until it is promoted. Drop the returned lock once the lake
+/// [has started](app::start).
 pub async fn follow_until_promoted(config: &LakeConfig, clock: &Clock) -> Result<File, LakeError> {
     let bucket = config
         .bucket
@@ -146,18 +147,20 @@ pub async fn follow_until_promoted(config: &LakeConfig, clock: &Clock) -> Result
         _lock: directory_lock,
     });
 
+    // An old promotion request is discarded, because the command that left it has given up by now.
+    // The lock tells commands that a standby is running.
     let control = StandbyControl::new(&config.data_dir);
-    // The command that left a request has given up by now.
     control.clear_request();
     let lock = control.lock()?;
 
+    // The follower keeps the standby's certificate valid while it waits.
     let node = app::node_config(config);
     let identity = enroll_or_load(&node).await?;
     let _follower = start_follower(node, identity, app::config_follower_ports(clock))?;
 
     let mut metrics_task = None;
     if let Some(address) = config.metrics_listen {
-        // Requests must not keep the directory locked.
+        // The handlers get weak references, so that a request cannot keep the directory locked.
         let copy_for_metrics = Arc::downgrade(&copy);
         let copy_for_readiness = Arc::downgrade(&copy);
         let started = Instant::now();
@@ -173,12 +176,14 @@ pub async fn follow_until_promoted(config: &LakeConfig, clock: &Clock) -> Result
     }
 
     copy_until_promoted(&copy, &control).await;
+
+    // Free the metrics port, because the writer listens on the same one.
     if let Some(task) = metrics_task {
-        // The writer listens on the same port.
         task.abort();
         let _aborted = task.await;
     }
 
+    // Deleting the request tells the command that the promotion has taken effect.
     control.clear_request();
     Ok(lock)
 }

@@ -205,13 +205,15 @@ pub(crate) fn lock_and_claim(
     Ok((directory, lock, Arc::new(key)))
 }
 
-/// Attaches the directory to a bucket that names this lake as its writer. First copies what another lake has changed there.
+/// Attaches the directory to a bucket that names this lake as its writer. First copies what another
+/// lake has changed there. A term is a numbered period in which one lake is the writer.
 fn attach_as_writer(
     config: &StorageConfig,
     bucket: &Arc<Bucket>,
     directory: &Path,
     key: &Arc<SigningKey>,
 ) -> Result<BucketMirror, StoreError> {
+    // This file holds the last term in which the directory was the writer's, or marks a standby.
     let term_file = directory.join(TERM_FILE);
     let stored_term = std::fs::read_to_string(&term_file).unwrap_or_default();
     let was_standby = stored_term == STANDBY_TERM;
@@ -226,6 +228,8 @@ fn attach_as_writer(
     } else {
         Some(bucket.current_or_first_term(&config.name, key)?)
     };
+
+    // If the bucket names another writer or none, this directory becomes a standby's.
     let term = match bucket_term {
         Some(term) if term.lake == config.name => term,
         other => {
@@ -235,10 +239,14 @@ fn attach_as_writer(
         }
     };
 
+    // In a term that is new to this directory, catch up with the bucket before writing.
     let term_number = term.number.to_string();
     if stored_term != term_number {
         copy_from_bucket(bucket, directory, key)?;
-        if was_standby || term.number > 1 {
+
+        // An earlier writer may have added or lifted legal holds.
+        let follows_another_term = was_standby || term.number > 1;
+        if follows_another_term {
             let key_directory = config.key_file.parent().unwrap_or(directory);
             legal_hold::forget_stored_holds(key_directory)?;
         }
@@ -279,10 +287,12 @@ impl Lake {
     pub async fn open(config: &StorageConfig, clock: Clock) -> Result<Self, LakeError> {
         let LockedStorage { directory, lock, key, mirror, publisher, opened, checkpoint } =
             LockedStorage::open(config).await?;
+
+        // This state is shared by the writer, the SQL engine and the background tasks.
         let position = opened.position;
         let public_key = key.public_key();
         let retired = opened.table.retirement().cloned();
-        let shared = LakeState::new(
+        let state = LakeState::new(
             directory,
             public_key,
             opened.files,
@@ -290,29 +300,33 @@ impl Lake {
             retired,
             checkpoint,
         );
-        let shared = Arc::new(shared.with_erasures(opened.table.erasures().to_vec()));
+        let shared = Arc::new(state.with_erasures(opened.table.erasures().to_vec()));
 
         let engine = SqlEngine::new(Arc::<LakeState>::clone(&shared))?;
         let sources = SourceCache::new(opened.table.source_environments().clone());
 
+        // The writer needs the last record's receive time only if no checkpoint covers it yet.
         let status = shared.status();
-        let received = match status.unsealed_records {
+        let last_received_at = match status.unsealed_records {
             0 => None,
             _ => engine.last_receive_time(status.records).await?,
         };
 
+        // Retention has its own clock, so that it does not rely on the system clock alone.
         let now = clock();
         let uptime = config.uptime.clone();
-        let sealed = shared.latest_checkpoint().map(|last| last.at);
-        let private = config.key_file.parent().unwrap_or(&shared.directory);
-        let calendar = RetentionClock::open(private, uptime.now(), now, sealed);
-        let retention = legal_hold::resolve_retention_and_holds(
-            &config.retention,
-            private,
-            (status.records > 0).then_some(&engine),
-        )
-        .await?;
+        let last_sealed_at = shared.latest_checkpoint().map(|last| last.at);
+        let key_directory = config.key_file.parent().unwrap_or(&shared.directory);
+        let retention_clock =
+            RetentionClock::open(key_directory, uptime.now(), now, last_sealed_at);
 
+        // Earlier legal holds stay in force. They can be read from the records, if there are any.
+        let records = (status.records > 0).then_some(&engine);
+        let retention =
+            legal_hold::resolve_retention_and_holds(&config.retention, key_directory, records)
+                .await?;
+
+        // Prepare the background tasks, which start only after the writer.
         let derive = config.derive_task(&shared, &key, &clock, publisher);
         let submitter = CheckpointSubmitter::open(
             config.witnesses.as_ref(),
@@ -334,11 +348,11 @@ impl Lake {
             sources,
             clock,
             intervals: config.intervals,
-            received_at: received.unwrap_or(now),
-            retention: RetentionScheduler::new(retention.clone(), calendar, uptime),
+            received_at: last_received_at.unwrap_or(now),
+            retention: RetentionScheduler::new(retention.clone(), retention_clock, uptime),
         });
 
-        let writer = tokio::spawn(writer.run(queue));
+        let writer_task = tokio::spawn(writer.run(queue));
         let background = BackgroundTasks::start(&shared, derive, mirror.clone(), submitter);
 
         Ok(Self {
@@ -347,7 +361,7 @@ impl Lake {
             engine,
             public_key,
             retention,
-            writer,
+            writer: writer_task,
             background,
             mirror,
             _lock: lock,

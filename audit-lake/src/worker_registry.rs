@@ -85,10 +85,11 @@ impl WorkerRegistryService for WorkerRegistry {
         let name = require_enrolled_lake(&request, &self.config.borrow())?;
         let v1::WorkerAnnouncement { address, checkpoint_key } = request.into_inner();
 
-        let own = self.bucket_key.ok_or_else(|| {
+        // The worker must read this lake's bucket. The checkpoint key identifies a bucket's lake.
+        let lake_key = self.bucket_key.ok_or_else(|| {
             Status::failed_precondition("the lake has no `bucket`, and workers read only a bucket")
         })?;
-        if checkpoint_key != own.to_string() {
+        if checkpoint_key != lake_key.to_string() {
             return Err(Status::failed_precondition(
                 "the worker's `bucket` belongs to another lake; use the value in lake.toml",
             ));
@@ -100,6 +101,7 @@ impl WorkerRegistryService for WorkerRegistry {
             )));
         }
 
+        // The worker stays in the pool for as long as it repeats the announcement.
         self.update_pool(Some((name, address)));
         Ok(Response::new(v1::WorkerAnnouncementReply {}))
     }

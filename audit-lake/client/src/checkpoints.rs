@@ -16,38 +16,46 @@ use crate::{LakeError, LakeReader, Result};
 const SELECT_CHECKPOINTS_SQL: &str = "SELECT lake, number, tree_size, root, time, previous, key, signature, public_key FROM checkpoints";
 
 impl LakeReader {
-    /// Returns the first checkpoint that matches `condition`, and the lake's public key.
+    /// Returns the first checkpoint that matches `condition`, and the lake's public key. The
+    /// checkpoint's source heads are left empty.
     pub async fn find_checkpoint(
         &self,
         condition: &str,
     ) -> Result<Option<(SignedCheckpoint, Option<String>)>> {
-        let mut found = None;
+        let mut first_match = None;
         let read_row = |row: &SimpleQueryRow| {
-            let lake = required_column_text(row, "lake")?.to_owned();
-            let number = parse_u64(row, "number")?;
-            let tree_size = parse_u64(row, "tree_size")?;
-            let root_hex = required_column_text(row, "root")?;
-            let root = MerkleHash(decode_hash(root_hex, "root")?);
-            let at = parse_timestamp(row, "time")?;
-            let previous = match row.try_get("previous") {
-                Ok(Some(hex)) => Some(CheckpointHash(decode_hash(hex, "previous")?)),
-                _ => None,
-            };
-            let content =
-                Checkpoint { lake, number, tree_size, root, heads: Vec::new(), at, previous };
-
+            let content = Self::parse_checkpoint_content(row)?;
             let key = KeyId(required_column_text(row, "key")?.to_owned());
             let signature_hex = required_column_text(row, "signature")?;
             let signature = decode_hex(signature_hex, "signature")?;
-            let public_key = row.try_get("public_key").ok().flatten().map(str::to_owned);
+            let checkpoint = SignedCheckpoint { content, key, signature };
 
-            found = Some((SignedCheckpoint { content, key, signature }, public_key));
+            let public_key = row.try_get("public_key").ok().flatten().map(str::to_owned);
+            first_match = Some((checkpoint, public_key));
             Ok::<_, LakeError>(())
         };
 
         let query = format!("{SELECT_CHECKPOINTS_SQL} {condition} LIMIT 1");
         self.for_each_row(&query, read_row).await?;
-        Ok(found)
+        Ok(first_match)
+    }
+
+    /// Parses the signed part of a checkpoint, except for its source heads.
+    fn parse_checkpoint_content(row: &SimpleQueryRow) -> Result<Checkpoint> {
+        let lake = required_column_text(row, "lake")?.to_owned();
+        let number = parse_u64(row, "number")?;
+        let tree_size = parse_u64(row, "tree_size")?;
+        let root_hex = required_column_text(row, "root")?;
+        let root = MerkleHash(decode_hash(root_hex, "root")?);
+        let time = parse_timestamp(row, "time")?;
+
+        // The first checkpoint has no predecessor.
+        let previous = match row.try_get("previous") {
+            Ok(Some(hex)) => Some(CheckpointHash(decode_hash(hex, "previous")?)),
+            _ => None,
+        };
+
+        Ok(Checkpoint { lake, number, tree_size, root, heads: Vec::new(), at: time, previous })
     }
 
     /// Returns the proof for records removed by retention, if any were removed.
@@ -83,17 +91,19 @@ impl LakeReader {
         Ok(Some(signed))
     }
 
-    /// Returns each source's last record among the first `records`, including removed ones.
+    /// Returns each source's last record among the first `record_count` records, sorted by source.
+    /// `retirement` describes the records that retention has removed, if there are any.
     pub async fn fetch_source_heads(
         &self,
-        records: u64,
-        gone: Option<&Retirement>,
+        record_count: u64,
+        retirement: Option<&Retirement>,
     ) -> Result<Vec<SourceHead>> {
-        let mut heads = Vec::new();
+        // Read the last stored record of each source.
         let query = format!(
-            "SELECT r.source, r.seq, r.chain FROM records r JOIN (SELECT max(lake_index) AS last FROM records WHERE lake_index < {records} GROUP BY source) l ON r.lake_index = l.last"
+            "SELECT r.source, r.seq, r.chain FROM records r JOIN (SELECT max(lake_index) AS last FROM records WHERE lake_index < {record_count} GROUP BY source) l ON r.lake_index = l.last"
         );
-        let take = |row: &SimpleQueryRow| {
+        let mut heads = Vec::new();
+        let add_head = |row: &SimpleQueryRow| {
             heads.push(SourceHead {
                 source: required_column_text(row, "source")?.to_owned(),
                 seq: parse_u64(row, "seq")?,
@@ -101,15 +111,19 @@ impl LakeReader {
             });
             Ok::<_, LakeError>(())
         };
-        self.for_each_row(&query, take).await?;
+        self.for_each_row(&query, add_head).await?;
 
-        for head in gone.into_iter().flat_map(|gone| &gone.heads) {
-            if !heads.iter().any(|later| later.source == head.source) {
-                heads.push(head.clone());
+        // If all records of a source were removed, only the retirement still has its head.
+        if let Some(retirement) = retirement {
+            for retired_head in &retirement.heads {
+                let has_later_record = heads.iter().any(|head| head.source == retired_head.source);
+                if !has_later_record {
+                    heads.push(retired_head.clone());
+                }
             }
         }
 
-        heads.sort_by(|one, other| one.source.cmp(&other.source));
+        heads.sort_by(|left, right| left.source.cmp(&right.source));
         Ok(heads)
     }
 }

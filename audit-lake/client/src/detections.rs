@@ -37,31 +37,36 @@ impl RunError {
 }
 
 impl LakeReader {
-    /// Returns the findings of `rule` in these records. A row without a `time` counts as found at `now`.
+    /// Runs `rule` on the records in this range of lake indexes and returns its findings. A row
+    /// without a `time` counts as found at `now`.
     pub async fn run_rule(
         &self,
         rule: &DetectionRule,
         records: &RangeInclusive<u64>,
         now: Timestamp,
     ) -> Result<Vec<Finding>, RunError> {
-        let failed = |error: tokio_postgres::Error| LakeError(format_error(&error));
+        let to_lake_error = |error: tokio_postgres::Error| LakeError(format_error(&error));
         let query = rule.query_for_records(records);
-        let mut answer = pin!(self.client.simple_query_raw(&query).await.map_err(failed)?);
+        let mut messages = pin!(self.client.simple_query_raw(&query).await.map_err(to_lake_error)?);
 
+        // Rows are processed as they arrive, so a rule that returns too many is stopped early.
         let mut findings = FindingCollector::new(rule);
-        while let Some(message) = answer.try_next().await.map_err(failed)? {
+        while let Some(message) = messages.try_next().await.map_err(to_lake_error)? {
             match message {
-                SimpleQueryMessage::RowDescription(described) => {
-                    let names: Vec<&str> = described.iter().map(|it| it.name()).collect();
+                SimpleQueryMessage::RowDescription(result_columns) => {
+                    let names: Vec<&str> =
+                        result_columns.iter().map(|column| column.name()).collect();
                     findings.check_columns(&names).map_err(|error| LakeError(error.to_string()))?;
                 }
                 SimpleQueryMessage::Row(row) => {
-                    // An edge's clock can be ahead.
-                    let at = columns::parse_timestamp(&row, "time").map_or(now, |at| at.min(now));
-                    findings.add_row(at, |column| row.try_get(column).ok().flatten());
+                    // An edge's clock can be ahead, so no finding is dated later than `now`.
+                    let row_time = columns::parse_timestamp(&row, "time").unwrap_or(now);
+                    let found_at = row_time.min(now);
+                    findings.add_row(found_at, |column| row.try_get(column).ok().flatten());
                 }
                 _ => {}
             }
+
             if findings.is_over_limit() {
                 return Err(RunError::TooManyRows);
             }

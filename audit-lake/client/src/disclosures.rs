@@ -146,14 +146,15 @@ fn sql_list<'a>(items: impl IntoIterator<Item = &'a str>) -> String {
 }
 
 impl LakeReader {
-    /// Finds the statements that returned one of the digests, which are given by environment. With `tags`, only possible
-    /// disclosures of those are listed.
+    /// Finds the statements that certainly or possibly returned one of `digests`, which are keyed
+    /// by environment. Unless `tags` is empty, possible disclosures are listed only for those tags.
     pub async fn find_disclosed(
         &self,
         digests: &BTreeMap<String, Vec<String>>,
         tags: &[String],
         range: &SearchRange,
     ) -> Result<DisclosedReport> {
+        // A disclosure is certain if it lists one of the digests of its own environment.
         let mut environment_conditions = Vec::new();
         for (environment, environment_digests) in digests {
             let mut digest_conditions = Vec::new();
@@ -162,10 +163,10 @@ impl LakeReader {
                 digest_conditions.push(format!("digests LIKE {pattern}"));
             }
 
-            let environment = quote_literal(environment);
+            let quoted_environment = quote_literal(environment);
             let has_digest = digest_conditions.join(" OR ");
-            environment_conditions
-                .push(format!("(environment = {environment} AND ({has_digest}))"));
+            let condition = format!("(environment = {quoted_environment} AND ({has_digest}))");
+            environment_conditions.push(condition);
         }
         let is_certain = environment_conditions.join(" OR ");
 
@@ -174,13 +175,14 @@ impl LakeReader {
             tags => format!("tag IN ({})", sql_list(tags.iter().map(String::as_str))),
         };
 
-        // A statement is listed once, also if it returned one column certainly and another possibly.
+        // A statement with both certain and possible disclosures is listed only as certain.
         let is_either = format!("(possible IS NOT NULL AND {has_tag}) OR {is_certain}");
         let is_never_certain = format!("bool_or({is_certain}) IS NOT TRUE");
 
-        let certain = self.list_statements(&is_certain, "true", range).await?;
+        let no_filter = "true";
+        let certain = self.list_statements(&is_certain, no_filter, range).await?;
         let possible = self.list_statements(&is_either, &is_never_certain, range).await?;
-        let caveats = self.find_caveats("true", range).await?;
+        let caveats = self.find_caveats(no_filter, range).await?;
         Ok(DisclosedReport { certain, possible, caveats })
     }
 
@@ -190,19 +192,23 @@ impl LakeReader {
         principal: &str,
         range: &SearchRange,
     ) -> Result<ExposureReport> {
-        let name = quote_literal(principal);
-        let listed = quote_literal(&format!(",{principal},"));
-        let is_theirs =
-            format!("(actor_user = {name} OR strpos(',' || on_behalf_of || ',', {listed}) > 0)");
+        // Select the disclosures of the principal, and those whose comma-separated `on_behalf_of`
+        // list names the principal.
+        let quoted_principal = quote_literal(principal);
+        let list_entry = quote_literal(&format!(",{principal},"));
+        let is_theirs = format!(
+            "(actor_user = {quoted_principal} OR strpos(',' || on_behalf_of || ',', {list_entry}) > 0)"
+        );
         let has_values = format!("{is_theirs} AND (digests IS NOT NULL OR possible IS NOT NULL)");
-        let rows = format!("disclosures WHERE {has_values} AND {}", range.period);
+        let disclosures = format!("disclosures WHERE {has_values} AND {}", range.period);
 
+        // For each environment and tag, `s` counts the statements and `v` the distinct values.
         let query = format!(
             "SELECT environment, tag, coalesce(v.n, 0) AS distinct_values, s.n AS statements, s.possible \
              FROM (SELECT environment, tag, count(DISTINCT statement_id) AS n, \
-                   count(DISTINCT CASE WHEN possible IS NOT NULL THEN statement_id END) AS possible FROM {rows} GROUP BY 1, 2) s \
+                   count(DISTINCT CASE WHEN possible IS NOT NULL THEN statement_id END) AS possible FROM {disclosures} GROUP BY 1, 2) s \
              LEFT JOIN (SELECT environment, tag, count(DISTINCT digest) AS n \
-                   FROM (SELECT environment, tag, unnest(string_to_array(digests, ',')) AS digest FROM {rows}) d GROUP BY 1, 2) v \
+                   FROM (SELECT environment, tag, unnest(string_to_array(digests, ',')) AS digest FROM {disclosures}) d GROUP BY 1, 2) v \
              USING (environment, tag) ORDER BY 1, 2"
         );
         let tag_rows = self.query_rows(&query).await?;
@@ -218,11 +224,14 @@ impl LakeReader {
             });
         }
 
-        let statements = self.list_statements(&has_values, "true", range).await?;
+        let no_statement_filter = "true";
+        let statements = self.list_statements(&has_values, no_statement_filter, range).await?;
         let caveats = self.find_caveats(&is_theirs, range).await?;
         Ok(ExposureReport { tags, statements, caveats })
     }
 
+    /// Returns the reasons why a search may be incomplete, one sentence each. `condition` is the
+    /// SQL condition that selects the disclosures being searched.
     async fn find_caveats(
         &self,
         condition: &str,
@@ -231,8 +240,10 @@ impl LakeReader {
         let erased_query = format!(
             "SELECT count(DISTINCT statement_id) FROM disclosures WHERE is_erased AND {condition} AND {period}"
         );
-        let gaps_query = format!("SELECT count(*) FROM gaps WHERE kind = 'gap' AND {period}");
         let erased_count = self.query_number(&erased_query).await?.unwrap_or(0);
+
+        // Any gap in the period counts, because the missing records could match any condition.
+        let gaps_query = format!("SELECT count(*) FROM gaps WHERE kind = 'gap' AND {period}");
         let gap_count = self.query_number(&gaps_query).await?.unwrap_or(0);
 
         let mut caveats = Vec::new();
@@ -252,13 +263,15 @@ impl LakeReader {
         Ok(caveats)
     }
 
-    /// `condition` selects disclosures, and `having` selects among their statements.
+    /// Lists the newest statements that have a disclosure matching the SQL `condition`. `having` is
+    /// a further SQL condition on all matching disclosures of one statement.
     async fn list_statements(
         &self,
         condition: &str,
         having: &str,
         range: &SearchRange,
     ) -> Result<StatementList> {
+        // A statement can have several disclosures, so the query merges them into one row.
         let SearchRange { period, limit } = range;
         let query = format!(
             "SELECT statement_id, actor_user, on_behalf_of, environment, database, purpose, application_name, \
@@ -270,36 +283,49 @@ impl LakeReader {
         );
         let rows = self.query_rows(&query).await?;
 
-        let statement = |row: &SimpleQueryRow| {
-            Ok(DisclosingStatement {
-                time_micros: columns::parse_timestamp(row, "time")?.0,
-                statement_id: text(row, "statement_id").to_owned(),
-                principal: text(row, "actor_user").to_owned(),
-                on_behalf_of: text(row, "on_behalf_of").to_owned(),
-                environment: text(row, "environment").to_owned(),
-                database: text(row, "database").to_owned(),
-                columns: sorted_items(text(row, "columns"), '\n'),
-                value_count: columns::parse_u64(row, "value_count")?,
-                possible: sorted_items(text(row, "possible"), ','),
-                why: sorted_items(text(row, "purpose"), '\0'),
-                access: sorted_items(text(row, "actor_groups"), ','),
-                application: text(row, "application_name").to_owned(),
-                ..DisclosingStatement::default()
-            })
+        let Some(first_row) = rows.first() else {
+            return Ok(StatementList::default());
         };
-        let mut statements: Vec<_> = rows.iter().map(statement).collect::<Result<_>>()?;
 
-        let Some(first) = rows.first() else { return Ok(StatementList::default()) };
+        let mut statements = Vec::new();
+        for row in &rows {
+            statements.push(Self::parse_disclosing_statement(row)?);
+        }
         self.add_temporary_access(&mut statements).await?;
         self.add_sql_and_approvals(&mut statements).await?;
-        Ok(StatementList { total: columns::parse_u64(first, "total")?, statements })
+
+        // Every row carries the number of statements that matched before the limit was applied.
+        let total = columns::parse_u64(first_row, "total")?;
+        Ok(StatementList { total, statements })
+    }
+
+    /// Parses a row of the query in [`Self::list_statements`].
+    fn parse_disclosing_statement(row: &SimpleQueryRow) -> Result<DisclosingStatement> {
+        Ok(DisclosingStatement {
+            time_micros: columns::parse_timestamp(row, "time")?.0,
+            statement_id: text(row, "statement_id").to_owned(),
+            principal: text(row, "actor_user").to_owned(),
+            on_behalf_of: text(row, "on_behalf_of").to_owned(),
+            environment: text(row, "environment").to_owned(),
+            database: text(row, "database").to_owned(),
+            columns: sorted_items(text(row, "columns"), '\n'),
+            value_count: columns::parse_u64(row, "value_count")?,
+            possible: sorted_items(text(row, "possible"), ','),
+            why: sorted_items(text(row, "purpose"), '\0'),
+            access: sorted_items(text(row, "actor_groups"), ','),
+            application: text(row, "application_name").to_owned(),
+            ..DisclosingStatement::default()
+        })
     }
 
     /// Names the request behind each group that a principal had only for a time.
     async fn add_temporary_access(&self, statements: &mut [DisclosingStatement]) -> Result<()> {
-        let people = statements
-            .iter()
-            .flat_map(|statement| statement.on_behalf_of.split(',').chain([&*statement.principal]));
+        // Fetch the grants of everyone who ran one of the statements or on whose behalf it ran.
+        let mut people = Vec::new();
+        for statement in statements.iter() {
+            people.extend(statement.on_behalf_of.split(','));
+            people.push(statement.principal.as_str());
+        }
         let query = format!(
             "SELECT g.*, a.reason, a.ticket FROM ( \
                SELECT DISTINCT time, payload::jsonb ->> 'id' AS member, payload::jsonb ->> 'group' AS name, \
@@ -312,6 +338,7 @@ impl LakeReader {
 
         for grant in &grants {
             let start = columns::parse_timestamp(grant, "time")?.0;
+            // A grant without a valid end covers no statement.
             let end = text(grant, "until").parse().unwrap_or(start);
             let member = text(grant, "member");
             let group = text(grant, "name");
@@ -325,8 +352,11 @@ impl LakeReader {
                     continue;
                 }
 
-                if let Some(access) = statement.access.iter_mut().find(|name| *name == group) {
-                    *access = format!("{group} ({kind}, {})", text(grant, "request"));
+                // If the statement ran under the granted group, mark that group with the request.
+                let group_entry = statement.access.iter_mut().find(|name| *name == group);
+                if let Some(entry) = group_entry {
+                    let request = text(grant, "request");
+                    *entry = format!("{group} ({kind}, {request})");
                     statement.why.extend(describe_request(grant));
                 }
             }
@@ -335,28 +365,35 @@ impl LakeReader {
         Ok(())
     }
 
+    /// Fills in each statement's lake index and SQL text, and the approval under which it ran, if
+    /// any.
     async fn add_sql_and_approvals(&self, statements: &mut [DisclosingStatement]) -> Result<()> {
         let times = || statements.iter().map(|statement| statement.time_micros);
-        let first = writ_evidence::Moment::from_micros(times().min().unwrap_or(0));
-        let last = writ_evidence::Moment::from_micros(times().max().unwrap_or(0));
+        let earliest = writ_evidence::Moment::from_micros(times().min().unwrap_or(0));
+        let latest = writ_evidence::Moment::from_micros(times().max().unwrap_or(0));
         let ids = sql_list(statements.iter().map(|statement| &*statement.statement_id));
 
-        // The bounds let the lake skip files. A statement can run for a long time before it returns a row.
+        // The time bounds let the lake skip files. The lower bound is a day early, because a
+        // statement can run for a long time before it returns a row.
         let query = format!(
             "SELECT s.statement_id, s.lake_index, left(s.statement_text, {SQL_CHARS_MAX}) AS sql, s.approval_id, a.reason, a.ticket \
              FROM statements s LEFT JOIN approvals a ON a.approval_id = s.approval_id \
-             WHERE s.time >= timestamptz '{first}' - INTERVAL '1 day' AND s.time <= '{last}' AND s.statement_id IN ({ids})"
+             WHERE s.time >= timestamptz '{earliest}' - INTERVAL '1 day' AND s.time <= '{latest}' AND s.statement_id IN ({ids})"
         );
         let rows = self.query_rows(&query).await?;
 
         for row in &rows {
             let id = text(row, "statement_id");
-            let approval = text(row, "approval_id");
-            for statement in statements.iter_mut().filter(|listed| listed.statement_id == id) {
+            let approval_id = text(row, "approval_id");
+            for statement in statements.iter_mut() {
+                if statement.statement_id != id {
+                    continue;
+                }
+
                 statement.lake_index = Some(columns::parse_u64(row, "lake_index")?);
                 text(row, "sql").clone_into(&mut statement.sql);
-                if !approval.is_empty() {
-                    statement.access.push(format!("approval {approval}"));
+                if !approval_id.is_empty() {
+                    statement.access.push(format!("approval {approval_id}"));
                 }
                 statement.why.extend(describe_request(row));
             }

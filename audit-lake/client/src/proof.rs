@@ -70,6 +70,7 @@ impl LakeReader {
         index: u64,
         cache: &SubtreeCache,
     ) -> Result<Option<RecordProof>> {
+        // The proof leads to the first checkpoint that covers the record.
         let covering = format!("WHERE tree_size > {index} ORDER BY number");
         let Some((mut checkpoint, key_text)) = self.find_checkpoint(&covering).await? else {
             return Ok(None);
@@ -78,10 +79,13 @@ impl LakeReader {
             return Err(invalid_column_error("public_key"));
         };
 
-        let size = checkpoint.content.tree_size;
+        // The checkpoint's signature also covers the source heads, which are fetched separately.
+        let tree_size = checkpoint.content.tree_size;
         let retirement = self.fetch_retention_proof().await?;
-        checkpoint.content.heads = self.fetch_source_heads(size, retirement.as_ref()).await?;
-        let removed = match retirement {
+        checkpoint.content.heads = self.fetch_source_heads(tree_size, retirement.as_ref()).await?;
+
+        // Leaves that retention has removed survive only as the roots of their subtrees.
+        let removed_leaves = match retirement {
             Some(retirement) => MerkleFrontier::from_bytes(&retirement.frontier)
                 .map_err(|_| invalid_column_error("proof"))?,
             None => MerkleFrontier::default(),
@@ -93,18 +97,21 @@ impl LakeReader {
         let record_hex = required_column_text(row, "record")?;
         let record = decode_hex(record_hex, "record")?;
 
-        let path = self.compute_inclusion_path(index, size, &removed, cache).await?;
+        let path = self.compute_inclusion_path(index, tree_size, &removed_leaves, cache).await?;
         let mut proof = RecordProof { index, record, path, checkpoint, key };
         if proof.verify().is_err() {
             // The cache is outdated if the lake was restored from a copy.
             cache.0.lock().clear();
-            proof.path = self.compute_inclusion_path(index, size, &removed, cache).await?;
+            proof.path =
+                self.compute_inclusion_path(index, tree_size, &removed_leaves, cache).await?;
         }
 
         Ok(Some(proof))
     }
 
-    /// Returns the path of leaf `index` in the tree of `size` leaves.
+    /// Returns the path of leaf `index` in the tree of `size` leaves. `removed` stands in for the
+    /// first leaves, which retention has deleted. `cache` holds the roots of complete blocks of
+    /// leaves.
     async fn compute_inclusion_path(
         &self,
         index: u64,
@@ -112,40 +119,50 @@ impl LakeReader {
         removed: &MerkleFrontier,
         cache: &SubtreeCache,
     ) -> Result<Vec<MerkleHash>> {
+        const LEAF_LEVEL: u32 = 0;
+
+        // The tree is rebuilt from left to right, and collects the path as it grows.
         let mut tree = MerkleTree::with_proofs_for([index].into());
         let misaligned = || invalid_column_error("proof");
         for (_, level, root) in removed.subtrees() {
             tree.push(level, root).ok_or_else(misaligned)?;
         }
 
-        // A root can stand in for a block only if the block is complete and the path does not enter it.
+        // A root can stand in for a block only if the block is complete and the path does not enter
+        // it.
         let cached_root = |block: u64| {
-            let is_opaque = block != index / BLOCK_LEAVES && (block + 1) * BLOCK_LEAVES <= size;
-            if is_opaque { cache.0.lock().get(&block).copied() } else { None }
+            let holds_leaf = block == index / BLOCK_LEAVES;
+            let is_complete = (block + 1) * BLOCK_LEAVES <= size;
+            if is_complete && !holds_leaf { cache.0.lock().get(&block).copied() } else { None }
         };
 
         while tree.size() < size {
-            let from = tree.size();
-            let first_block = from / BLOCK_LEAVES;
-            let is_aligned = from.is_multiple_of(BLOCK_LEAVES);
+            let start = tree.size();
+            let first_block = start / BLOCK_LEAVES;
+            let is_aligned = start.is_multiple_of(BLOCK_LEAVES);
             if is_aligned && let Some(root) = cached_root(first_block) {
                 tree.push(BLOCK_LEVEL, root).ok_or_else(misaligned)?;
                 continue;
             }
 
-            // Fetch the leaves up to the next cached block.
+            // Fetch the leaves up to the next cached block. A fetch that starts inside a block ends
+            // with that block, so that the next one is aligned.
             let blocks_max = if is_aligned { BLOCKS_PER_QUERY } else { 1 };
-            let limit = first_block + blocks_max;
-            let next_cached = (first_block + 1..limit).find(|block| cached_root(*block).is_some());
-            let to = size.min(next_cached.unwrap_or(limit) * BLOCK_LEAVES);
-            let leaves = self.fetch_leaf_hashes(from, to).await?;
+            let block_limit = first_block + blocks_max;
+            let end_block = (first_block + 1..block_limit)
+                .find(|block| cached_root(*block).is_some())
+                .unwrap_or(block_limit);
+            let end = size.min(end_block * BLOCK_LEAVES);
+            let leaves = self.fetch_leaf_hashes(start, end).await?;
 
-            for (block, block_leaves) in (first_block..).zip(leaves.chunks(BLOCK_LEAVES as usize)) {
+            // Append the leaves, and cache the root of each complete block for later proofs.
+            let blocks = leaves.chunks(BLOCK_LEAVES as usize);
+            for (block, block_leaves) in (first_block..).zip(blocks) {
                 if block_leaves.len() as u64 == BLOCK_LEAVES {
                     cache.0.lock().insert(block, merkle::root(block_leaves));
                 }
                 for leaf in block_leaves {
-                    tree.push(0, *leaf).ok_or_else(misaligned)?;
+                    tree.push(LEAF_LEVEL, *leaf).ok_or_else(misaligned)?;
                 }
             }
         }

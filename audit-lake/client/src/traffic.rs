@@ -61,13 +61,15 @@ fn since_sql(column: &str, micros: i64) -> String {
 }
 
 impl LakeReader {
-    /// Reads the statements from `since` on. `more_keys` are further columns to group by.
+    /// Reads the statements from `since` on, in groups, together with the facts that they refer to.
+    /// `more_keys` are further columns to group by.
     pub async fn read_traffic(
         &self,
         since: Timestamp,
         scope: TrafficScope<'_>,
         more_keys: &[&str],
     ) -> Result<RecordedTraffic> {
+        // Dry runs are left out. So are deployments, whose approval replaces policy.
         let keys = [&GROUP_BY_COLUMNS, more_keys].concat();
         let positions: Vec<String> =
             (1..=keys.len()).map(|position| position.to_string()).collect();
@@ -78,20 +80,23 @@ impl LakeReader {
             scope.to_sql(),
             positions.join(", "),
         );
-        let groups: Vec<_> =
-            self.query_rows(&groups_query).await?.iter().map(parse_group).collect();
+        let group_rows = self.query_rows(&groups_query).await?;
+        let groups: Vec<_> = group_rows.into_iter().map(|row| parse_group(&row)).collect();
 
-        let wanted_keys: BTreeSet<&str> =
-            groups.iter().map(|group| group.inputs.facts.as_str()).collect();
+        // Facts are recorded before the statements that refer to them, so this query starts
+        // earlier.
         let facts_since = since.0.saturating_sub(FACTS_AGE_MAX_MICROS);
         let facts_query =
             format!("SELECT facts, content FROM facts WHERE {}", since_sql("last_at", facts_since));
 
+        // Keep only the facts that a group refers to. Facts that cannot be parsed are skipped.
+        let wanted_keys: BTreeSet<&str> =
+            groups.iter().map(|group| group.inputs.facts.as_str()).collect();
         let mut facts = BTreeMap::new();
         let keep_if_wanted = |row: &SimpleQueryRow| {
-            if let Some(key) = row.get(0)
+            if let Some(key) = row.get("facts")
                 && wanted_keys.contains(key)
-                && let Some(content) = row.get(1)
+                && let Some(content) = row.get("content")
                 && let Some(parsed) = parse_facts(content)
             {
                 facts.insert(key.to_owned(), parsed);
@@ -122,6 +127,8 @@ impl LakeReader {
     }
 }
 
+/// Parses the row that describes one group of statements. A column that is missing or malformed
+/// gets its default value.
 fn parse_group(row: &SimpleQueryRow) -> StatementGroup {
     let text = |column: &str| row.try_get(column).ok().flatten().unwrap_or_default().to_owned();
     let time = |column| Timestamp(text(column).parse().unwrap_or_default());
@@ -134,6 +141,7 @@ fn parse_group(row: &SimpleQueryRow) -> StatementGroup {
             decision: text("decision"),
             rules: text("rules"),
             rows_expected: text("rows_expected").parse().ok(),
+            // The text form of a boolean is `t` or `f`.
             is_delegated: text("delegated").starts_with('t'),
             application_name: text("application_name"),
             client_address: text("client_address"),

@@ -60,25 +60,30 @@ pub struct RecordVerifier {
 }
 
 impl RecordVerifier {
-    /// Checks and adds the next record.
+    /// Checks the next record and adds it to the tree. `chain` is the chain hash that the lake
+    /// stores for it. Problems are recorded as findings in the report.
     pub fn add_record(&mut self, bytes: &[u8], chain: ChainHash) {
         let index = self.tree.size();
-        let mut report =
+        let mut add_finding =
             |problem: String| self.report.findings.push(format!("record {index}: {problem}"));
 
         match Record::decode(bytes) {
-            Err(error) => report(error.to_string()),
+            Err(error) => add_finding(error.to_string()),
             Ok(record) => {
+                // A record may lack its text and values only if an erasure order covers it.
                 let is_stripped = detachable::is_detachable_stripped(bytes);
                 if is_stripped && !self.erasures.iter().any(|order| order.covers(index, &record)) {
-                    report("its text and values were removed without an erasure order".to_owned());
+                    add_finding(
+                        "its text and values were removed without an erasure order".to_owned(),
+                    );
                 }
 
+                // The record must continue the hash chain of its source.
                 let head = self.heads.entry(record.source.clone()).or_default();
                 let chained = ChainedRecordRef { seq: record.seq, bytes, chain };
                 if let Err(error) = head.verify_and_advance(chained) {
-                    report(format!("source {}: {error}", record.source.escape_debug()));
-                    // One altered record must not make all later ones findings.
+                    add_finding(format!("source {}: {error}", record.source.escape_debug()));
+                    // Continue from this record, so that the later ones do not fail as well.
                     *head = ChainState { seq: record.seq, chain };
                 }
 
@@ -88,6 +93,7 @@ impl RecordVerifier {
             }
         }
 
+        // Even a malformed record takes up its position in the tree.
         self.add_leaf(leaf_hash(bytes));
     }
 
@@ -129,12 +135,14 @@ impl RecordVerifier {
         Ok(())
     }
 
-    /// Compares the records with `signed`. Its signature also covers the heads, which come from the records.
+    /// Compares the records that were added with the checkpoint `signed`, and returns the report.
     pub fn finish(mut self, mut signed: SignedCheckpoint, key: PublicKey) -> RemoteReport {
         let number = signed.content.number;
-        let sealed = signed.content.tree_size;
-        let found = self.tree.size();
+        let sealed_count = signed.content.tree_size;
+        let read_count = self.tree.size();
 
+        // The signature also covers the source heads, so it verifies only if the records lead to
+        // the same heads as when they were sealed.
         signed.content.heads = self
             .heads
             .iter()
@@ -145,21 +153,22 @@ impl RecordVerifier {
             })
             .collect();
 
+        // Only the first mismatch is reported.
         let findings = &mut self.report.findings;
-        if found != sealed {
+        if read_count != sealed_count {
             findings.push(format!(
-                "checkpoint {number} seals {sealed} records, but the lake's answers end at {found}"
+                "checkpoint {number} seals {sealed_count} records, but the lake's answers end at {read_count}"
             ));
         } else if signed.content.root != self.tree.root() {
             findings.push(format!(
-            "the records are not what checkpoint {number} sealed: one of them was edited, removed, inserted or moved"
-        ));
+                "the records are not what checkpoint {number} sealed: one of them was edited, removed, inserted or moved"
+            ));
         } else if let Err(error) = signed.verify(&[key]) {
             findings.push(format!("checkpoint {number}: {error}"));
         }
 
         let sources = self.heads.into_iter().map(|(source, head)| (source, head.seq)).collect();
-        RemoteReport { checkpoint: number, sealed, sources, ..self.report }
+        RemoteReport { checkpoint: number, sealed: sealed_count, sources, ..self.report }
     }
 }
 
@@ -176,16 +185,17 @@ impl LakeReader {
         ))
     }
 
-    /// Verifies all sealed records against `key`. `progress` receives the number of verified records and the total.
+    /// Verifies all sealed records against `key`. The report includes the tree's root at each of
+    /// `tree_sizes`. `progress` receives the number of verified records and the total.
     pub async fn verify_records(
         &self,
         key: PublicKey,
         tree_sizes: BTreeSet<u64>,
         progress: &dyn Fn(u64, u64),
     ) -> Result<RemoteReport> {
-        let (signed, _) = self.latest_checkpoint().await?;
-        let lake = signed.content.lake.clone();
-        let end = signed.content.tree_size;
+        let (checkpoint, _) = self.latest_checkpoint().await?;
+        let lake = checkpoint.content.lake.clone();
+        let sealed_count = checkpoint.content.tree_size;
         let mut verifier = RecordVerifier {
             report: RemoteReport { lake, ..RemoteReport::default() },
             tree_sizes,
@@ -193,29 +203,35 @@ impl LakeReader {
         };
         self.load_deletion_proofs(&mut verifier, key).await?;
 
-        while verifier.tree.size() < end && verifier.report.findings.len() < FINDINGS_MAX {
-            let from = verifier.tree.size();
-            let to = end.min(from + RECORDS_PER_QUERY);
-            progress(from, end);
+        // Read the records in batches, and stop early if there are too many findings.
+        while verifier.tree.size() < sealed_count && verifier.report.findings.len() < FINDINGS_MAX {
+            let start = verifier.tree.size();
+            let end = sealed_count.min(start + RECORDS_PER_QUERY);
+            progress(start, sealed_count);
             let query = format!(
-                "SELECT source, seq, chain, leaf, record FROM records WHERE lake_index >= {from} AND lake_index < {to} ORDER BY lake_index"
+                "SELECT source, seq, chain, leaf, record FROM records WHERE lake_index >= {start} AND lake_index < {end} ORDER BY lake_index"
             );
             self.for_each_row(&query, |row| verifier.add_row(row)).await?;
-            if verifier.tree.size() != to {
+
+            // The lake returned the wrong number of records, so its later answers would not line
+            // up.
+            if verifier.tree.size() != end {
                 break;
             }
         }
 
-        Ok(verifier.finish(signed, key))
+        Ok(verifier.finish(checkpoint, key))
     }
 
-    /// Starts the verifier after the records that retention deleted, and gives it the valid erasure orders.
+    /// Starts the verifier after the records that retention deleted, and gives it the valid erasure
+    /// orders.
     async fn load_deletion_proofs(
         &self,
         verifier: &mut RecordVerifier,
         key: PublicKey,
     ) -> Result<()> {
         if let Some(signed) = self.fetch_signed_retention_proof().await? {
+            // The proof holds the tree and each source's chain as of the last deleted record.
             let retirement = &signed.content;
             verifier.tree = MerkleFrontier::from_bytes(&retirement.frontier)
                 .map_err(|_| invalid_column_error("proof"))?;
@@ -226,25 +242,29 @@ impl LakeReader {
                 .collect();
             verifier.keep_root_if_requested();
 
+            // The proof is valid only if it is signed with `key` and names this lake.
             let report = &mut verifier.report;
-            let removed = verifier.tree.size();
+            let removed_count = verifier.tree.size();
             let is_valid = signed.verify(&[key]).is_ok_and(|verified| verified.lake == report.lake);
             if is_valid {
-                report.removed = removed;
+                report.removed = removed_count;
             } else {
                 report.findings.push(format!(
-                    "the first {removed} records were removed without a valid retention proof"
+                    "the first {removed_count} records were removed without a valid retention proof"
                 ));
             }
         }
 
+        // The same rule applies to erasure orders. Only a valid one can explain a record's missing
+        // text.
         let erasure_rows = self.query_rows("SELECT proof FROM erasures").await?;
         for row in erasure_rows {
             let json = required_column_text(&row, "proof")?;
             let signed: SignedErasure =
                 serde_json::from_str(json).map_err(|_| invalid_column_error("proof"))?;
 
-            if signed.is_signed_by(&[key]) && signed.order.lake == verifier.report.lake {
+            let is_valid = signed.is_signed_by(&[key]) && signed.order.lake == verifier.report.lake;
+            if is_valid {
                 verifier.report.erased.push(signed.order.to_string());
                 verifier.erasures.push(signed.order);
             } else {

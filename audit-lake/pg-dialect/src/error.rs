@@ -78,6 +78,7 @@ pub fn quote_for_error(text: &str) -> String {
 impl PgError {
     /// Converts a DataFusion error, which may wrap a `PgError`, to the error that the client sees.
     pub fn from_datafusion(error: &DataFusionError) -> Self {
+        // A `PgError` that passed through DataFusion is already in its final form.
         let root = error.find_root();
         if let DataFusionError::External(cause) = root
             && let Some(wrapped) = cause.downcast_ref::<Self>()
@@ -86,6 +87,8 @@ impl PgError {
         }
 
         let mut text = super::strip_internal_name_suffixes(&root.message());
+
+        // Errors about disk space can be recognized only by their text.
         if text.contains("used disk space during the spilling") {
             let text = "your statements and cursors exceed their temporary disk space limit; query a shorter period or fewer columns";
             return Self { state: DISK_FULL, text: text.to_owned() };
@@ -95,6 +98,7 @@ impl PgError {
             return Self { state: DISK_FULL, text: DISK_NEARLY_FULL_MESSAGE.to_owned() };
         }
 
+        // Remove the default catalog and schema from names, and the planner's own context.
         let is_about_names =
             matches!(root, DataFusionError::Plan(_) | DataFusionError::SchemaError(..));
         if is_about_names {
@@ -103,22 +107,28 @@ impl PgError {
             }
         }
 
+        // Two of DataFusion's messages are rewritten, because they describe its internals.
         match infer_sqlstate(root, &text) {
             NOT_SUPPORTED if text.contains("Physical plan does not support") => {
                 let text = "the lake cannot run this subquery once for each row; write it as a join, or use only = comparisons in it";
                 Self { state: NOT_SUPPORTED, text: text.to_owned() }
             }
             GROUPING_ERROR => {
-                let detail =
-                    text.split_once("aggregate function: ").map_or(&*text, |(_, rest)| rest);
-                let text = detail.split(", currently only").next().unwrap_or(detail).to_owned();
-                Self { state: GROUPING_ERROR, text }
+                // Keep only the part between the introduction and the list of valid columns.
+                let detail = match text.split_once("aggregate function: ") {
+                    Some((_introduction, detail)) => detail,
+                    None => text.as_str(),
+                };
+                let reason = detail.split(", currently only").next().unwrap_or(detail);
+                Self { state: GROUPING_ERROR, text: reason.to_owned() }
             }
             state => Self { state, text },
         }
     }
 }
 
+/// Returns the SQLSTATE that best describes a DataFusion error. `text` is the error's message,
+/// which distinguishes the cases that have no variant of their own.
 fn infer_sqlstate(error: &DataFusionError, text: &str) -> SqlState {
     match error {
         DataFusionError::SQL(..) => SYNTAX_ERROR,

@@ -150,17 +150,19 @@ impl PlannedQuery {
     }
 }
 
-/// Plans a query. Refuses a query that would modify anything.
+/// Plans a query with PostgreSQL's semantics. Refuses a query that would modify anything.
 pub fn plan_read_only_query(
     mut query: Query,
     state: SessionState,
-    scene: StatementContext,
+    context: StatementContext,
     parameters: Vec<QueryParameter>,
 ) -> BoxFuture<'static, Result<PlannedQuery>> {
     Box::pin(async move {
+        // Resolve names, and turn each operator, cast and function into a named call.
         syntax::rewrite_for_datafusion(&mut query)?;
 
-        let resolver = Arc::new(TypeResolver::new(state.clone(), scene, parameters));
+        // The resolver applies PostgreSQL's type rules to those calls while DataFusion plans.
+        let resolver = Arc::new(TypeResolver::new(state.clone(), context, parameters));
         let builder = SessionStateBuilder::new_from_existing(state)
             .with_expr_planners(vec![Arc::<TypeResolver>::clone(&resolver)])
             .with_relation_planners(vec![Arc::<TypeResolver>::clone(&resolver)]);
@@ -168,7 +170,9 @@ pub fn plan_read_only_query(
         let unresolved_call = typing::unresolved_call_udf();
         datafusion::execution::FunctionRegistry::register_udf(&mut state, unresolved_call)?;
 
-        let statement = parser::Statement::Statement(Box::new(Statement::Query(Box::new(query))));
+        // Plan the query, and then replace the subqueries that DataFusion cannot run itself.
+        let sql_statement = Statement::Query(Box::new(query));
+        let statement = parser::Statement::Statement(Box::new(sql_statement));
         let plan = state.statement_to_plan(statement).await?;
         let plan = subqueries::rewrite_subqueries_as_joins(plan, &resolver)?;
 

@@ -47,25 +47,30 @@ pub fn split_statements(text: &str) -> Result<Vec<StatementTokens<'_>>> {
 
     let mut statements = Vec::new();
     let mut tokens = Vec::new();
-    let mut start = 0;
+    let mut statement_start = 0;
     let mut is_new_line = false;
     let mut locations = char_offsets_and_locations(text);
     for TokenWithSpan { token, span } in terminated {
         match token {
+            // Whitespace is dropped, but a line break can join two string literals.
             Token::Whitespace(Whitespace::Newline | Whitespace::SingleLineComment { .. }) => {
                 is_new_line = true;
             }
             Token::Whitespace(_) => {}
             Token::SemiColon => {
+                // Tokens have only a line and a column, which must be mapped to a byte offset. The
+                // added semicolon has no location, so it maps to the end.
                 let semicolon = locations.find(|(_, location)| *location == span.start);
                 let end = semicolon.map_or(text.len(), |(offset, _)| offset + 1);
+
+                // An empty statement is skipped.
                 if !tokens.is_empty() {
                     statements.push(StatementTokens {
-                        text: text[start..end].trim_ascii(),
+                        text: text[statement_start..end].trim_ascii(),
                         tokens: std::mem::take(&mut tokens),
                     });
                 }
-                start = end;
+                statement_start = end;
             }
             token => {
                 push_normalized_token(token, &mut tokens, is_new_line);
@@ -92,6 +97,8 @@ fn char_offsets_and_locations(text: &str) -> impl Iterator<Item = (usize, Locati
     })
 }
 
+/// Appends `token` to `tokens`, rewritten if `sqlparser` would read it differently from PostgreSQL.
+/// `is_new_line` is true if a line break precedes it.
 fn push_normalized_token(token: Token, tokens: &mut Vec<Token>, is_new_line: bool) {
     let begins_query = match tokens.last() {
         None | Some(Token::LParen) => true,
@@ -104,9 +111,12 @@ fn push_normalized_token(token: Token, tokens: &mut Vec<Token>, is_new_line: boo
 
     match (token, tokens.last_mut()) {
         // A string literal continues on the next line.
-        (Token::SingleQuotedString(rest), Some(Token::SingleQuotedString(text))) if is_new_line => {
-            text.push_str(&rest)
+        (Token::SingleQuotedString(continuation), Some(Token::SingleQuotedString(text)))
+            if is_new_line =>
+        {
+            text.push_str(&continuation)
         }
+        // All other kinds of string literal become the single-quoted kind.
         (
             Token::EscapedStringLiteral(text)
             | Token::NationalStringLiteral(text)
@@ -116,9 +126,11 @@ fn push_normalized_token(token: Token, tokens: &mut Vec<Token>, is_new_line: boo
             tokens.push(Token::SingleQuotedString(text));
         }
         (Token::DollarQuotedString(text), _) => tokens.push(Token::SingleQuotedString(text.value)),
+        // `TABLE t` is short for `SELECT * FROM t`.
         (Token::Word(word), _) if word.keyword == Keyword::TABLE && begins_query => {
             tokens.extend([Token::make_keyword("SELECT"), Token::Mul, Token::make_keyword("FROM")])
         }
+        // `x ISNULL` means `x IS NULL`. If it is quoted or follows a period, it is a name.
         (Token::Word(word), previous)
             if word.quote_style.is_none()
                 && word.value.eq_ignore_ascii_case("isnull")
@@ -126,7 +138,7 @@ fn push_normalized_token(token: Token, tokens: &mut Vec<Token>, is_new_line: boo
         {
             tokens.extend([Token::make_keyword("IS"), Token::make_keyword("NULL")]);
         }
-        // The parser does not support `trim(LEADING FROM x)`.
+        // The parser does not support `trim(LEADING FROM x)`, so the default space is inserted.
         (Token::Word(word), Some(Token::Word(side)))
             if word.keyword == Keyword::FROM
                 && [Keyword::LEADING, Keyword::TRAILING, Keyword::BOTH].contains(&side.keyword) =>

@@ -100,33 +100,41 @@ impl SessionAdmission {
         self.sessions.lock().values().sum()
     }
 
-    /// Reserves a slot for a session that `person` is responsible for.
+    /// Reserves a slot for a session that `person` is responsible for. Fails if that person, or all
+    /// people together, have too many sessions open.
     pub(super) fn admit_session(
         self: &Arc<Self>,
         person: &PrincipalId,
-        audits: bool,
+        is_auditor: bool,
     ) -> Result<SqlSessionSlot, FatalError> {
         let mut sessions = self.sessions.lock();
-        let key = (audits, person.clone());
-        // Auditors and other people are counted separately.
-        let same_role = sessions.iter().filter(|((is_auditor, _), _)| *is_auditor == audits);
-        let open_count: usize = same_role.map(|(_, count)| count).sum();
+        let key = (is_auditor, person.clone());
         let person_count = sessions.get(&key).copied().unwrap_or(0);
 
+        // Auditors and other people are counted separately.
+        let mut open_count: usize = 0;
+        for ((holder_is_auditor, _), count) in sessions.iter() {
+            if *holder_is_auditor == is_auditor {
+                open_count += count;
+            }
+        }
+
+        // The last slots are reserved for people with few sessions, so that nobody is locked out.
         let is_crowded = open_count + SESSIONS_RESERVED >= SESSIONS_MAX;
         let person_max =
             if is_crowded { SESSIONS_PER_CLIENT_TOOL } else { SESSIONS_PER_PERSON_MAX };
         if person_count >= person_max {
-            let text = format!(
+            let message = format!(
                 "{person} has {person_count} sessions with the lake already, and {open_count} of {SESSIONS_MAX} are open; close some of them first"
             );
-            return Err(FatalError::new(TOO_MANY_CONNECTIONS, text));
+            return Err(FatalError::new(TOO_MANY_CONNECTIONS, message));
         }
+
         if open_count >= SESSIONS_MAX {
-            let text = format!(
+            let message = format!(
                 "{open_count} sessions with the lake are open already; try again when some have ended"
             );
-            return Err(FatalError::new(TOO_MANY_CONNECTIONS, text));
+            return Err(FatalError::new(TOO_MANY_CONNECTIONS, message));
         }
 
         sessions.insert(key.clone(), person_count + 1);

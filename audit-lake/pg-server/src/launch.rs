@@ -99,40 +99,48 @@ pub(crate) struct SqlChild {
 }
 
 impl ProcessLauncher {
-    /// Starts a process that serves `listener` and writes its spill files to `spill`.
+    /// Starts a process that serves `listener` and writes its spill files to `spill`. `account` is
+    /// the environment variable, as a name and a value, that gives the process its ledger slot.
     pub(crate) fn start(
         &self,
         listener: OwnedFd,
         spill: &Path,
         account: (&str, String),
     ) -> io::Result<SqlChild> {
-        let (alive, watched) = std::os::unix::net::UnixStream::pair()?;
-        alive.set_nonblocking(true)?;
+        // The child exits when the parent's end of this socket pair closes.
+        let (parent_end, child_end) = std::os::unix::net::UnixStream::pair()?;
+        parent_end.set_nonblocking(true)?;
 
         let mut command = Command::new(&self.program.program);
+        command.arg0("writ").args(&self.program.arguments).arg(&self.tables);
+
+        // Of this process's environment, the child inherits only the logging variables.
+        command.env_clear();
+        for name in INHERITED_ENV_VARS {
+            if let Some(value) = std::env::var_os(name) {
+                command.env(name, value);
+            }
+        }
         command
-            .args(&self.program.arguments)
-            .arg(&self.tables)
-            .env_clear()
-            .envs(
-                INHERITED_ENV_VARS.iter().filter_map(|name| Some((name, std::env::var_os(name)?))),
-            )
             .env("TMPDIR", spill)
             .envs(ALLOCATOR_ENV_VARS)
             .envs([account])
             .env(PUBLIC_KEY_ENV_VAR, self.key.to_string())
-            .env(NICE_ENV_VAR, self.program.nice.to_string())
-            .stdin(Stdio::from(listener))
-            .stdout(Stdio::from(OwnedFd::from(watched)))
-            // Only the lake should receive Ctrl-C. It then stops this process.
-            .process_group(0)
-            .arg0("writ");
+            .env(NICE_ENV_VAR, self.program.nice.to_string());
+
+        // The two sockets are passed as the child's standard input and output.
+        command.stdin(Stdio::from(listener));
+        command.stdout(Stdio::from(OwnedFd::from(child_end)));
+
+        // The child gets its own process group, so that only the lake receives Ctrl-C. The lake
+        // then stops the child.
+        command.process_group(0);
 
         let child = tokio::process::Command::from(command).kill_on_drop(true).spawn()?;
         Ok(SqlChild {
             id: child.id().unwrap_or_default(),
             child,
-            lifetime_socket: UnixStream::from_std(alive)?,
+            lifetime_socket: UnixStream::from_std(parent_end)?,
         })
     }
 }

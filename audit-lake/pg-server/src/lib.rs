@@ -159,6 +159,8 @@ pub async fn serve(listener: TcpListener, ports: PgPorts) {
         tokio::time::timeout(SHUTDOWN_WAIT_MAX, ports.recorder.flush_refusal_summary()).await;
 }
 
+/// Serves each connection in its own task. Returns when the lake has stopped and all tasks have
+/// ended.
 async fn accept_connections(listener: TcpListener, ports: &PgPorts) {
     let tasks = TaskTracker::new();
     loop {
@@ -168,17 +170,18 @@ async fn accept_connections(listener: TcpListener, ports: &PgPorts) {
         };
 
         let ports = ports.clone();
-        let login = ports.usage.admission.admit_login_evicting_oldest();
+        let login_slot = ports.usage.admission.admit_login_evicting_oldest();
         tasks.spawn(async move {
-            let overdue = async {
+            // At shutdown, the connection gets a short time to notify its client.
+            let shutdown_deadline = async {
                 ports.stop.cancelled().await;
                 tokio::time::sleep(SHUTDOWN_WAIT_MAX).await;
             };
-            let ended = tokio::select! {
-                ended = handle_connection(socket, peer, &ports, login) => ended,
-                () = overdue => Ok(()),
+            let result = tokio::select! {
+                result = handle_connection(socket, peer, &ports, login_slot) => result,
+                () = shutdown_deadline => Ok(()),
             };
-            if let Err(error) = ended {
+            if let Err(error) = result {
                 tracing::info!(%peer, %error, "connection ended");
             }
         });
@@ -188,36 +191,41 @@ async fn accept_connections(listener: TcpListener, ports: &PgPorts) {
     tasks.wait().await;
 }
 
-/// Handles one connection from start to end.
+/// Handles one connection from start to end. It holds `login_slot` until its login has ended.
 async fn handle_connection(
     socket: TcpStream,
     peer: SocketAddr,
     ports: &PgPorts,
-    login: LoginSlot,
+    login_slot: LoginSlot,
 ) -> io::Result<()> {
-    let opened = tokio::select! {
-        opened = tokio::time::timeout(LOGIN_TIME_MAX, login::run_login_handshake(socket, peer, ports)) => opened??,
-        () = login.evicted.cancelled() => return Err(io::Error::other("evicted before login by newer connections")),
+    // The login fails if it takes too long, or if newer connections take its slot.
+    let handshake = login::run_login_handshake(socket, peer, ports);
+    let login_result = tokio::select! {
+        result = tokio::time::timeout(LOGIN_TIME_MAX, handshake) => result??,
+        () = login_slot.evicted.cancelled() => {
+            return Err(io::Error::other("evicted before login by newer connections"));
+        }
     };
 
-    match opened {
+    match login_result {
         LoginResult::Cancel(packet, client) => {
             // Cancel requests are unauthenticated, so the connection keeps its pending-login slot.
-            let forwarded =
-                login.evicted.run_until_cancelled(forward_cancel_request(&packet, ports)).await;
+            let forwarding = forward_cancel_request(&packet, ports);
+            let forwarded = login_slot.evicted.run_until_cancelled(forwarding).await;
             if let Some(mut client) = client {
                 // libpq reports a failure if the connection closes without a TLS shutdown.
                 client.shutdown().await?;
             }
+            // There is no result if the connection was evicted in the meantime.
             forwarded.unwrap_or(Ok(()))
         }
         LoginResult::Refused(refused) => {
-            drop(login);
+            drop(login_slot);
             ports.recorder.record_or_count_refused_login(refused).await;
             Ok(())
         }
         LoginResult::Session(logged_in) => {
-            drop(login);
+            drop(login_slot);
             run_session(*logged_in, peer, ports).await
         }
     }
@@ -241,6 +249,7 @@ async fn forward_cancel_request(packet: &[u8], ports: &PgPorts) -> io::Result<()
     results.into_iter().try_for_each(|result| result.map(drop))
 }
 
+/// Connects a logged-in client to a new SQL session, and relays their messages until one side ends.
 async fn run_session(
     logged_in: AuthenticatedClient,
     peer: SocketAddr,
@@ -248,27 +257,32 @@ async fn run_session(
 ) -> io::Result<()> {
     let AuthenticatedClient { mut client, identity, startup, application } = logged_in;
     let principal = identity.token.principal();
-    let responsible = identity.principal_chain().last().unwrap_or(principal);
 
+    // The session counts against the limit of the responsible person, who is last in the chain.
+    let responsible = identity.principal_chain().last().unwrap_or(principal);
     let admission = &ports.usage.admission;
-    let _place = match admission.admit_session(responsible, identity.scope.is_auditor()) {
-        Ok(place) => place,
+    let _session_slot = match admission.admit_session(responsible, identity.scope.is_auditor()) {
+        Ok(slot) => slot,
         Err(refusal) => {
             return Err(login::send_refusal_and_close(&mut client, &refusal, ports).await);
         }
     };
 
     tracing::info!(%principal, %peer, "auditor connected");
+
+    // The watcher records each query, and ends the session if the client loses its access.
     let logouts = ports.revocations.subscribe().into();
     let watcher = SessionWatcher { ports, identity: &identity, peer, application, logouts };
+
+    // The session checks no credentials itself. A header tells it who the client is.
     let mut session = ports.connector.connect(&identity.scope).await?;
     AuditorHeader::from_identity(&identity).write(&mut session).await?;
 
     // Watch for a disconnect separately, because the relay stops reading from the client under
     // backpressure.
-    let same = listen::DisconnectDetector::from_socket(client.get_ref().0)?;
+    let disconnect = listen::DisconnectDetector::from_socket(client.get_ref().0)?;
     let refusal = tokio::select! {
-        () = same.wait_closed() => None,
+        () = disconnect.wait_closed() => None,
         refusal = relay::relay(client, session, &startup, &watcher) => refusal?,
     };
 

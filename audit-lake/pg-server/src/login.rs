@@ -83,6 +83,8 @@ pub(super) async fn run_login_handshake(
     }
 }
 
+/// Runs the part of the login that follows the TLS handshake: the startup message and the password.
+/// Any refusal is sent to the client.
 async fn log_in_over_tls(
     mut client: TlsStream<TcpStream>,
     peer: SocketAddr,
@@ -93,6 +95,7 @@ async fn log_in_over_tls(
         return Ok(LoginResult::Cancel(packet.bytes, Some(Box::new(client))));
     }
 
+    // Agree on the protocol version and options.
     let startup = match StartupRequest::parse(&packet) {
         Ok(startup) => startup,
         Err(refusal) => return Err(send_refusal_and_close(&mut client, &refusal, ports).await),
@@ -101,6 +104,7 @@ async fn log_in_over_tls(
         client.write_all(&negotiation).await?;
     }
 
+    // Send `AuthenticationCleartextPassword`. The client answers with its token.
     let cleartext_password = 3_u32;
     client.write_all(&encode_message(b'R', &cleartext_password.to_be_bytes())).await?;
     client.flush().await?;
@@ -113,26 +117,19 @@ async fn log_in_over_tls(
     match ports.authenticator.authenticate(user, &password, (ports.clock)()) {
         Ok(identity) => {
             let application = startup.parameter("application_name").unwrap_or("").to_owned();
-            let startup = startup.to_packet();
-            Ok(LoginResult::Session(Box::new(AuthenticatedClient {
-                client,
-                identity,
-                startup,
-                application,
-            })))
+            let logged_in =
+                AuthenticatedClient { client, identity, startup: startup.to_packet(), application };
+            Ok(LoginResult::Session(Box::new(logged_in)))
         }
         Err(error) => {
             let state = match &error {
                 AuthError::BadToken(_) => BAD_PASSWORD,
                 AuthError::NotAllowed(_) => AUTHENTICATION,
             };
-            let refusal = send_refusal_and_close(
-                &mut client,
-                &FatalError::new(state, error.to_string()),
-                ports,
-            )
-            .await;
+            let fatal_error = FatalError::new(state, error.to_string());
+            let refusal = send_refusal_and_close(&mut client, &fatal_error, ports).await;
 
+            // The caller writes the details of the refusal to the audit log.
             Ok(LoginResult::Refused(ConnectionRefused {
                 client_address: peer.to_string(),
                 user: user.to_owned(),
@@ -208,33 +205,37 @@ struct StartupRequest {
 }
 
 impl StartupRequest {
+    /// Parses a `StartupMessage`, and chooses the protocol version for the session.
     fn parse(packet: &StartupPacket) -> Result<Self, FatalError> {
+        // The code holds the major version in its upper half and the minor in its lower half.
         let major = packet.code >> 16;
         let minor = packet.code & 0xffff;
         if major != MAJOR_VERSION {
-            let text = format!(
+            let message = format!(
                 "unsupported frontend protocol {major}.{minor}; use a client that supports protocol 3.0"
             );
-            return Err(FatalError::new(NOT_SUPPORTED, text));
+            return Err(FatalError::new(NOT_SUPPORTED, message));
         }
 
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        // The body holds NUL-terminated names and values in turn. An empty name ends it.
         let mut fields = packet.bytes[PACKET_HEADER_BYTES..].split(|byte| *byte == 0);
         let mut parameters = Vec::new();
         let mut unsupported_options = Vec::new();
-        while let (Some(name), Some(value)) = (fields.next(), fields.next())
-            && !name.is_empty()
+        while let (Some(raw_name), Some(raw_value)) = (fields.next(), fields.next())
+            && !raw_name.is_empty()
         {
-            let name = text(name);
+            let name = String::from_utf8_lossy(raw_name).into_owned();
             if name.starts_with(PROTOCOL_OPTION_PREFIX) {
                 unsupported_options.push(name);
             } else {
-                parameters.push((name, text(value)));
+                let value = String::from_utf8_lossy(raw_value).into_owned();
+                parameters.push((name, value));
             }
         }
 
-        let minor = if minor < MINOR_VERSION { 0 } else { MINOR_VERSION };
-        Ok(Self { minor, parameters, unsupported_options })
+        // Only versions 3.0 and 3.2 exist. Use the newest that does not exceed the client's.
+        let negotiated_minor = if minor < MINOR_VERSION { 0 } else { MINOR_VERSION };
+        Ok(Self { minor: negotiated_minor, parameters, unsupported_options })
     }
 
     fn parameter(&self, name: &str) -> Option<&str> {

@@ -135,20 +135,17 @@ impl LakeRecorder {
     ) -> Arc<Self> {
         let source = format!("{LAKE_PREFIX}{lake}");
         let previous_end = chain_end_file.last.lock().clone();
-        let head = Mutex::default();
-        let quotas = Lock::default();
-        let chain_end_file = Arc::clone(chain_end_file);
 
         Arc::new(Self {
             ingest,
             source,
             clock,
             rule,
-            head,
+            head: Mutex::default(),
             previous_end,
             start_seq: OnceLock::new(),
-            chain_end_file,
-            quotas,
+            chain_end_file: Arc::clone(chain_end_file),
+            quotas: Lock::default(),
             refusals: Lock::default(),
         })
     }
@@ -225,28 +222,31 @@ impl LakeRecorder {
         }
     }
 
+    /// Appends `body`, if given, to the lake's own chain and queues it for commit. Any startup
+    /// records that are still due are queued before it.
     async fn queue_record(&self, body: Option<RecordBody>) -> QueuedRecords {
         let mut head = self.head.lock().await;
         let mut bodies = Vec::new();
         let mut state = match *head {
-            Some(known) => known,
+            Some(state) => state,
+            // The head is unknown at startup and after a failure, so it is fetched from ingestion.
             None => {
                 let state = self.ingest.resume(&self.source).await?;
                 bodies = self.pending_startup_records(state);
                 state
             }
         };
-
         bodies.extend(body);
-        let at = (self.clock)();
-        let framed = bodies
-            .into_iter()
-            .map(|body| self.append_record_to_hash_chain(&mut state, at, body))
-            .collect();
 
-        // Advance the head only once the records are queued.
+        let now = (self.clock)();
+        let mut records = Vec::new();
+        for body in bodies {
+            records.push(self.append_record_to_hash_chain(&mut state, now, body));
+        }
+
+        // Advance the head only once the records are queued. If that fails, the head stays unknown.
         *head = None;
-        let pending = self.ingest.submit_urgent(&self.source, framed).await?;
+        let pending = self.ingest.submit_urgent(&self.source, records).await?;
         *head = Some(state);
         Ok((pending, state))
     }
@@ -254,27 +254,28 @@ impl LakeRecorder {
     /// Returns the startup records to write if the chain is at `state`. Empty once this process's
     /// start has been recorded.
     fn pending_startup_records(&self, state: ChainState) -> Vec<RecordBody> {
-        if state.seq > *self.start_seq.get_or_init(|| state.seq) {
+        // The start has been recorded if the chain has grown since the first call.
+        let start_seq = *self.start_seq.get_or_init(|| state.seq);
+        if state.seq > start_seq {
             return Vec::new();
         }
 
-        let version = env!("CARGO_PKG_VERSION").to_owned();
-        let environment = String::new();
         // A chain that was written on another machine is not known to have ended cleanly.
-        let was_clean_shutdown =
-            self.previous_end.is_clean_shutdown && (self.previous_end.seq > 0 || state.seq == 0);
-        let mut bodies = vec![RecordBody::SourceStarted(SourceStarted {
-            version,
-            environment,
-            was_clean_shutdown,
-        })];
+        let was_written_elsewhere = self.previous_end.seq == 0 && state.seq > 0;
+        let started = SourceStarted {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            environment: String::new(),
+            was_clean_shutdown: self.previous_end.is_clean_shutdown && !was_written_elsewhere,
+        };
+        let mut bodies = vec![RecordBody::SourceStarted(started)];
 
-        let mut end = self.chain_end_file.last.lock();
-        if let Some(gap) = end.missing_record_range(state) {
+        // The tables have lost records if their chain does not reach the end that was saved here.
+        let mut saved_end = self.chain_end_file.last.lock();
+        if let Some(gap) = saved_end.missing_record_range(state) {
             tracing::error!(%gap, "some of the lake's own records are missing from its tables");
             bodies.push(RecordBody::Gap(gap));
             // Continue the chain from the lake's state.
-            *end = OwnChainEnd::from_state(state);
+            *saved_end = OwnChainEnd::from_state(state);
         }
 
         bodies.push(RecordBody::Retention(self.rule.clone()));

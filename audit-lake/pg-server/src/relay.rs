@@ -53,40 +53,42 @@ pub(super) trait RelayHooks {
     async fn on_query(&self, question: &[u8]) -> Result<(), FatalError>;
 }
 
-/// Relays messages until one side closes or `watch` refuses. Returns the refusal, if any, after
+/// Relays messages until one side closes or `hooks` refuses. Returns the refusal, if any, after
 /// trying to send it to the client.
 pub(super) async fn relay<C: AsyncRead + AsyncWrite>(
     client: C,
     mut session: UnixStream,
     startup: &[u8],
-    watch: &impl RelayHooks,
+    hooks: &impl RelayHooks,
 ) -> io::Result<Option<FatalError>> {
     let (mut from_client, mut to_client) = split(client);
-    let mut answers = ResponseForwarder::default();
-    let signs = RelayFlags::default();
+    let mut responses = ResponseForwarder::default();
+    let flags = RelayFlags::default();
 
-    let passing = async {
+    // Both directions run concurrently, and the first one to end stops the other.
+    let forwarding = async {
         if let Err(refusal) = start_session(&mut session, startup).await {
             return Ok(Some(refusal));
         }
         let (mut from_session, mut to_session) = session.into_split();
         tokio::select! {
-            refusal = forward_requests(&mut from_client, &mut to_session, watch, &signs) => refusal,
-            refusal = answers.forward_responses(&mut from_session, &mut to_client, watch, &signs) => refusal,
+            refusal = forward_requests(&mut from_client, &mut to_session, hooks, &flags) => refusal,
+            refusal = responses.forward_responses(
+                &mut from_session, &mut to_client, hooks, &flags,
+            ) => refusal,
         }
     };
 
+    // The hooks can also end a session that is idle.
     let refusal = tokio::select! {
-        refusal = passing => refusal?,
-        refusal = watch.wait_for_end() => Some(refusal),
+        refusal = forwarding => refusal?,
+        refusal = hooks.wait_for_end() => Some(refusal),
     };
 
+    // The time limit keeps a client that does not read from holding on to its session slot.
     if let Some(refusal) = &refusal {
-        let _delivery = tokio::time::timeout(
-            FINAL_ERROR_SEND_TIME_MAX,
-            answers.close_with_error(&mut to_client, refusal),
-        )
-        .await;
+        let closing = responses.close_with_error(&mut to_client, refusal);
+        let _delivery = tokio::time::timeout(FINAL_ERROR_SEND_TIME_MAX, closing).await;
     }
     Ok(refusal)
 }
@@ -106,28 +108,30 @@ async fn start_session(session: &mut UnixStream, startup: &[u8]) -> Result<(), F
     }
 }
 
-/// Forwards the client's messages to the session. Returns `None` if the client disconnects.
+/// Forwards the client's messages to the session. Returns the error that ends the session, or
+/// `None` if the client disconnects.
 async fn forward_requests<C: AsyncRead>(
     from_client: &mut ReadHalf<C>,
     to_session: &mut (impl AsyncWrite + Unpin),
-    watch: &impl RelayHooks,
-    signs: &RelayFlags,
+    hooks: &impl RelayHooks,
+    flags: &RelayFlags,
 ) -> io::Result<Option<FatalError>> {
     let mut frames = FrameTracker::default();
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {
-        let read = from_client.read(&mut chunk).await?;
-        let bytes = &chunk[..read];
+        let byte_count = from_client.read(&mut chunk).await?;
+        let bytes = &chunk[..byte_count];
         if bytes.is_empty() {
             return Ok(None);
         }
 
         // Check in the middle of a message too: a statement that was started while authorized may
         // be completed much later.
-        if let Err(refusal) = watch.check_authorized() {
+        if let Err(refusal) = hooks.check_authorized() {
             return Ok(Some(refusal));
         }
 
+        // A message that is too long is refused as soon as its header arrives.
         let longest = frames.advance(bytes);
         if longest > MESSAGE_BYTES_MAX {
             let text = format!(
@@ -136,10 +140,15 @@ async fn forward_requests<C: AsyncRead>(
             return Ok(Some(FatalError::new(TOO_LARGE, text)));
         }
 
-        signs.sent_terminate.store(frames.last_message_type() == TERMINATE_TYPE, Ordering::Relaxed);
-        signs.is_backpressured.store(true, Ordering::Relaxed);
+        // After `Terminate`, the opposite direction expects the session to close.
+        let is_terminate = frames.last_message_type() == TERMINATE_TYPE;
+        flags.sent_terminate.store(is_terminate, Ordering::Relaxed);
+
+        // A disconnect goes unnoticed while this write waits, so the opposite direction probes the
+        // client in the meantime.
+        flags.is_backpressured.store(true, Ordering::Relaxed);
         to_session.write_all(bytes).await?;
-        signs.is_backpressured.store(false, Ordering::Relaxed);
+        flags.is_backpressured.store(false, Ordering::Relaxed);
     }
 }
 
@@ -158,41 +167,46 @@ impl ResponseForwarder {
         &mut self,
         from_session: &mut (impl AsyncRead + Unpin),
         to_client: &mut WriteHalf<C>,
-        watch: &impl RelayHooks,
-        signs: &RelayFlags,
+        hooks: &impl RelayHooks,
+        flags: &RelayFlags,
     ) -> io::Result<Option<FatalError>> {
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
-            let Ok(read) =
-                tokio::time::timeout(CLIENT_PROBE_INTERVAL, from_session.read(&mut chunk)).await
-            else {
-                if signs.is_backpressured.load(Ordering::Relaxed)
-                    && self.frames.is_at_message_boundary()
-                {
+            let reading = from_session.read(&mut chunk);
+            let Ok(read_result) = tokio::time::timeout(CLIENT_PROBE_INTERVAL, reading).await else {
+                // While nothing reads from the client, only a write reveals that it has closed. The
+                // probe must not land inside another message.
+                let is_backpressured = flags.is_backpressured.load(Ordering::Relaxed);
+                if is_backpressured && self.frames.is_at_message_boundary() {
                     self.write_to_client(to_client, CLIENT_PROBE_MESSAGE).await?;
                 }
                 continue;
             };
 
-            // A process that dies may cause a connection reset.
-            let read = read.unwrap_or(0);
-            if read == 0 {
-                let in_order = signs.sent_terminate.load(Ordering::Relaxed)
+            // A read error counts as a close, because a process that dies may reset the connection.
+            let byte_count = read_result.unwrap_or(0);
+            if byte_count == 0 {
+                let is_expected = flags.sent_terminate.load(Ordering::Relaxed)
                     || self.frames.last_message_type() == ERROR_RESPONSE_TYPE;
+                if is_expected {
+                    return Ok(None);
+                }
                 let text = "the lake's SQL process exited unexpectedly, perhaps because this statement needs too many resources; connect again, and query less data at a time";
-                return Ok((!in_order).then(|| FatalError::new(CONNECTION_FAILURE, text)));
+                return Ok(Some(FatalError::new(CONNECTION_FAILURE, text)));
             }
 
             // Results may come long after the request: a query string can have many statements, and
             // a client may read slowly.
-            if let Err(refusal) = watch.check_authorized() {
+            if let Err(refusal) = hooks.check_authorized() {
                 return Ok(Some(refusal));
             }
 
-            for output in self.frames.split_query_reports_from_output(&chunk[..read]) {
+            // The session reports each query before its results. The hooks must accept the report
+            // before any more output goes to the client.
+            for output in self.frames.split_query_reports_from_output(&chunk[..byte_count]) {
                 match output {
                     SessionOutput::Question(question) => {
-                        if let Err(refusal) = watch.on_query(&question).await {
+                        if let Err(refusal) = hooks.on_query(&question).await {
                             return Ok(Some(refusal));
                         }
                     }

@@ -155,14 +155,17 @@ impl RunnerPool {
             index = self.spawn_runner(&mut *slots).transpose()?;
         }
 
-        let slot = match index {
+        let candidate = match index {
             Some(index) => slots[index].as_mut(),
+            // The pool is full, so a runner must be shared. Those that are alive sort first.
             None => {
-                slots.iter_mut().flatten().min_by_key(|slot| (!slot.is_alive(), slot.people.len()))
+                let occupied = slots.iter_mut().flatten();
+                occupied.min_by_key(|slot| (!slot.is_alive(), slot.people.len()))
             }
         };
-        let slot = slot.ok_or(io::ErrorKind::NotFound)?;
+        let slot = candidate.ok_or(io::ErrorKind::NotFound)?;
 
+        // Count the lease, and wake the task that enforces the pool's limits.
         if slot.people.is_empty() {
             slot.changed_at = Instant::now();
         }
@@ -179,69 +182,74 @@ impl RunnerPool {
     /// Starts a runner and returns its slot, or `None` if all slots are taken.
     fn spawn_runner(
         self: &Arc<Self>,
-        places: &mut [Option<RunnerSlot>],
+        slots: &mut [Option<RunnerSlot>],
     ) -> Option<io::Result<usize>> {
-        let at = places.iter().position(Option::is_none)?;
-        let mut start = || {
-            let (socket, listener) = UnlinkedSocket::bind(&self.spill)?;
-            let spill = self.spill.join(at.to_string());
-            // On a full disk, the runner can still answer queries that fit in memory.
-            let _none = ensure_private_directory(&spill);
-
-            let account = (RUNNER_SLOT_ENV_VAR, self.ledger.slot_name(at));
-            let process = self.launcher.start(listener, &spill, account)?;
-            let id = process.id;
-            let runner = RunnerProcess {
-                id,
-                socket,
-                started: Default::default(),
-                kill: Default::default(),
-                exited: Default::default(),
-                sizes: Default::default(),
-                cause: Default::default(),
-            };
-            let runner = Arc::new(runner);
-
-            tokio::spawn(Arc::clone(self).supervise_runner(
-                at,
-                Arc::clone(&runner),
-                process,
-                spill,
-            ));
-            places[at] =
-                Some(RunnerSlot { runner, people: HashMap::new(), changed_at: Instant::now() });
-            Ok(at)
+        let index = slots.iter().position(Option::is_none)?;
+        let runner = match self.start_supervised_runner(index) {
+            Ok(runner) => runner,
+            Err(error) => return Some(Err(error)),
         };
-        Some(start())
+
+        slots[index] =
+            Some(RunnerSlot { runner, people: HashMap::new(), changed_at: Instant::now() });
+        Some(Ok(index))
+    }
+
+    /// Starts the runner process for slot `index`, and the task that supervises it.
+    fn start_supervised_runner(self: &Arc<Self>, index: usize) -> io::Result<Arc<RunnerProcess>> {
+        let (socket, listener) = UnlinkedSocket::bind(&self.spill)?;
+
+        // An error is ignored: on a full disk, a runner can still answer queries that fit in
+        // memory.
+        let spill = self.spill.join(index.to_string());
+        let _created = ensure_private_directory(&spill);
+
+        let account = (RUNNER_SLOT_ENV_VAR, self.ledger.slot_name(index));
+        let process = self.launcher.start(listener, &spill, account)?;
+        let runner = Arc::new(RunnerProcess {
+            id: process.id,
+            socket,
+            started: Default::default(),
+            kill: Default::default(),
+            exited: Default::default(),
+            sizes: Default::default(),
+            cause: Default::default(),
+        });
+
+        let pool = Arc::clone(self);
+        tokio::spawn(pool.supervise_runner(index, Arc::clone(&runner), process, spill));
+        Ok(runner)
     }
 
     /// Supervises a runner from its start until its slot is free again.
     async fn supervise_runner(
         self: Arc<Self>,
-        at: usize,
+        slot_index: usize,
         runner: Arc<RunnerProcess>,
         process: SqlChild,
         spill: PathBuf,
     ) {
-        let started = async {
-            // Probe for readiness: a serving runner closes a connection that sends nothing.
-            let _started = runner.started.drop_guard_ref();
+        // Probe for readiness: a serving runner closes a connection that sends nothing. The guard
+        // signals `started` however the probe ends.
+        let readiness_probe = async {
+            let _started_guard = runner.started.drop_guard_ref();
             let mut probe = runner.socket.connect().await?;
             probe.shutdown().await?;
             probe.read_to_end(&mut Vec::new()).await
         };
 
-        if let (Err(error), _) = tokio::join!(
-            process.supervise_and_send_rosters(self.roster.clone(), &runner.kill),
-            started
-        ) {
+        // Wait until the process exits or is killed.
+        let supervision = process.supervise_and_send_rosters(self.roster.clone(), &runner.kill);
+        let (exit_result, _) = tokio::join!(supervision, readiness_probe);
+        if let Err(error) = exit_result {
             tracing::error!(%error, "a query runner has stopped");
         }
 
+        // Mark the runner as dead, and release its resources before its slot can be reused.
         runner.kill.cancel();
-        self.ledger.clear_slot(at);
+        self.ledger.clear_slot(slot_index);
         let _removed = tokio::task::spawn_blocking(|| std::fs::remove_dir_all(spill)).await;
-        self.slots.lock()[at] = None;
+        self.slots.lock()[slot_index] = None;
         runner.exited.cancel();
     }
 
@@ -277,8 +285,9 @@ impl RunnerPool {
     }
 
     /// Enforces the memory limit by stopping free runners first, and then the largest one. Returns
-    /// the number of bytes that count against the limit.
-    fn enforce_memory_limit(&self, account: &LedgerSlot, had_room: &mut Instant) -> u64 {
+    /// the number of bytes that count against the limit. `excess_since` is the time from which the
+    /// grace period for an excess is measured.
+    fn enforce_memory_limit(&self, account: &LedgerSlot, excess_since: &mut Instant) -> u64 {
         let slots = self.slots.lock();
         let mut runners_by_size = Vec::new();
         for slot in slots.iter().flatten().filter(|slot| slot.is_alive()) {
@@ -291,11 +300,14 @@ impl RunnerPool {
         let runner_bytes: u64 = runners_by_size.iter().map(|(bytes, _)| *bytes).sum();
         let mut total = process_bytes + runner_bytes;
         account.set_usage(SharedResource::Resident, total);
+
+        // Auditors have priority. Other readers get what auditors leave free, plus a fixed extra.
         if account.index() != AUDITOR_PROCESS_SLOT {
             let other_bytes = account.usage_of_other_slots(SharedResource::Resident);
             total += other_bytes.saturating_sub(NON_AUDITOR_EXTRA_BYTES);
         }
 
+        // Stop free runners, largest first, because no statement is lost with them.
         while total > RESIDENT_BYTES_MAX
             && let Some(index) =
                 runners_by_size.iter().rposition(|(_, slot)| slot.is_alive_and_unleased())
@@ -305,25 +317,28 @@ impl RunnerPool {
             total -= bytes;
         }
 
+        // Statements watch these sizes and abort themselves. Only those in the largest runner see
+        // the total.
         for (index, (bytes, slot)) in runners_by_size.iter().enumerate() {
             let is_largest = index + 1 == runners_by_size.len();
             let reported_total = if is_largest { total } else { 0 };
             *slot.runner.sizes.lock() = ResidentSizes { runner: *bytes, total: reported_total };
         }
 
+        // As a last resort, kill the largest runner after a grace period. A small one is spared.
         if total > RESIDENT_BYTES_MAX
             && let Some((bytes, largest)) = runners_by_size.last()
             && *bytes > ABORT_GROWTH_BYTES_MIN
         {
-            let is_in_grace_period =
-                total <= HARD_RESIDENT_BYTES_MAX && had_room.elapsed() <= TIME_OVER_SOFT_LIMIT_MAX;
+            let is_in_grace_period = total <= HARD_RESIDENT_BYTES_MAX
+                && excess_since.elapsed() <= TIME_OVER_SOFT_LIMIT_MAX;
             if is_in_grace_period {
                 return total;
             }
             largest.kill(KillReason::TooLarge);
         }
 
-        *had_room = Instant::now();
+        *excess_since = Instant::now();
         total
     }
 

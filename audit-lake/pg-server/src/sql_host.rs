@@ -119,7 +119,9 @@ impl SqlHost {
         data_dir: &Path,
         tables: &Path,
     ) -> Result<(SessionConnector, Option<SessionSupervisors>), LakeError> {
+        // The connector signals the first login of a non-auditor, which starts their process.
         let others_connected = CancellationToken::new();
+
         let Self::Process(program) = self else {
             let in_process = || {
                 let runners = RunnerLocation::Here(QueryExecutor::new(engine.clone()));
@@ -130,6 +132,8 @@ impl SqlHost {
             return Ok((connector, None));
         };
 
+        // Auditors and other readers get separate processes, so that the others cannot disrupt
+        // auditors. Each process reports its resource usage in its own slot of a shared ledger.
         let ledger = Arc::new(ResourceLedger::new().map_err(LakeError::SqlProcess)?);
         let prepare_process = |slot: usize| {
             let (socket, listener) =
@@ -139,13 +143,17 @@ impl SqlHost {
                 tables: tables.to_owned(),
                 key: engine.checkpoint_public_key(),
             };
-            let spill = data_dir.join(SPILL_DIRECTORIES[slot]);
-            let ledger = (Arc::clone(&ledger), slot);
-            let supervisor = ProcessSupervisor { launcher, spill, ledger, listener };
+            let supervisor = ProcessSupervisor {
+                launcher,
+                spill: data_dir.join(SPILL_DIRECTORIES[slot]),
+                ledger: (Arc::clone(&ledger), slot),
+                listener,
+            };
             Ok::<_, LakeError>((SessionEndpoint::There(socket), supervisor))
         };
+        let others_slot = AUDITOR_PROCESS_SLOT + 1;
         let (auditors, auditors_supervisor) = prepare_process(AUDITOR_PROCESS_SLOT)?;
-        let (others, others_supervisor) = prepare_process(AUDITOR_PROCESS_SLOT + 1)?;
+        let (others, others_supervisor) = prepare_process(others_slot)?;
 
         let supervisors = SessionSupervisors {
             auditors: auditors_supervisor,
@@ -190,18 +198,20 @@ impl ProcessSupervisor {
         stop: CancellationToken,
     ) {
         while !stop.is_cancelled() {
-            let next = Instant::now() + RESTART_INTERVAL_MIN;
+            // Starts are spaced out, so that a process that keeps crashing does not spin.
+            let earliest_restart = Instant::now() + RESTART_INTERVAL_MIN;
             match self.run_process_until_exit(roster.clone(), &stop).await {
+                // The process ends without an error only when the lake stops.
                 Ok(()) => break,
                 Err(error) => {
                     tracing::error!(%error, "the SQL session process stopped; restarting it");
                 }
             }
-            stop.run_until_cancelled(tokio::time::sleep_until(next)).await;
+            stop.run_until_cancelled(tokio::time::sleep_until(earliest_restart)).await;
         }
 
-        // Spill files hold record contents in cleartext. Runners outlive their sessions briefly,
-        // and may still create one.
+        // Spill files hold record contents in cleartext, so they are removed. The removal is
+        // retried because runners outlive their sessions briefly, and may still create a file.
         for _ in 0..SPILL_REMOVAL_ATTEMPTS_MAX {
             match std::fs::remove_dir_all(&self.spill) {
                 Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}

@@ -93,24 +93,30 @@ async fn serve_sessions_or_queries(tables: &Path) -> Result<(), LakeError> {
     }
 }
 
+/// Runs this process as a session process: it serves SQL sessions on `listener`, and keeps a pool
+/// of runners for their queries.
 async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -> io::Result<()> {
     set_process_name("writ-sessions");
+
+    // The watchdog receives worker rosters from the parent. It ends this process if the heartbeat
+    // stops or memory grows too large.
     let heartbeat = RuntimeHeartbeat::default();
     let watched_heartbeat = heartbeat.clone();
     let (roster_sender, roster) = watch::channel(WorkerRoster::default());
     start_watchdog(
-        move |roster| drop(roster_sender.send_replace(roster)),
+        move |new_roster| drop(roster_sender.send_replace(new_roster)),
         move || watched_heartbeat.exit_if_unhealthy(),
     )?;
 
-    // Run this same executable, even if it was upgraded on disk. The last argument is the tables
-    // directory.
+    // Runners use this same executable, even if it was upgraded on disk. They get the same
+    // arguments except the last, the tables directory, which the launcher appends itself.
     let mut arguments: Vec<_> =
         std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into()).collect();
     arguments.pop();
     let program = SqlProgram { program: "/proc/self/exe".into(), arguments, nice: 0 };
     let launcher = ProcessLauncher { program, tables: tables.to_owned(), key };
 
+    // The parent names this process's slot in the ledger of shared resources.
     let slot_name = std::env::var(SESSION_SLOT_ENV_VAR).map_err(io::Error::other)?;
     let account = LedgerSlot::open(&slot_name)?;
     let runners = RunnerPool::start(launcher, std::env::temp_dir(), roster)?;
@@ -120,6 +126,7 @@ async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -
         async move { sessions.serve_connection(stream).await }
     };
 
+    // All three run forever, unless the listener cannot be set up.
     tokio::select! {
         () = heartbeat.run_heartbeat() => Ok(()),
         () = runners.run_limits_and_resize_loop(&account) => Ok(()),
@@ -127,6 +134,8 @@ async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -
     }
 }
 
+/// Runs this process as a runner: it plans and executes the queries that arrive on `listener`.
+/// `account` is its slot in the ledger through which runners share memory and disk space.
 async fn serve_as_query_runner(
     listener: UnixListener,
     follower: LogFollower,
@@ -134,20 +143,19 @@ async fn serve_as_query_runner(
 ) -> Result<(), LakeError> {
     let follower = Arc::new(follower);
     let workers = Arc::new(WorkerPool::default());
-    let shares = QueryMemoryPool::with_ledger(QUERY_MEMORY_BYTES_MAX, Some(Arc::clone(&account)));
-    let engine = SqlEngine::with_memory_pool(Arc::<LogFollower>::clone(&follower), shares)?;
+    let memory_pool =
+        QueryMemoryPool::with_ledger(QUERY_MEMORY_BYTES_MAX, Some(Arc::clone(&account)));
+    let engine = SqlEngine::with_memory_pool(Arc::<LogFollower>::clone(&follower), memory_pool)?;
     let spill = engine.spill_manager().clone();
     let engine = engine.with_workers(Arc::clone(&workers));
 
-    let share_the_disk = move || {
-        account.set_usage(
-            SharedResource::Disk,
-            spill.update_disk_limit_and_get_usage(
-                account.usage_of_other_slots(SharedResource::Disk),
-            ),
-        )
+    // The watchdog periodically fits the spill limit to the space that other runners leave.
+    let update_disk_share = move || {
+        let other_runners_bytes = account.usage_of_other_slots(SharedResource::Disk);
+        let used_bytes = spill.update_disk_limit_and_get_usage(other_runners_bytes);
+        account.set_usage(SharedResource::Disk, used_bytes);
     };
-    start_watchdog(move |roster| workers.set_roster(roster), share_the_disk)
+    start_watchdog(move |roster| workers.set_roster(roster), update_disk_share)
         .map_err(LakeError::SqlProcess)?;
 
     // Warm up: the first session is slow to create.
@@ -155,7 +163,7 @@ async fn serve_as_query_runner(
     let runner = QueryExecutor::new(engine);
 
     // Use a dedicated thread, so that cancellation is received while all other threads compute.
-    let calls = tokio::task::spawn_blocking(move || {
+    let listener_thread = tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime
             .block_on(accept_connections(listener, |stream| runner.clone().serve_one_query(stream)))
@@ -163,7 +171,9 @@ async fn serve_as_query_runner(
 
     tokio::select! {
         () = poll_lake_log_forever(follower) => Ok(()),
-        failed = calls => failed.map_err(io::Error::other).flatten().map_err(LakeError::SqlProcess),
+        joined = listener_thread => {
+            joined.map_err(io::Error::other).flatten().map_err(LakeError::SqlProcess)
+        }
     }
 }
 
@@ -223,36 +233,39 @@ impl RuntimeHeartbeat {
 
 /// Starts the watchdog, on its own thread because the runtime's may all be busy.
 ///
-/// It exits the process when the parent ends, passes each roster to `tell`, and calls `look`
-/// periodically. The first roster is delivered before this returns.
+/// It exits the process when the parent ends, passes each worker roster to `on_roster`, and calls
+/// `on_tick` periodically. The first roster is delivered before this returns.
 fn start_watchdog(
-    tell: impl Fn(WorkerRoster) + Send + 'static,
-    look: impl Fn() + Send + 'static,
+    on_roster: impl Fn(WorkerRoster) + Send + 'static,
+    on_tick: impl Fn() + Send + 'static,
 ) -> io::Result<()> {
-    let parent = UnixStream::from(io::stdout().as_fd().try_clone_to_owned()?);
-    parent.set_read_timeout(Some(WATCHDOG_INTERVAL))?;
-    let mut parent = BufReader::new(parent);
+    // Standard output is a socket to the parent, which sends each roster as one line of JSON.
+    let parent_socket = UnixStream::from(io::stdout().as_fd().try_clone_to_owned()?);
+    parent_socket.set_read_timeout(Some(WATCHDOG_INTERVAL))?;
+    let mut parent = BufReader::new(parent_socket);
     let mut line = Vec::new();
 
-    // The parent sends only worker rosters.
-    let mut hear = move || match parent.read_until(b'\n', &mut line) {
+    // This closure returns true if a roster has arrived, and false if the read has timed out.
+    let mut receive_roster = move || match parent.read_until(b'\n', &mut line) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => false,
+        // The socket has closed, so the parent has ended.
         Ok(0) | Err(_) => std::process::exit(0),
         Ok(_) => {
-            tell(serde_json::from_slice(&std::mem::take(&mut line)).unwrap_or_default());
+            let json = std::mem::take(&mut line);
+            on_roster(serde_json::from_slice(&json).unwrap_or_default());
             true
         }
     };
-    while !hear() {}
+    while !receive_roster() {}
 
     let runtime = tokio::runtime::Handle::current();
     let watch = move || {
         loop {
-            hear();
+            receive_roster();
             // Wake an idle thread: if the one that drove timers and I/O is now computing, no other
             // takes over until woken.
             drop(runtime.spawn(async {}));
-            look();
+            on_tick();
         }
     };
     std::thread::Builder::new().name("lake-watch".to_owned()).spawn(watch).map(drop)

@@ -73,33 +73,40 @@ impl FrameTracker {
         self.advance_with_callback(bytes, |_, _, _| {})
     }
 
-    /// Like [`Self::advance`], and calls `part` with the message type, each piece of the message, and
-    /// whether it is the last piece. The first piece is the header.
+    /// Advances over `bytes`, and returns the length of the longest message that starts in them.
+    ///
+    /// Calls `on_piece` with the message type, each piece of the message, and whether it is the
+    /// last piece. The first piece is the header.
     fn advance_with_callback(
         &mut self,
         mut bytes: &[u8],
-        mut part: impl FnMut(u8, &[u8], bool),
+        mut on_piece: impl FnMut(u8, &[u8], bool),
     ) -> usize {
         let mut longest = 0;
         while !bytes.is_empty() {
-            let inside = self.remaining.min(bytes.len());
-            if inside > 0 {
-                self.remaining -= inside;
-                part(self.kind, &bytes[..inside], self.remaining == 0);
+            // The first bytes continue the body of the current message, if it is incomplete.
+            let body_len = self.remaining.min(bytes.len());
+            let (body_piece, after_body) = bytes.split_at(body_len);
+            if body_len > 0 {
+                self.remaining -= body_len;
+                on_piece(self.kind, body_piece, self.remaining == 0);
             }
 
-            let (head, later) = bytes[inside..]
-                .split_at_checked(HEADER_BYTES - self.header.len())
-                .unwrap_or((&bytes[inside..], &[]));
-            self.header.extend(head);
-            bytes = later;
+            // The next header may be split across calls, so it is buffered until it is complete.
+            let missing_len = HEADER_BYTES - self.header.len();
+            let header_len = missing_len.min(after_body.len());
+            let (header_piece, after_header) = after_body.split_at(header_len);
+            self.header.extend(header_piece);
+            bytes = after_header;
 
-            if let [kind, a, b, c, d] = self.header[..] {
+            // A complete header has a type byte and a length, which includes the length field.
+            if let Some(header) = self.header.first_chunk::<HEADER_BYTES>() {
+                let [kind, length_field @ ..] = *header;
+                let length = u32::from_be_bytes(length_field) as usize;
                 self.kind = kind;
-                let length = u32::from_be_bytes([a, b, c, d]) as usize;
                 self.remaining = length.saturating_sub(LENGTH_BYTES);
                 longest = longest.max(length);
-                part(kind, &self.header, self.remaining == 0);
+                on_piece(kind, &self.header, self.remaining == 0);
                 self.header.clear();
             }
         }

@@ -130,14 +130,14 @@ struct ProofsPartition {
 pub(crate) fn build_table_providers(
     lake: &Arc<dyn LakeView>,
 ) -> Result<Vec<(&'static str, Arc<dyn TableProvider>)>> {
-    let time = |name| {
-        Field::new(name, DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())), true)
-    };
-    let number = |name| Field::new(name, DataType::Int64, true);
-    let text = |name| Field::new(name, DataType::Utf8, true);
+    let nullable = true;
+    let timestamptz = DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
+    let time = |name| Field::new(name, timestamptz.clone(), nullable);
+    let number = |name| Field::new(name, DataType::Int64, nullable);
+    let text = |name| Field::new(name, DataType::Utf8, nullable);
 
-    let proof = || vec![time("time"), number("records"), text("rule"), text("proof")];
-    let witness = vec![
+    let proof_fields = || vec![time("time"), number("records"), text("rule"), text("proof")];
+    let witness_fields = vec![
         text("witness"),
         number("tree_size"),
         time("cosigned_at"),
@@ -145,29 +145,32 @@ pub(crate) fn build_table_providers(
         time("failing_since"),
         text("problem"),
     ];
-    let note = vec![
+    let checkpoint_fields = vec![
         text("origin"),
         number("tree_size"),
         text("root"),
-        Field::new("has_quorum", DataType::Boolean, true),
+        Field::new("has_quorum", DataType::Boolean, nullable),
         text("note"),
     ];
 
+    // Each table has a name, its fields, and the function that loads its columns for a scan.
     let tables: [(_, _, ColumnLoader); 4] = [
-        ("retirement", proof(), |lake| Ok(proof_columns(&retirement_proof_rows(lake)?))),
-        ("erasures", proof(), |lake| Ok(proof_columns(&erasure_proof_rows(lake)?))),
-        ("witnesses", witness, |lake| Ok(witness_columns(lake))),
-        ("witnessed_checkpoints", note, witnessed_checkpoint_columns),
+        ("retirement", proof_fields(), |lake| Ok(proof_columns(&retirement_proof_rows(lake)?))),
+        ("erasures", proof_fields(), |lake| Ok(proof_columns(&erasure_proof_rows(lake)?))),
+        ("witnesses", witness_fields, |lake| Ok(witness_columns(lake))),
+        ("witnessed_checkpoints", checkpoint_fields, witnessed_checkpoint_columns),
     ];
 
-    let table = |(name, fields, loader): (&'static str, Vec<Field>, ColumnLoader)| {
+    let mut providers = Vec::new();
+    for (name, fields, loader) in tables {
         let schema = Arc::new(Schema::new(fields));
-        let stream =
+        let partition =
             ProofsPartition { lake: Arc::clone(lake), schema: Arc::clone(&schema), loader };
-        let table = StreamingTable::try_new(schema, vec![Arc::new(stream)])?;
-        Ok((name, Arc::new(ViewAsTable(Arc::new(table))) as _))
-    };
-    tables.into_iter().map(table).collect()
+        let table = StreamingTable::try_new(schema, vec![Arc::new(partition)])?;
+        let provider: Arc<dyn TableProvider> = Arc::new(ViewAsTable(Arc::new(table)));
+        providers.push((name, provider));
+    }
+    Ok(providers)
 }
 
 impl ProofsPartition {

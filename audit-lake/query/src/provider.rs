@@ -259,6 +259,7 @@ impl TableProvider for LakeTableProvider {
 }
 
 impl LakeTableProvider {
+    /// Plans a scan of the files that may hold matching rows, and notes that the lake is read.
     fn plan_scan(
         &self,
         state: &dyn Session,
@@ -268,42 +269,53 @@ impl LakeTableProvider {
     ) -> Result<Arc<dyn ExecutionPlan>> {
         LakeReadFlag::set_in_config(state.config());
         let SelectedFiles { url, files, index_range } = self.select_files_for_filters(filters)?;
-        let wanted =
-            projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
+        let columns: Vec<usize> = match projection {
+            Some(columns) => columns.clone(),
+            None => (0..self.schema.fields().len()).collect(),
+        };
         if files.is_empty() {
-            return Ok(Arc::new(EmptyExec::new(Arc::new(self.schema.project(&wanted)?))));
+            let schema = Arc::new(self.schema.project(&columns)?);
+            return Ok(Arc::new(EmptyExec::new(schema)));
         }
 
-        let inside = index_range.map(|Range { start, end }| {
-            let index = || ident(LAKE_INDEX_COLUMN);
-            index().gt_eq(lit(to_bigint(start))).and(index().lt(lit(to_bigint(end))))
-        });
-        let filter = conjunction(inside.into_iter().chain(filters.iter().cloned()));
-        let is_newest_first = url == DERIVED_URL;
-        let filter = filter.as_ref();
+        // If the files also hold records outside this table's range, a filter excludes those.
+        let mut conditions = Vec::new();
+        if let Some(Range { start, end }) = index_range {
+            let from_start = ident(LAKE_INDEX_COLUMN).gt_eq(lit(to_bigint(start)));
+            let before_end = ident(LAKE_INDEX_COLUMN).lt(lit(to_bigint(end)));
+            conditions.push(from_start.and(before_end));
+        }
+        conditions.extend_from_slice(filters);
+        let filter = conjunction(conditions);
+
         let scan = ScanRequest {
             url,
-            is_newest_first,
+            is_newest_first: url == DERIVED_URL,
             schema: &self.schema,
-            columns: &wanted,
-            filter,
+            columns: &columns,
+            filter: filter.as_ref(),
             limit,
         };
-
-        // If some files force a small batch size, the others can still be read in large batches.
-        let Some(more) = state.config().get_extension::<BatchSizeOverride>() else {
+        let Some(large_batches) = state.config().get_extension::<BatchSizeOverride>() else {
             return scan.build_plan(state, &files);
         };
-        let is_narrow = self.long_value_sizes(projection, filters)?.is_empty();
-        let (short, long): (Vec<_>, Vec<_>) = files
-            .into_iter()
-            .partition(|file| is_narrow || file.long_values.max_batch_rows() >= more.batch_size());
+
+        // Files with long values force a small batch size. The other files get a scan of their own,
+        // which keeps the large one.
+        let reads_no_long_values = self.long_value_sizes(projection, filters)?.is_empty();
+        let allows_large_batches = |file: &ScanFile| {
+            reads_no_long_values || file.long_values.max_batch_rows() >= large_batches.batch_size()
+        };
+        let (short_row_files, long_row_files): (Vec<_>, Vec<_>) =
+            files.into_iter().partition(allows_large_batches);
+
         let mut scans = Vec::new();
-        if !short.is_empty() {
-            scans.push(BatchSizeOverride::clone(&more).wrap_plan(scan.build_plan(state, &short)?));
+        if !short_row_files.is_empty() {
+            let plan = scan.build_plan(state, &short_row_files)?;
+            scans.push(BatchSizeOverride::clone(&large_batches).wrap_plan(plan));
         }
-        if !long.is_empty() {
-            scans.push(scan.build_plan(state, &long)?);
+        if !long_row_files.is_empty() {
+            scans.push(scan.build_plan(state, &long_row_files)?);
         }
         UnionExec::try_new(scans)
     }

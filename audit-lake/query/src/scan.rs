@@ -129,6 +129,8 @@ pub(crate) fn estimate_statistics(
 /// Returns the low-cardinality columns that `filter` only compares with constants.
 fn dictionary_filterable_columns(filter: &Expr) -> Result<BTreeSet<&str>> {
     use Operator::{Eq, NotEq, RegexMatch, RegexNotMatch};
+
+    // Start with every low-cardinality column in the filter.
     let mut columns: BTreeSet<&str> =
         filter.column_refs().iter().map(|column| &*column.name).collect();
     columns.retain(|name| LOW_CARDINALITY_COLUMNS.contains(name));
@@ -138,6 +140,7 @@ fn dictionary_filterable_columns(filter: &Expr) -> Result<BTreeSet<&str>> {
         |expr: &Expr| expr.as_literal().is_some_and(|value| value.data_type() == DataType::Utf8);
 
     filter.apply(|expr| {
+        // These tests work on a dictionary. `Jump` skips their operands, so the column stays.
         let is_simple_test = match expr {
             Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
                 matches!(op, Eq | NotEq | RegexMatch | RegexNotMatch)
@@ -178,6 +181,7 @@ impl ScanRequest<'_> {
         state: &dyn Session,
         files: &[ScanFile],
     ) -> Result<Arc<dyn ExecutionPlan>> {
+        // The lake uses its own reader. Workers get DataFusion's standard nodes.
         if state.config().get_extension::<ForWorkers>().is_none() {
             return Ok(Arc::new(ReadExec::new(self, state, files)?));
         }
@@ -185,26 +189,18 @@ impl ScanRequest<'_> {
             return self.parquet_source_plan(state, self.schema, files);
         };
 
+        // Columns that are read as dictionaries let the filter run once per distinct value.
         let dictionary_columns = dictionary_filterable_columns(filter)?;
-        let mut fields = Vec::new();
-        for field in self.schema.fields() {
-            if dictionary_columns.contains(field.name().as_str()) {
-                let encoded =
-                    Field::new_dictionary(field.name(), DataType::Int32, DataType::Utf8, true);
-                fields.push(Arc::new(encoded));
-            } else {
-                fields.push(Arc::clone(field));
-            }
-        }
-        let read_schema = Arc::new(Schema::new(fields));
+        let read_schema = self.schema_with_dictionaries(&dictionary_columns);
         let source = self.parquet_source_plan(state, &read_schema, files)?;
 
-        // Bypass the session, which would decode the dictionaries first.
+        // Compile expressions without the session, which would decode the dictionaries first.
         let schema = DFSchema::try_from(source.schema())?;
         let planning = PhysicalPlanningContext::default();
         let to_physical =
             |expr: &Expr| create_physical_expr(expr, &schema, state.execution_props(), &planning);
 
+        // The source lists the requested columns first. The others are dropped after the filter.
         let predicate = to_physical(filter)?;
         let buffer_rows = state.config().batch_size().min(FILTER_BUFFER_ROWS_MAX);
         let filtered = FilterExecBuilder::new(predicate, source)
@@ -212,6 +208,7 @@ impl ScanRequest<'_> {
             .apply_projection(Some((0..self.columns.len()).collect()))?
             .build()?;
 
+        // Convert the dictionaries back to the plain strings that the table's schema declares.
         let mut outputs = Vec::new();
         for index in self.columns {
             let name = self.schema.field(*index).name();
@@ -225,6 +222,28 @@ impl ScanRequest<'_> {
         Ok(Arc::new(projection))
     }
 
+    /// Returns the table's schema, with `dictionary_columns` as dictionary-encoded strings.
+    fn schema_with_dictionaries(&self, dictionary_columns: &BTreeSet<&str>) -> SchemaRef {
+        let is_nullable = true;
+        let mut fields = Vec::new();
+        for field in self.schema.fields() {
+            if dictionary_columns.contains(field.name().as_str()) {
+                let encoded = Field::new_dictionary(
+                    field.name(),
+                    DataType::Int32,
+                    DataType::Utf8,
+                    is_nullable,
+                );
+                fields.push(Arc::new(encoded));
+            } else {
+                fields.push(Arc::clone(field));
+            }
+        }
+        Arc::new(Schema::new(fields))
+    }
+
+    /// Returns DataFusion's standard node for reading `files` with `schema`. It does not apply the
+    /// filter, but reads the columns that the filter needs.
     fn parquet_source_plan(
         &self,
         state: &dyn Session,
@@ -233,26 +252,37 @@ impl ScanRequest<'_> {
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let runtime = state.runtime_env();
         let url = ObjectStoreUrl::parse(self.url)?;
+
         // Files are immutable, so their footers are cached across queries.
-        let known = runtime.cache_manager.get_file_metadata_cache();
-        let reader = CachedParquetFileReaderFactory::new(runtime.object_store(&url)?, known);
+        let footer_cache = runtime.cache_manager.get_file_metadata_cache();
+        let reader = CachedParquetFileReaderFactory::new(runtime.object_store(&url)?, footer_cache);
         let source = ParquetSource::new(Arc::clone(schema))
             .with_parquet_file_reader_factory(Arc::new(reader));
 
-        let file = |file: &ScanFile| {
+        // Each core reads one group of consecutive files.
+        let core_count = state.config().target_partitions().max(1);
+        let files_per_group = files.len().div_ceil(core_count).max(1);
+        let to_partitioned_file = |file: &ScanFile| {
             PartitionedFile::new(file.path.clone(), file.size_bytes)
                 .with_arrow_schema(Arc::clone(schema))
         };
-        // As many groups as there are cores to read them, each in the order of the files.
-        let each = files.len().div_ceil(state.config().target_partitions().max(1)).max(1);
-        let groups = files.chunks(each).map(|chunk| chunk.iter().map(file).collect());
+        let mut groups: Vec<FileGroup> = Vec::new();
+        for chunk in files.chunks(files_per_group) {
+            groups.push(chunk.iter().map(to_partitioned_file).collect());
+        }
 
         let columns = self.columns_to_read();
+        let no_reduction = 1;
+        let statistics =
+            estimate_statistics(schema, &schema.project(&columns)?, files, no_reduction);
+
+        // The limit counts rows after the filter, so it applies here only if there is no filter.
+        let limit = if self.filter.is_none() { self.limit } else { None };
         let config = FileScanConfigBuilder::new(url, Arc::new(source))
-            .with_file_groups(groups.collect::<Vec<FileGroup>>())
-            .with_statistics(estimate_statistics(schema, &schema.project(&columns)?, files, 1))
+            .with_file_groups(groups)
+            .with_statistics(statistics)
             .with_projection_indices(Some(columns))?
-            .with_limit(if self.filter.is_none() { self.limit } else { None })
+            .with_limit(limit)
             .build();
         Ok(DataSourceExec::from_data_source(config))
     }

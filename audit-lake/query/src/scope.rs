@@ -137,13 +137,17 @@ impl ReadScope {
 
     /// Restricts a table to the rows and values in this scope.
     pub(crate) fn restrict_table(&self, table: DataFrame) -> Result<Arc<dyn TableProvider>> {
+        // A reader who may see everything needs no security barrier.
         if *self == Self::ALL {
             return Ok(Arc::new(ViewAsTable(table.into_view())));
         }
 
+        // The scope is the intersection of several principals' reaches, so a condition must hold
+        // for every one of them.
         let schema = table.schema().clone();
         let for_every_reach = |build_filter: fn(&PrincipalReach, &DFSchema) -> Expr| {
-            self.0.iter().map(|reach| build_filter(reach, &schema)).fold(lit(true), Expr::and)
+            let conditions = self.0.iter().map(|reach| build_filter(reach, &schema));
+            conditions.fold(lit(true), Expr::and)
         };
         let is_request_table = schema.has_column_with_unqualified_name(APPROVERS_COLUMN);
 
@@ -151,6 +155,7 @@ impl ReadScope {
         let mut columns = Vec::new();
         for field in schema.fields() {
             let name = field.name().as_str();
+            // The reason in an approval request is protected like the statement's text.
             let is_content = STATEMENT_CONTENT_COLUMNS.contains(&name)
                 || (is_request_table && name == REASON_COLUMN);
             let is_visible = if AUDITOR_ONLY_COLUMNS.contains(&name) {
@@ -161,9 +166,11 @@ impl ReadScope {
                 columns.push(ident(name));
                 continue;
             };
-            columns.push(when(is_visible, ident(name)).end()?.alias(name));
+            let value_or_null = when(is_visible, ident(name)).end()?;
+            columns.push(value_or_null.alias(name));
         }
 
+        // The barrier keeps the reader's own expressions away from the rows that are filtered out.
         let readable_rows = table.filter(for_every_reach(readable_rows_filter))?;
         let restricted = readable_rows.select(columns)?;
         Ok(Arc::new(SecurityBarrier::new(restricted.into_unoptimized_plan())))

@@ -163,30 +163,33 @@ impl SqlEngine {
         Ok(SessionContext::new_with_state(state))
     }
 
+    /// Builds the initial state of the sessions with this `scope`: every table and view restricted
+    /// to the scope, and the lake's own planning rules.
     async fn session_template(&self, scope: &ReadScope) -> Result<SessionTemplate> {
         let context =
             SessionContext::new_with_config_rt(session_config(), Arc::clone(&self.runtime));
 
-        let records =
-            context.read_table(self.table_provider(RowSubset::Records, columns::schema()))?;
         // Include the leaves of redacted records too: a reader with all leaves can verify that none
         // is missing.
+        let records_provider = self.table_provider(RowSubset::Records, columns::schema());
+        let records = context.read_table(records_provider)?;
         let leaf = internal_udfs::leaf_hash_udf().call(vec![ident(columns::RECORD_COLUMN)]);
-        let records = records.with_column("leaf", leaf)?;
-        let records = redact_addresses_and_credentials(records)?;
-        context.register_table("records", scope.restrict_table(records)?)?;
+        let redacted = redact_addresses_and_credentials(records.with_column("leaf", leaf)?)?;
+        context.register_table("records", scope.restrict_table(redacted)?)?;
 
-        let checkpoints = checkpoints_table(Arc::clone(&self.lake))?;
-        let checkpoints = context.read_table(checkpoints)?;
+        let checkpoints_provider = checkpoints_table(Arc::clone(&self.lake))?;
+        let checkpoints = context.read_table(checkpoints_provider)?;
         context.register_table("checkpoints", scope.restrict_table(checkpoints)?)?;
         for (name, provider) in proof_tables::build_table_providers(&self.lake)? {
             let proofs = context.read_table(provider)?;
             context.register_table(name, scope.restrict_table(proofs)?)?;
         }
 
+        // The events table is unrestricted, so it is registered only while the views are planned.
         let events = self.events_table().await?;
         context.register_table(EVENTS_TABLE, events)?;
         for (name, definition) in VIEWS {
+            // These views are precomputed, except for the newest records.
             let derived_table = match *name {
                 "statements" => Some(DerivedTable::Statements),
                 "access" => Some(DerivedTable::Access),
@@ -215,19 +218,26 @@ impl SqlEngine {
         internal_udfs::register_named_udfs(&context);
         register_pg_catalog(&context).await?;
 
+        Ok(SessionTemplate(self.state_with_lake_rules(&context)))
+    }
+
+    /// Returns the state of `context`, with the lake's analyzer rules, optimizers and planner.
+    fn state_with_lake_rules(&self, context: &SessionContext) -> SessionState {
         let mut builder = SessionStateBuilder::new_from_existing(context.state());
         if let Some(analyzer) = builder.analyzer() {
             analyzer.rules.insert(0, Arc::new(PinSnapshot));
+            // This rule must run after type coercion.
             analyzer.rules.push(Arc::new(LimitResultSizes));
         }
+
         let physical_rules = writ_lake_pg_dialect::optimizer::physical::physical_optimizer_rules();
-        let builder = builder
+        builder
             .with_optimizer_rules(writ_lake_pg_dialect::optimizer::logical_optimizer_rules())
             .with_physical_optimizer_rules(physical_rules)
             .with_physical_optimizer_rule(Arc::new(ReserveWindowMemory))
             .with_physical_optimizer_rule(Arc::new(CooperativeJoins))
-            .with_query_planner(Arc::new(DistributingPlanner(Arc::clone(&self.workers))));
-        Ok(SessionTemplate(builder.build()))
+            .with_query_planner(Arc::new(DistributingPlanner(Arc::clone(&self.workers))))
+            .build()
     }
 
     /// Returns the union of a derived table and the same view over the newer records.
@@ -294,12 +304,14 @@ impl SqlEngine {
         let batches = frame.collect().await?;
 
         // Give the columns the names that a client would see.
+        let is_nullable = true;
         let mut renamed = Vec::new();
         for batch in batches {
-            let columns = planned.result_columns().into_iter().zip(batch.columns());
-            let nullable_columns =
-                columns.map(|((name, _), column)| (name, Arc::clone(column), true));
-            renamed.push(RecordBatch::try_from_iter_with_nullable(nullable_columns)?);
+            let mut named_columns = Vec::new();
+            for ((name, _), column) in planned.result_columns().into_iter().zip(batch.columns()) {
+                named_columns.push((name, Arc::clone(column), is_nullable));
+            }
+            renamed.push(RecordBatch::try_from_iter_with_nullable(named_columns)?);
         }
         Ok(renamed)
     }
@@ -386,35 +398,41 @@ fn checkpoints_table(lake: Arc<dyn LakeView>) -> Result<Arc<dyn TableProvider>> 
 }
 
 impl CheckpointsPartition {
-    fn to_batch(&self, all: &[CheckpointsTableRow]) -> Result<RecordBatch> {
-        let text = |get: fn(&CheckpointsTableRow) -> Option<&str>| {
-            Arc::new(all.iter().map(get).collect::<StringArray>())
+    /// Converts rows of the `checkpoints` table to a batch, column by column.
+    fn to_batch(&self, rows: &[CheckpointsTableRow]) -> Result<RecordBatch> {
+        let text_column = |get: fn(&CheckpointsTableRow) -> Option<&str>| {
+            Arc::new(rows.iter().map(get).collect::<StringArray>())
         };
-        let integer = |get: fn(&CheckpointsTableRow) -> u64| {
-            Arc::new(all.iter().map(|shown| Some(to_bigint(get(shown)))).collect::<Int64Array>())
+        let integer_column = |get: fn(&CheckpointsTableRow) -> u64| {
+            Arc::new(rows.iter().map(|row| Some(to_bigint(get(row)))).collect::<Int64Array>())
         };
 
-        let times: TimestampMicrosecondArray = all.iter().map(|shown| Some(shown.at)).collect();
-        // The lake knows only its current key, not earlier ones.
-        let key = self.lake.key().to_string();
-        let id = self.lake.key().id();
-        let keys = all.iter().map(|shown| (shown.key == id.0).then_some(key.as_str()));
-        let keys: StringArray = keys.collect();
+        let times: TimestampMicrosecondArray = rows.iter().map(|row| Some(row.at)).collect();
 
+        // The lake knows only its current public key. Checkpoints signed with another one show
+        // NULL.
+        let current_key = self.lake.key().to_string();
+        let current_key_id = self.lake.key().id();
+        let public_keys: StringArray = rows
+            .iter()
+            .map(|row| (row.key == current_key_id.0).then_some(current_key.as_str()))
+            .collect();
+
+        // The columns are listed in the order of the table's schema.
         let batch = RecordBatch::try_new(
             Arc::clone(&self.schema),
             vec![
                 Arc::new(times.with_timezone("UTC")),
-                integer(|s| s.number),
-                integer(|s| s.tree_size),
-                text(|s| Some(&s.root)),
-                text(|s| Some(&s.hash)),
-                text(|s| s.previous.as_deref()),
-                text(|s| Some(&s.key)),
-                text(|s| Some(&s.signature)),
-                integer(|s| s.sources),
-                text(|s| Some(&s.lake)),
-                Arc::new(keys),
+                integer_column(|row| row.number),
+                integer_column(|row| row.tree_size),
+                text_column(|row| Some(&row.root)),
+                text_column(|row| Some(&row.hash)),
+                text_column(|row| row.previous.as_deref()),
+                text_column(|row| Some(&row.key)),
+                text_column(|row| Some(&row.signature)),
+                integer_column(|row| row.sources),
+                text_column(|row| Some(&row.lake)),
+                Arc::new(public_keys),
             ],
         )?;
         Ok(batch)

@@ -102,6 +102,7 @@ impl RunningWorker {
 /// Starts a worker, and returns once it is serving. Configure its runtime like that of
 /// [`sql_process`](writ_lake_pg_server::sql_process).
 pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, LakeError> {
+    // This fails only if a provider is installed already.
     let _installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let WorkerConfig { node, listen, advertised_address, metrics_listen, bucket, lake_ingest } =
         config;
@@ -115,6 +116,7 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
     let _removed = std::fs::remove_dir_all(&spill);
     ensure_private_directory(&spill).map_err(file_error(&spill))?;
 
+    // By default, the worker advertises its first host name and the port that it has bound.
     let listener = listen::bind(listen, "listen").await?;
     let address = app::bound_address(&listener, "listen")?;
     let host = node.host_names.first().map_or("localhost", String::as_str);
@@ -125,6 +127,8 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
     let followed = start_follower(node, identity, app::config_follower_ports(&clock))?;
     let stop = CancellationToken::new();
 
+    // A worker connects to other workers too, so its pool needs current credentials. It keeps no
+    // list of workers itself.
     let other_workers = Arc::new(WorkerPool::default());
     let pool = Arc::clone(&other_workers);
     let (_, empty_team) = watch::channel(WorkerPoolConfig::default());
@@ -132,6 +136,7 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
         WorkerRoster::watch_updates(empty_team, &followed, move |roster| pool.set_roster(roster));
     tokio::spawn(stop.clone().run_until_cancelled_owned(roster_updates));
 
+    // Apply certificate renewals to the listener. A worker has no SQL port.
     let (tls_sender, tls) = watch::channel(configs.ingest);
     let (unused_sql_tls, _) = watch::channel(configs.sql);
     let identity = followed.identity.clone();
@@ -139,12 +144,14 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
         tls::apply_certificate_renewals(identity, tls_sender, unused_sql_tls, stop.clone());
     tokio::spawn(renewals);
 
+    // Serve plans, but only to lakes and workers that are enrolled.
     let authenticator = Arc::new(TokenAuthenticator::from_follower(&followed, None));
     let admit = move |request| admit_enrolled_lake(request, &authenticator, &clock);
     let worker = build_worker(&files, spill, other_workers)?;
     let stuck_work = StuckWorkDetector::default();
     tokio::spawn(serve(listener, tls, worker, admit, stuck_work.clone(), stop.clone()));
 
+    // The worker reports itself as ready while a lake accepts its announcements.
     let (accepted_at, last_accepted) = watch::channel(None);
     if let Some(address) = metrics_listen {
         let metrics_listener = listen::bind(address, "metrics_listen").await?;
@@ -166,32 +173,37 @@ pub async fn start(config: WorkerConfig, clock: Clock) -> Result<RunningWorker, 
     Ok(RunningWorker { address, stuck_work, _follower: followed, _stop: stop.drop_guard() })
 }
 
+/// Serves the worker's metrics and health checks. `last_accepted` is the time at which a lake last
+/// accepted the worker's announcement.
 async fn serve_metrics(
     listener: TcpListener,
     files: Arc<BucketReader>,
     last_accepted: watch::Receiver<Option<Instant>>,
 ) {
     let render = move || {
-        metrics::render(
-            &[],
-            &[metrics::Metric::new(
-                "worker_read_bytes",
-                "Bytes that this worker has read from the bucket",
-                files.read_bytes(),
-            )],
-        )
+        let read_bytes = metrics::Metric::new(
+            "worker_read_bytes",
+            "Bytes that this worker has read from the bucket",
+            files.read_bytes(),
+        );
+        let gauges = [];
+        let counters = [read_bytes];
+        metrics::render(&gauges, &counters)
     };
 
+    // A lake drops a worker whose announcement has expired, so such a worker is not ready.
     let not_ready = move || {
-        last_accepted
+        let is_expired = last_accepted
             .borrow()
-            .is_none_or(|at| at.elapsed() > ANNOUNCEMENT_TTL)
-            .then_some("no lake has accepted this worker; see its log")
+            .is_none_or(|accepted_at| accepted_at.elapsed() > ANNOUNCEMENT_TTL);
+        is_expired.then_some("no lake has accepted this worker; see its log")
     };
 
     metrics::serve(listener, render, not_ready).await;
 }
 
+/// Builds the service that runs parts of plans over `files`. It spills to the directory `spill`,
+/// and reaches the other workers through `others`.
 fn build_worker(
     files: &Arc<BucketReader>,
     spill: PathBuf,
@@ -200,22 +212,27 @@ fn build_worker(
     let runtime = build_worker_runtime(files, spill)?;
     let functions = internal_udfs::all_udfs();
 
-    let session = move |WorkerQueryContext { builder, headers }| {
-        let builder =
-            builder.with_distributed_channel_resolver(WorkerChannelResolver(Arc::clone(&others)));
-        let until = UntilEnded::for_current_request();
+    // Each query gets its own session.
+    let build_session = move |WorkerQueryContext { builder, headers }| {
+        let resolver = WorkerChannelResolver(Arc::clone(&others));
+        let builder = builder.with_distributed_channel_resolver(resolver);
+
+        // The plan must stop producing rows when the request that carries it ends.
+        let until_ended = UntilEnded::for_current_request();
         let builder = builder.with_distributed_worker_plan_rewrite_handler(
             move |event: WorkerPlanRewriteEvent<'_>| {
-                Ok(WorkerPlanRewriteEventResponse::new(until.clone().wrap_plan(event.plan)))
+                let plan = until_ended.clone().wrap_plan(event.plan);
+                Ok(WorkerPlanRewriteEventResponse::new(plan))
             },
         );
-        std::future::ready(
-            PlanSettings::from_headers(&headers)
-                .and_then(|it| it.build_worker_session(builder, &functions)),
-        )
+
+        let session = PlanSettings::from_headers(&headers)
+            .and_then(|settings| settings.build_worker_session(builder, &functions));
+        std::future::ready(session)
     };
 
-    Ok(Worker::from_session_builder(session).with_runtime_env(runtime).with_version(VERSION))
+    let worker = Worker::from_session_builder(build_session);
+    Ok(worker.with_runtime_env(runtime).with_version(VERSION))
 }
 
 /// C6: admits only a lake or worker that is currently enrolled with this key, because a plan can

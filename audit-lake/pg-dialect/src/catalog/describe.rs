@@ -48,6 +48,7 @@ pub(crate) fn split_qualified_name(name: &str) -> Result<Vec<String>> {
             '"' => is_quoted = !is_quoted,
             _ if is_quoted => part.push(letter),
             '.' => parts.push(std::mem::take(&mut part)),
+            // Outside quotes, names are folded to lower case and whitespace is ignored.
             _ if letter.is_alphanumeric() || "_$".contains(letter) => {
                 part.push(letter.to_ascii_lowercase())
             }
@@ -57,7 +58,8 @@ pub(crate) fn split_qualified_name(name: &str) -> Result<Vec<String>> {
     }
     parts.push(part);
 
-    if is_quoted || parts.iter().any(String::is_empty) {
+    let has_unclosed_quote = is_quoted;
+    if has_unclosed_quote || parts.iter().any(String::is_empty) {
         return Err(invalid_name());
     }
     Ok(parts)
@@ -109,82 +111,105 @@ impl PgCatalog {
         )
     }
 
-    /// Returns the name that `::regclass` and the other OID alias types print for an OID.
-    pub(crate) fn oid_to_name(&self, kind: &str, number: i64) -> Option<String> {
-        if number == 0 {
+    /// Returns the name that `::regclass` and the other OID alias types print for an OID, or `None`
+    /// if there is no such object.
+    pub(crate) fn oid_to_name(&self, alias_type: &str, oid: i64) -> Option<String> {
+        // OID 0 means "no object", which PostgreSQL prints as a dash.
+        if oid == 0 {
             return Some("-".to_owned());
         }
 
-        match kind {
+        match alias_type {
             "regclass" => {
-                let relation = self.row_by_oid("pg_class", number)?;
+                let relation = self.row_by_oid("pg_class", oid)?;
                 let name = quote_ident(relation.text("relname"));
-                if self.is_on_search_path("pg_class", number) == Some(false) {
+                // A relation outside the search path is qualified with its schema.
+                if self.is_on_search_path("pg_class", oid) == Some(false) {
                     let schema = self.oid_to_name("regnamespace", relation.int("relnamespace"))?;
                     return Some(format!("{schema}.{name}"));
                 }
                 Some(name)
             }
             "regtype" => {
-                self.row_by_oid("pg_type", number).map(|_| self.format_type_name(number, None))
+                let exists = self.row_by_oid("pg_type", oid).is_some();
+                exists.then(|| self.format_type_name(oid, None))
             }
             "regnamespace" => {
-                let schema = self.row_by_oid("pg_namespace", number)?;
+                let schema = self.row_by_oid("pg_namespace", oid)?;
                 Some(quote_ident(schema.text("nspname")))
             }
-            "regproc" | "regprocedure" => self.functions.get(&number).cloned(),
+            "regproc" | "regprocedure" => self.functions.get(&oid).cloned(),
             "regoper" | "regoperator" => {
-                let operator = self.row_by_oid("pg_operator", number)?;
+                let operator = self.row_by_oid("pg_operator", oid)?;
                 Some(operator.text("oprname").to_owned())
             }
-            _ if number == OWNER_ROLE.0 => Some(OWNER_ROLE.1.to_owned()),
-            _ => None,
+            // The catalog has a single role, which owns every object.
+            _ => {
+                let (owner_oid, owner_name) = OWNER_ROLE;
+                (oid == owner_oid).then(|| owner_name.to_owned())
+            }
         }
     }
 
     /// Resolves a name to an OID, as a cast to `regclass` or another OID alias type does.
-    pub(crate) fn resolve_name_to_oid(&self, kind: &str, input: &str) -> Result<i64> {
-        if let Ok(number) = input.parse() {
-            return Ok(number);
+    pub(crate) fn resolve_name_to_oid(&self, alias_type: &str, input: &str) -> Result<i64> {
+        const INVALID_SCHEMA_NAME: SqlState = SqlState("3F000");
+
+        // A number is taken as the OID itself, whether or not such an object exists.
+        if let Ok(oid) = input.parse() {
+            return Ok(oid);
         }
 
         let not_found = |noun: &str, state: SqlState| {
             pg_error(state, format!("{noun} {} does not exist", quote_for_error(input)))
         };
-        let find_schema_oid = |name: &str| {
-            let schema = self.rows("pg_namespace").find(|row| row.text("nspname") == name);
-            schema.map(|row| row.int("oid"))
-        };
 
-        match kind {
+        match alias_type {
             "regtype" => self.type_oid(input).ok_or_else(|| not_found("type", UNDEFINED_OBJECT)),
             "regclass" => {
                 let mut parts = split_qualified_name(input)?;
                 let name = parts.pop().unwrap_or_default();
-                let schema_oids = match parts.pop() {
-                    Some(schema) => find_schema_oid(&schema).into_iter().collect(),
-                    None => vec![PG_CATALOG_OID, PUBLIC_SCHEMA_OID],
-                };
-
-                let is_match = |row: &CatalogRow<'_>| {
-                    row.text("relname") == name && schema_oids.contains(&row.int("relnamespace"))
-                };
-                let oid = self.rows("pg_class").find(is_match).map(|row| row.int("oid"));
-                oid.ok_or_else(|| not_found("relation", UNDEFINED_TABLE))
+                let schema = parts.pop();
+                self.find_relation_oid(schema.as_deref(), &name)
+                    .ok_or_else(|| not_found("relation", UNDEFINED_TABLE))
             }
             "regnamespace" => {
                 let name = split_qualified_name(input)?.concat();
-                find_schema_oid(&name).ok_or_else(|| not_found("schema", SqlState("3F000")))
+                self.find_schema_oid(&name).ok_or_else(|| not_found("schema", INVALID_SCHEMA_NAME))
             }
             "regproc" => {
-                let wanted = split_qualified_name(input)?.pop();
-                match self.functions.iter().find(|(_, name)| Some(*name) == wanted.as_ref()) {
-                    Some((oid, _)) => Ok(*oid),
-                    None => Err(not_found("function", UNDEFINED_FUNCTION)),
+                // Functions are looked up by name alone, so a schema is ignored.
+                let wanted_name = split_qualified_name(input)?.pop();
+                for (oid, name) in &self.functions {
+                    if wanted_name.as_ref() == Some(name) {
+                        return Ok(*oid);
+                    }
                 }
+                Err(not_found("function", UNDEFINED_FUNCTION))
             }
             other => Err(unsupported(format!("names as {other}"))),
         }
+    }
+
+    /// Returns the OID of the schema called `name`.
+    fn find_schema_oid(&self, name: &str) -> Option<i64> {
+        let schema = self.rows("pg_namespace").find(|row| row.text("nspname") == name)?;
+        Some(schema.int("oid"))
+    }
+
+    /// Returns the OID of the relation called `name` in `schema`, or else on the search path if no
+    /// schema is given.
+    fn find_relation_oid(&self, schema: Option<&str>, name: &str) -> Option<i64> {
+        let schema_oids = match schema {
+            Some(schema) => vec![self.find_schema_oid(schema)?],
+            None => vec![PG_CATALOG_OID, PUBLIC_SCHEMA_OID],
+        };
+
+        let is_match = |row: &CatalogRow<'_>| {
+            row.text("relname") == name && schema_oids.contains(&row.int("relnamespace"))
+        };
+        let relation = self.rows("pg_class").find(is_match)?;
+        Some(relation.int("oid"))
     }
 
     fn type_oid(&self, input: &str) -> Option<i64> {

@@ -113,7 +113,9 @@ impl PgCatalog {
             .map_err(|error| internal_datafusion_err!("could not build the catalog: {error}"))
     }
 
+    /// Builds the catalog from PostgreSQL's built-in rows and the schemas of the lake's tables.
     fn new() -> Result<Self> {
+        // Load the tables. Those that start empty take only their columns from their file.
         let mut tables = BTreeMap::new();
         for (name, file) in PREFILLED_TABLES {
             let reader = FileReader::try_new(Cursor::new(file), None)?;
@@ -129,6 +131,8 @@ impl PgCatalog {
             tables.insert(name, CatalogTable::new(columns));
         }
 
+        // Adapt the built-in rows to the lake. The conversion looks up functions by name, so they
+        // are collected first.
         let mut catalog = Self { tables, functions: BTreeMap::new() };
         catalog.functions = catalog
             .rows("pg_proc")
@@ -136,8 +140,14 @@ impl PgCatalog {
             .collect();
         catalog.convert_array_and_regproc_columns();
         catalog.add_system_objects()?;
-        catalog.add_lake_tables(LAKE_TABLE_SCHEMAS.get().into_iter().flatten())?;
-        catalog.tables.values_mut().try_for_each(CatalogTable::build_record_batch)?;
+
+        let lake_tables = LAKE_TABLE_SCHEMAS.get().into_iter().flatten();
+        catalog.add_lake_tables(lake_tables)?;
+
+        // The rows are now final, and can be converted to the batches that DataFusion reads.
+        for table in catalog.tables.values_mut() {
+            table.build_record_batch()?;
+        }
         Ok(catalog)
     }
 

@@ -59,26 +59,29 @@ impl PgCatalog {
         let oids_by_name: HashMap<&str, i64> =
             self.functions.iter().map(|(oid, name)| (name.as_str(), *oid)).collect();
         let to_function_oid = |value: &PgValue<'static>| {
-            let oid = oids_by_name.get(value.text().trim_start_matches("pg_catalog."));
-            oid.copied().unwrap_or(0).into()
+            let name = value.text().trim_start_matches("pg_catalog.");
+            // An unknown function gets OID 0, which means "no object".
+            let oid = oids_by_name.get(name).copied().unwrap_or(0);
+            oid.into()
         };
 
         for table in self.tables.values_mut() {
             for (column, _) in table.columns().to_vec() {
-                let is_among = |names: &str| names.split_whitespace().any(|name| name == column);
-                let is_text_array = is_among(TEXT_ARRAY_COLUMNS)
+                // The constants list column names, separated by whitespace. Access control lists
+                // and options are text arrays in every table.
+                let is_listed_in =
+                    |names: &str| names.split_whitespace().any(|name| name == column);
+                let is_text_array = is_listed_in(TEXT_ARRAY_COLUMNS)
                     || column.ends_with("acl")
                     || column.ends_with("options");
+                let is_int_array = is_listed_in(INT_ARRAY_COLUMNS);
 
-                if is_among(INT_ARRAY_COLUMNS) {
-                    table.map_or_add_column(&column, PgType::Int4.array_type(), |value| {
-                        parse_array_from_string(value, true)
+                if is_int_array || is_text_array {
+                    let element_type = if is_int_array { PgType::Int4 } else { PgType::Text };
+                    table.map_or_add_column(&column, element_type.array_type(), |value| {
+                        parse_array_from_string(value, is_int_array)
                     });
-                } else if is_text_array {
-                    table.map_or_add_column(&column, PgType::Text.array_type(), |value| {
-                        parse_array_from_string(value, false)
-                    });
-                } else if is_among(REGPROC_COLUMNS) {
+                } else if is_listed_in(REGPROC_COLUMNS) {
                     table.map_or_add_column(&column, PgType::Oid, to_function_oid);
                 }
             }
@@ -100,6 +103,8 @@ impl PgCatalog {
             self.table_mut("pg_namespace")?.add_row_from_pairs(&pairs)?;
         }
 
+        // A catalog table has a row type of the same name, whose `typrelid` is the table's OID. For
+        // other types, it is 0.
         let relation_oids: HashMap<String, i64> = self
             .rows("pg_type")
             .map(|row| (row.text("typname").to_owned(), row.int("typrelid")))
@@ -110,14 +115,25 @@ impl PgCatalog {
             let pairs = format!("relname={name} relnamespace={PG_CATALOG_OID} relkind=r");
             self.add_relation(oid, &pairs, &columns)?;
 
-            if columns.first().is_some_and(|(first, _)| first == "oid") {
-                // Tools join descriptions by it.
+            // Tools join descriptions by `tableoid`, so each table that is keyed by OID needs that
+            // column.
+            let is_keyed_by_oid = columns.first().is_some_and(|(column, _)| column == "oid");
+            if is_keyed_by_oid {
                 self.table_mut(name)?.map_or_add_column("tableoid", PgType::Oid, |_| oid.into());
             }
         }
 
+        self.remove_unavailable_objects(&relation_oids)
+    }
+
+    /// Removes the types, functions, languages and collations that the lake does not have.
+    /// `relation_oids` maps each type's name to its `typrelid`.
+    fn remove_unavailable_objects(&mut self, relation_oids: &HashMap<String, i64>) -> Result<()> {
+        // The row types of tables are removed, and so are their array types, whose names start with
+        // `_`.
         let is_row_type = |type_name: &str| {
-            relation_oids.get(type_name.trim_start_matches('_')).is_some_and(|oid| *oid != 0)
+            let element_name = type_name.trim_start_matches('_');
+            relation_oids.get(element_name).is_some_and(|oid| *oid != 0)
         };
         self.table_mut("pg_type")?.retain(|row| {
             row.int("typnamespace") == PG_CATALOG_OID && !is_row_type(row.text("typname"))
@@ -128,33 +144,34 @@ impl PgCatalog {
             let name = row.text("proname");
             functions::has_function(name) || typing::is_special_cased_function(name)
         });
+
+        // The lake has no procedural languages.
         self.table_mut("pg_language")?.retain(|row| row.int("lanispl") == 0);
 
         let collations = self.table_mut("pg_collation")?;
         // psql 15 and 16 expect this locale column.
         collations.map_or_add_column("colliculocale", PgType::Text, |_| PgValue::Null);
-        collations
-            .retain(|row| ["default", "C", "POSIX", "ucs_basic"].contains(&row.text("collname")));
+        let kept_collations = ["default", "C", "POSIX", "ucs_basic"];
+        collations.retain(|row| kept_collations.contains(&row.text("collname")));
 
         Ok(())
     }
 
-    fn add_relation(
-        &mut self,
-        number: i64,
-        pairs: &str,
-        columns: &[(String, PgType)],
-    ) -> Result<()> {
+    /// Adds a relation to `pg_class` and its columns to `pg_attribute`. `pairs` holds further
+    /// values for the `pg_class` row, as space-separated `column=value` pairs.
+    fn add_relation(&mut self, oid: i64, pairs: &str, columns: &[(String, PgType)]) -> Result<()> {
         let (owner_oid, owner_name) = OWNER_ROLE;
         let class_defaults = format!(
             "relowner={owner_oid} relpersistence=p relispopulated=t relreplident=d reltuples=-1 relacl={{=r/{owner_name}}}"
         );
-        let class_row = format!("oid={number} relnatts={} {class_defaults} {pairs}", columns.len());
+        let class_row = format!("oid={oid} relnatts={} {class_defaults} {pairs}", columns.len());
         self.table_mut("pg_class")?.add_row_from_pairs(&class_row)?;
 
         let attribute_defaults = "atttypmod=-1 attcacheoff=-1 attstattarget=-1 attislocal=t attidentity= attgenerated= attcompression=";
-        for ((name, kind), position) in columns.iter().zip(1..) {
-            let type_pairs = match self.row_by_oid("pg_type", kind.to_wire().oid().into()) {
+        for ((name, column_type), position) in columns.iter().zip(1..) {
+            // A column takes its storage properties from the row of its type in `pg_type`.
+            let type_oid = column_type.to_wire().oid();
+            let type_pairs = match self.row_by_oid("pg_type", type_oid.into()) {
                 Some(type_row) => format!(
                     "atttypid={} attlen={} attcollation={} attstorage={} attalign={}",
                     type_row.int("oid"),
@@ -167,7 +184,7 @@ impl PgCatalog {
             };
 
             let attribute_row = format!(
-                "attrelid={number} attname={name} attnum={position} {attribute_defaults} {type_pairs}"
+                "attrelid={oid} attname={name} attnum={position} {attribute_defaults} {type_pairs}"
             );
             self.table_mut("pg_attribute")?.add_row_from_pairs(&attribute_row)?;
         }
@@ -175,6 +192,7 @@ impl PgCatalog {
         Ok(())
     }
 
+    /// Adds the lake's tables to the schema `public`, together with their primary and foreign keys.
     pub(super) fn add_lake_tables<'t>(
         &mut self,
         tables: impl Iterator<Item = (&'t String, &'t SchemaRef)>,
@@ -182,6 +200,7 @@ impl PgCatalog {
         let mut free_oids = FIRST_USER_OID..;
         let mut next_oid = || free_oids.next().unwrap_or_default();
 
+        // Add all tables first, because the keys refer to them by OID.
         let mut added_tables = HashMap::new();
         for (name, schema) in tables {
             let oid = next_oid();
@@ -201,16 +220,18 @@ impl PgCatalog {
             added_tables.insert(name.as_str(), (oid, schema));
         }
 
+        // Keys identify a column by its table's OID and its 1-based position.
         let locate_column = |table: &str, column: &str| {
             let (table_oid, schema) = added_tables.get(table)?;
             let position = schema.index_of(column).ok()? + 1;
             Some((*table_oid, position))
         };
+
         for (table, column) in PRIMARY_KEYS {
             let index_oid = next_oid();
             let Some((table_oid, position)) = locate_column(table, column) else { continue };
 
-            // A B-tree of one text, in the default collation.
+            // Add the primary key's index: a B-tree on one text column, in the default collation.
             let pairs = format!(
                 "relname={table}_pkey relnamespace={PUBLIC_SCHEMA_OID} relkind=i relam=403"
             );
@@ -220,6 +241,7 @@ impl PgCatalog {
                  indisunique=t indisprimary=t indimmediate=t indisvalid=t indisready=t indislive=t"
             ))?;
 
+            // Add the primary key constraint itself.
             let shared_pairs = format!(
                 "connamespace={PUBLIC_SCHEMA_OID} conindid={index_oid} conislocal=t connoinherit=t"
             );
@@ -229,7 +251,11 @@ impl PgCatalog {
                 "{shared_pairs} oid={primary_key_oid} conname={table}_pkey contype=p conrelid={table_oid} conkey={{{position}}} convalidated=t"
             ))?;
 
-            for (from, _) in FOREIGN_KEYS.into_iter().filter(|(_, to)| *to == table) {
+            // Add the foreign keys that reference this table. They use a column of the same name.
+            for (from, to) in FOREIGN_KEYS {
+                if to != table {
+                    continue;
+                }
                 let Some((from_oid, from_position)) = locate_column(from, column) else { continue };
                 let foreign_key_oid = next_oid();
                 constraints.add_row_from_pairs(&format!(

@@ -60,7 +60,9 @@ impl CatalogTable {
         &self.columns
     }
 
+    /// Creates a table with the columns of `schema` and the rows of `batches`.
     pub(super) fn from_batches(schema: &Schema, batches: &[RecordBatch]) -> Result<Self> {
+        // OIDs are stored as plain integers, and only the field's metadata marks them.
         let column_type = |field: &Field| match PgType::from_arrow(field.data_type()) {
             PgType::Int4 if field.metadata().contains_key(OID_ALIAS_KEY) => PgType::Oid,
             other => other,
@@ -70,14 +72,15 @@ impl CatalogTable {
             .iter()
             .map(|field| (field.name().clone(), column_type(field)))
             .collect();
-        let mut table = Self { columns, ..Self::new("") };
+        let empty_table = Self::new("");
+        let mut table = Self { columns, ..empty_table };
 
+        // A batch stores its values by column, but the table stores them by row.
         for batch in batches {
-            let readers = batch
-                .columns()
-                .iter()
-                .map(|column| ValueReader::from_array(column, PgTimeZone::UTC))
-                .collect::<Result<Vec<_>>>()?;
+            let mut readers = Vec::new();
+            for column in batch.columns() {
+                readers.push(ValueReader::from_array(column, PgTimeZone::UTC)?);
+            }
 
             for row in 0..batch.num_rows() {
                 let mut values = Vec::new();

@@ -16,7 +16,7 @@ use datafusion::logical_expr::{
 };
 
 use super::patterns::CompiledRegex;
-use super::{FunctionImpl, FunctionOverload, overload_by_name, time_parts};
+use super::{FunctionImpl, FunctionOverload, RowFunction, overload_by_name, time_parts};
 use crate::CancelFlag;
 use crate::error::{OUT_OF_MEMORY, pg_error};
 use crate::values::{Decimal, PgInterval, PgTimeZone, PgType, PgValue, ValueReader, ValueWriter};
@@ -123,13 +123,18 @@ pub fn evaluate_call_on_batch(
     call: &ScalarFunctionArgs,
     bytes_max: usize,
 ) -> Result<ColumnarValue> {
-    let unknown = || internal_datafusion_err!("the plan calls a function from a different version");
+    // The first argument identifies the function. The others are its actual arguments.
+    let unknown_function =
+        || internal_datafusion_err!("the plan calls a function from a different version");
     let Some((ColumnarValue::Scalar(encoded), arguments)) = call.args.split_first() else {
-        return Err(unknown());
+        return Err(unknown_function());
     };
-    let descriptor = CallDescriptor::decode(encoded).ok_or_else(unknown)?;
-    let FunctionImpl::Rows(body) = descriptor.function.entry.body else { return Err(unknown()) };
+    let descriptor = CallDescriptor::decode(encoded).ok_or_else(unknown_function)?;
+    let FunctionImpl::Rows(body) = descriptor.function.entry.body else {
+        return Err(unknown_function());
+    };
 
+    // Common calls on a timestamp column are computed for the whole column at once.
     if let [ColumnarValue::Scalar(first), ColumnarValue::Array(times)] = arguments
         && let Some(first_text) = first.try_as_str().flatten()
         && let Some(results) = time_parts::try_vectorized_fast_path(&descriptor, first_text, times)
@@ -137,19 +142,35 @@ pub fn evaluate_call_on_batch(
         return Ok(ColumnarValue::Array(results));
     }
 
-    let is_constant = |value: &ColumnarValue| matches!(value, ColumnarValue::Scalar(_));
-    let zone = descriptor.zone;
-    let open_reader = |value: &ColumnarValue| match value {
-        ColumnarValue::Scalar(value) => ValueReader::from_array(&value.to_array()?, zone),
-        ColumnarValue::Array(array) => ValueReader::from_array(array, zone),
-    };
-    let readers = arguments.iter().map(open_reader).collect::<Result<Vec<_>>>()?;
+    evaluate_call_by_row(call, &descriptor, body, arguments, bytes_max)
+}
+
+/// Calls `body` once for each row of `arguments`. Fails if the results exceed `bytes_max` in total.
+fn evaluate_call_by_row(
+    call: &ScalarFunctionArgs,
+    descriptor: &CallDescriptor,
+    body: RowFunction,
+    arguments: &[ColumnarValue],
+    bytes_max: usize,
+) -> Result<ColumnarValue> {
+    let mut readers = Vec::new();
+    for argument in arguments {
+        let reader = match argument {
+            ColumnarValue::Scalar(scalar) => {
+                ValueReader::from_array(&scalar.to_array()?, descriptor.zone)?
+            }
+            ColumnarValue::Array(array) => ValueReader::from_array(array, descriptor.zone)?,
+        };
+        readers.push(reader);
+    }
     let kinds: Vec<PgType> =
         arguments.iter().map(|value| PgType::from_arrow(&value.data_type())).collect();
 
     // If all arguments are constant, one row gives the result for the whole batch.
+    let is_constant = |value: &ColumnarValue| matches!(value, ColumnarValue::Scalar(_));
     let is_scalar_call = arguments.iter().all(is_constant);
     let rows = if is_scalar_call { 1 } else { call.number_rows };
+
     let mut values = vec![PgValue::Null; arguments.len()];
     let mut writer = ValueWriter::new(&descriptor.return_type, rows);
     let mut bytes_left = bytes_max;
@@ -167,17 +188,20 @@ pub fn evaluate_call_on_batch(
         let row_call = CallArgs {
             values: &values,
             kinds: &kinds,
-            descriptor: &descriptor,
+            descriptor,
             bytes_max: bytes_left,
             pattern: &pattern,
             cancel: &cancel,
         };
-        let is_null = descriptor.function.entry.is_strict && values.iter().any(PgValue::is_null);
-        let result = if is_null { PgValue::Null } else { body(&row_call)? };
+
+        // A strict function returns NULL if any argument is NULL.
+        let skips_body = descriptor.function.entry.is_strict && values.iter().any(PgValue::is_null);
+        let result = if skips_body { PgValue::Null } else { body(&row_call)? };
         if result.bytes().len() > VALUE_BYTES_MAX {
             return Err(row_call.result_too_long_error());
         }
 
+        // Each result is charged against the limit for the whole batch.
         let bytes = writer.push(&result)?;
         row_call.check_size_and_cancel(bytes)?;
         bytes_left -= bytes;

@@ -292,31 +292,34 @@ fn element_type<'a>(a: &CallArgs<'a>, at: usize) -> &'a PgType {
     a.arg_type(at).element_type().unwrap_or(&PgType::Unknown)
 }
 
+/// Formats one member of a JSON object, with the text `colon` between its key and its value.
 fn format_key_value_pair(
-    a: &CallArgs<'_>,
-    name: &PgValue<'_>,
-    of_name: &PgType,
+    args: &CallArgs<'_>,
+    key: &PgValue<'_>,
+    key_type: &PgType,
     value: &PgValue<'_>,
-    kind: &PgType,
+    value_type: &PgType,
     colon: &str,
 ) -> Result<String> {
-    if name.is_null() {
-        return Err(pg_error(SqlState("22004"), "null value not allowed for object key"));
+    const NULL_VALUE_NOT_ALLOWED: SqlState = SqlState("22004");
+
+    if key.is_null() {
+        return Err(pg_error(NULL_VALUE_NOT_ALLOWED, "null value not allowed for object key"));
     }
-    if matches!(of_name, PgType::Json | PgType::Jsonb | PgType::List(_)) {
+    if matches!(key_type, PgType::Json | PgType::Jsonb | PgType::List(_)) {
         return Err(pg_error(
             INVALID_VALUE,
             "key value must be scalar, not array, composite, or json",
         ));
     }
 
-    // A JSON key is always a string.
-    let mut key_json = json::from_pg_value(name, of_name, a.zone())?;
+    // A JSON key is always a string, so a number or a boolean must be quoted.
+    let mut key_json = json::from_pg_value(key, key_type, args.zone())?;
     if !key_json.starts_with('"') {
         key_json = json::quote_string(&key_json);
     }
 
-    let value_json = json::from_pg_value(value, kind, a.zone())?;
+    let value_json = json::from_pg_value(value, value_type, args.zone())?;
     Ok(format!("{key_json}{colon}{value_json}"))
 }
 
@@ -386,8 +389,9 @@ fn test_presence_of_each_key<'a>(a: &CallArgs<'a>) -> Result<impl Iterator<Item 
         .map(move |name| has_key(&json, name.text())))
 }
 
-/// Implements `@>`. An array can contain a bare scalar only at the top level.
-fn jsonb_contains(whole: &str, part: &str, is_top: bool) -> Result<bool> {
+/// Implements `@>`: returns true if the JSON text `whole` contains `part`. `is_top_level` is false
+/// in recursive calls.
+fn jsonb_contains(whole: &str, part: &str, is_top_level: bool) -> Result<bool> {
     /// The maximum number of element pairs to compare. Every element of one array is compared with
     /// every element of the other.
     const PAIRS_MAX: usize = 1_000_000;
@@ -395,15 +399,18 @@ fn jsonb_contains(whole: &str, part: &str, is_top: bool) -> Result<bool> {
     let whole = ShallowJson::parse(whole)?;
     let part = ShallowJson::parse(part)?;
     match (whole, part) {
+        // Each wanted member must exist under the same key and contain the wanted value.
         (object @ ShallowJson::Object(_), ShallowJson::Object(wanted_members)) => {
             for (name, wanted) in &wanted_members {
                 let Some(member) = object.member_by_key(name) else { return Ok(false) };
-                if !jsonb_contains(member, wanted, false)? {
+                let is_top_level = false;
+                if !jsonb_contains(member, wanted, is_top_level)? {
                     return Ok(false);
                 }
             }
             Ok(true)
         }
+        // Each wanted element must be contained in some element, in any order.
         (ShallowJson::Array(elements), ShallowJson::Array(wanted_elements)) => {
             if elements.len() * wanted_elements.len() > PAIRS_MAX {
                 return Err(unsupported("@> between two arrays of this length"));
@@ -416,11 +423,12 @@ fn jsonb_contains(whole: &str, part: &str, is_top: bool) -> Result<bool> {
             }
             Ok(true)
         }
-        (ShallowJson::Array(elements), ShallowJson::Scalar(wanted)) if is_top => {
+        // An array can contain a bare scalar only at the top level.
+        (ShallowJson::Array(elements), ShallowJson::Scalar(wanted)) if is_top_level => {
             any_element_contains(&elements, wanted)
         }
-        (ShallowJson::Scalar(one), ShallowJson::Scalar(other)) => {
-            Ok(one == other || are_equal_numbers(one, other))
+        (ShallowJson::Scalar(left), ShallowJson::Scalar(right)) => {
+            Ok(left == right || are_equal_numbers(left, right))
         }
         _ => Ok(false),
     }

@@ -144,8 +144,10 @@ static OVERLOADS_BY_NAME: LazyLock<HashMap<String, Vec<FunctionOverload>>> = Laz
 });
 
 impl FunctionEntry {
-    /// Expands the entry into its overloads. Returns `None` if the signature is malformed.
+    /// Expands the entry into its overloads, each with the name that it is called by. Returns
+    /// `None` if the signature is malformed.
     fn expand_overloads(&self) -> Option<Vec<(String, FunctionOverload)>> {
+        // A type family such as `INT` gives one signature for each of its member types.
         let used_family = TYPE_FAMILIES.iter().find(|(family, _)| self.signature.contains(family));
         let signatures = match used_family {
             Some((family, members)) => {
@@ -156,21 +158,25 @@ impl FunctionEntry {
 
         let mut overloads = Vec::new();
         for signature in signatures {
-            let (names, rest) = signature.split_once('(')?;
-            let (types, return_type) = rest.split_once(") ")?;
-            let param_types = types
+            // A signature has the form `names(type, type) return_type`. A parameter list that ends
+            // in `...` is variadic.
+            let (names, after_names) = signature.split_once('(')?;
+            let (param_list, return_type) = after_names.split_once(") ")?;
+            let param_types = param_list
                 .trim_end_matches("...")
                 .split_terminator(", ")
                 .map(SignatureType::from_name)
                 .collect::<Option<Vec<_>>>()?;
 
+            // Alternative names are separated by `|`. An operator can contain that character, so a
+            // list that starts with an operator uses spaces.
             let is_operator = !names.starts_with(char::is_alphabetic);
             let separator = if is_operator { ' ' } else { '|' };
             for name in names.split(separator) {
                 let overload = FunctionOverload {
-                    name: format!("{name}({types})"),
+                    name: format!("{name}({param_list})"),
                     param_types: param_types.clone(),
-                    is_variadic: types.ends_with("..."),
+                    is_variadic: param_list.ends_with("..."),
                     return_type: SignatureType::from_name(return_type)?,
                     entry: *self,
                 };

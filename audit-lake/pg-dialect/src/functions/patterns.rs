@@ -94,14 +94,16 @@ fn invalid_regex_error(pattern: &str) -> datafusion::error::DataFusionError {
 }
 
 impl CompiledRegex {
+    /// Compiles a PostgreSQL regular expression with the given flags.
     fn new(pattern: &str, flags: &str) -> Result<Self> {
         let translated = translate_regex(pattern, flags)?;
-        let compile = |kind| {
+        let compile = |match_kind| {
             let regex = Regex::builder()
-                .configure(Config::new().match_kind(kind))
+                .configure(Config::new().match_kind(match_kind))
                 .build(&translated)
                 .map_err(|_| invalid_regex_error(pattern))?;
 
+            // A search stores the position of every group for every state of the automaton.
             let search_bytes = regex.memory_usage().saturating_mul(regex.captures_len());
             if search_bytes > SEARCH_MEMORY_BYTES_MAX {
                 return Err(pg_error(
@@ -112,12 +114,14 @@ impl CompiledRegex {
             Ok(regex)
         };
 
+        // PostgreSQL picks the longest match unless a quantifier is lazy. If the pattern has
+        // choices, the first match found may be shorter, so a second regex finds the longest.
         let without_escapes = pattern.replace("\\\\", "").replace("\\*", "").replace("\\+", "");
         let is_lazy = ["*?", "+?", "??", "}?"].iter().any(|lazy| without_escapes.contains(lazy));
         let has_choices = ["|", ")?", ")*", "){"].iter().any(|choice| pattern.contains(choice));
 
-        let longest_match =
-            if has_choices && !is_lazy { Some(compile(MatchKind::All)?) } else { None };
+        let needs_longest = has_choices && !is_lazy;
+        let longest_match = if needs_longest { Some(compile(MatchKind::All)?) } else { None };
         let first = compile(MatchKind::LeftmostFirst)?;
         Ok(Self { pattern: pattern.to_owned(), flags: flags.to_owned(), first, longest_match })
     }
@@ -126,41 +130,44 @@ impl CompiledRegex {
         self.matches_from_offset(a, 0)
     }
 
-    /// Iterates over the matches from byte offset `from`. An empty match may directly follow
-    /// another match.
+    /// Iterates over the matches in the call's first argument, from byte `offset` on. An empty
+    /// match may directly follow another match.
     fn matches_from_offset(
         &self,
-        a: &CallArgs<'_>,
-        mut from: usize,
+        args: &CallArgs<'_>,
+        mut offset: usize,
     ) -> impl Iterator<Item = Captures> {
-        let text = a.text(0);
+        let text = args.text(0);
         std::iter::from_fn(move || {
-            if a.cancel.check_not_cancelled().is_err() || from > text.len() {
+            // After a cancellation, the caller's result is discarded, so it may be incomplete.
+            if args.cancel.check_not_cancelled().is_err() || offset > text.len() {
                 return None;
             }
 
-            let mut found = self.first.create_captures();
-            self.first.search_captures(&Input::new(text).range(from..), &mut found);
-            let first_span = found.get_match()?.range();
+            let mut captures = self.first.create_captures();
+            let remaining = Input::new(text).range(offset..);
+            self.first.search_captures(&remaining, &mut captures);
+            let first_span = captures.get_match()?.range();
 
-            // A longer match from the same start wins.
+            // As in PostgreSQL, a longer match from the same start replaces the first one found.
             let anchored = Input::new(text).range(first_span.start..).anchored(Anchored::Yes);
             if let Some(longest) = &self.longest_match
                 && let Some(end) = longest.search_half(&anchored)
                 && end.offset() > first_span.end
             {
-                found = longest.create_captures();
-                longest
-                    .search_captures(&anchored.range(first_span.start..end.offset()), &mut found);
+                let longest_span = anchored.range(first_span.start..end.offset());
+                captures = longest.create_captures();
+                longest.search_captures(&longest_span, &mut captures);
             }
 
-            let span = found.get_match()?.range();
-            from = span.end;
+            // The next search starts after this match.
+            let span = captures.get_match()?.range();
+            offset = span.end;
             if span.is_empty() {
                 // Skip a character, or the same empty match would be found again.
-                from += text[span.end..].chars().next().map_or(1, char::len_utf8);
+                offset += text[span.end..].chars().next().map_or(1, char::len_utf8);
             }
-            Some(found)
+            Some(captures)
         })
     }
 }
@@ -171,6 +178,7 @@ pub(crate) fn validate_and_translate_regex(pattern: &str, flags: &str) -> Result
     CompiledRegex::new(pattern, flags).and_then(|_| translate_regex(pattern, flags))
 }
 
+/// Translates a PostgreSQL regular expression and its flags to the syntax of `regex_automata`.
 fn translate_regex(pattern: &str, flags: &str) -> Result<String> {
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(unsupported(format!(
@@ -178,17 +186,19 @@ fn translate_regex(pattern: &str, flags: &str) -> Result<String> {
         )));
     }
 
+    // A later flag overrides an earlier one, and the flags inside the pattern come last.
     let (embedded_flags, body) = split_embedded_flags(pattern);
     let mut ignores_case = false;
     let mut by_lines = false;
     let mut is_literal = false;
-    let mut is_spaced = false;
+    let mut is_expanded = false;
     for flag in flags.chars().chain(embedded_flags.chars()) {
         match flag {
             'i' | 'c' => ignores_case = flag == 'i',
             'n' | 'm' | 's' => by_lines = flag != 's',
-            'x' | 't' => is_spaced = flag == 'x',
+            'x' | 't' => is_expanded = flag == 'x',
             'q' => is_literal = true,
+            // The caller handles the flag that asks for all matches.
             'g' => {}
             'b' | 'e' | 'p' | 'w' => {
                 return Err(unsupported(format!("the flag {flag} of regular expressions")));
@@ -212,21 +222,25 @@ fn translate_regex(pattern: &str, flags: &str) -> Result<String> {
     while let Some(letter) = letters.next() {
         match letter {
             _ if is_literal => out.push_str(&escape_regex_char(letter)),
-            // A comment runs to the end of the line.
-            '#' if is_spaced => while letters.next_if(|next| *next != '\n').is_some() {},
-            _ if is_spaced && letter.is_whitespace() => {}
+            // The expanded syntax ignores whitespace, and comments up to the end of the line.
+            '#' if is_expanded => while letters.next_if(|next| *next != '\n').is_some() {},
+            _ if is_expanded && letter.is_whitespace() => {}
+            // In PostgreSQL, `.` matches a newline by default.
             '.' if !by_lines => out.push_str("(?s:.)"),
             '\\' => {
                 let escaped = letters.next().ok_or_else(|| invalid_regex_error(pattern))?;
                 out.push_str(&translate_escape(escaped, &mut letters, pattern)?);
             }
             '[' => out.push_str(&translate_bracket_expr(&mut letters, by_lines, pattern)?),
+            // Of the groups that start with `(?`, only the non-capturing `(?:` is supported.
             '(' if letters.peek() == Some(&'?') && letters.clone().nth(1) != Some(':') => {
                 return Err(unsupported(
                     "lookahead, lookbehind and options inside regular expressions",
                 ));
             }
+            // A brace that does not start a bound such as `{2,3}` is an ordinary character.
             '{' if !letters.peek().is_some_and(char::is_ascii_digit) => out.push_str(r"\{"),
+            // PostgreSQL does not allow one of these quantifiers to follow another.
             '*' | '+' if letters.peek().is_some_and(|next| "*+".contains(*next)) => {
                 return Err(invalid_regex_error(pattern));
             }
@@ -244,14 +258,16 @@ fn escape_regex_char(letter: char) -> String {
     )
 }
 
+/// Translates the escape that consists of a backslash and `letter`. If the escape has digits, they
+/// are consumed from `letters`. `pattern` is used only in error messages.
 fn translate_escape(
     letter: char,
     letters: &mut Peekable<Chars<'_>>,
     pattern: &str,
 ) -> Result<String> {
-    let mut digits = |most| {
+    let mut take_hex_digits = |digits_max| {
         std::iter::from_fn(|| letters.next_if(char::is_ascii_hexdigit))
-            .take(most)
+            .take(digits_max)
             .collect::<String>()
     };
 
@@ -260,22 +276,27 @@ fn translate_escape(
         'D' => "[^0-9]".to_owned(),
         's' | 'S' | 'w' | 'W' | 'a' | 'f' | 'n' | 'r' | 't' | 'v' | 'A' => format!("\\{letter}"),
         'Z' => r"\z".to_owned(),
+        // PostgreSQL has its own letters for word boundaries.
         'y' => r"\b".to_owned(),
         'Y' => r"\B".to_owned(),
         'm' => r"\b{start}".to_owned(),
         'M' => r"\b{end}".to_owned(),
+        // These stand for a backspace, a backslash and the escape character.
         'b' => r"\x08".to_owned(),
         'B' => r"\\".to_owned(),
         'e' => r"\x1b".to_owned(),
-        'u' => format!("\\x{{{}}}", digits(4)),
-        'x' | 'U' => format!("\\x{{{}}}", digits(8)),
+        // These give a code point in hexadecimal.
+        'u' => format!("\\x{{{}}}", take_hex_digits(4)),
+        'x' | 'U' => format!("\\x{{{}}}", take_hex_digits(8)),
+        // Back references, octal escapes and control characters are not translated.
         '0'..='9' | 'c' => return Err(unsupported(format!("\\{letter} in regular expressions"))),
         _ if letter.is_alphanumeric() => return Err(invalid_regex_error(pattern)),
         _ => escape_regex_char(letter),
     })
 }
 
-/// Translates a bracket expression. `letters` starts after the opening `[`.
+/// Translates a bracket expression such as `[^a-z]`. `letters` starts after the opening `[`.
+/// `by_lines` selects newline-sensitive matching, and `pattern` is used only in error messages.
 fn translate_bracket_expr(
     letters: &mut Peekable<Chars<'_>>,
     by_lines: bool,
@@ -283,40 +304,44 @@ fn translate_bracket_expr(
 ) -> Result<String> {
     let is_negated = letters.next_if_eq(&'^').is_some();
 
-    let mut inside = String::new();
+    let mut members = String::new();
     loop {
         let letter = letters.next().ok_or_else(|| invalid_regex_error(pattern))?;
         match letter {
-            ']' if !inside.is_empty() => break,
-            '[' if letters.next_if_eq(&':').is_some() => {
+            // A `]` in the first position is a member, not the end.
+            ']' if !members.is_empty() => break,
+            // `[:name:]` is a POSIX character class.
+            '[' if letters.peek() == Some(&':') => {
+                letters.next();
                 let name: String = letters.by_ref().take_while(|letter| *letter != ']').collect();
-                let wanted = name.strip_suffix(':');
-                let class = POSIX_CHAR_CLASSES.iter().find(|(class, _)| Some(*class) == wanted);
-                let Some((_, members)) = class else {
+                let class_name = name.strip_suffix(':');
+                let class = POSIX_CHAR_CLASSES.iter().find(|(class, _)| Some(*class) == class_name);
+                let Some((_, class_members)) = class else {
                     return Err(unsupported(format!("[:{name}] in regular expressions")));
                 };
-                inside.push_str(members);
+                members.push_str(class_members);
             }
+            // `[.x.]` is a collating element, and `[=x=]` is an equivalence class.
             '[' if letters.peek().is_some_and(|next| ".=".contains(*next)) => {
                 return Err(unsupported("collating elements in regular expressions"));
             }
             '\\' => {
                 let escaped = letters.next().ok_or_else(|| invalid_regex_error(pattern))?;
-                inside.push_str(&translate_escape(escaped, letters, pattern)?);
+                members.push_str(&translate_escape(escaped, letters, pattern)?);
             }
-            '-' if !inside.is_empty() && letters.peek() != Some(&']') => inside.push('-'),
-            _ => inside.push_str(&escape_regex_char(letter)),
+            // A `-` forms a range, unless it is the first or the last member.
+            '-' if !members.is_empty() && letters.peek() != Some(&']') => members.push('-'),
+            _ => members.push_str(&escape_regex_char(letter)),
         }
     }
 
-    let negation = if !is_negated {
-        ""
-    } else if by_lines {
-        r"^\n"
-    } else {
-        "^"
+    // In newline-sensitive matching, a negated expression never matches a newline.
+    let negation = match (is_negated, by_lines) {
+        (false, _) => "",
+        (true, true) => r"^\n",
+        (true, false) => "^",
     };
-    Ok(format!("[{negation}{inside}]"))
+    Ok(format!("[{negation}{members}]"))
 }
 
 /// Calls `ask` with this row's compiled pattern, reusing the previous row's if it is the same.
@@ -370,37 +395,55 @@ fn regexp_matches<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
     with_cached_regex(a, a.text(2), |it| a.build_array(it.all_matches(a).take(most).map(written)))
 }
 
-fn regexp_replace<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let text = a.text(0);
-    let flags = a.text(3);
+/// Implements `regexp_replace(text, pattern, replacement [, flags])`. It replaces the first match,
+/// or all matches if the flag `g` is given.
+fn regexp_replace<'a>(args: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    let text = args.text(0);
+    let replacement = args.text(2);
+    let flags = args.text(3);
     let matches_max = if flags.contains('g') { usize::MAX } else { 1 };
 
-    with_cached_regex(a, flags, |regex| {
+    with_cached_regex(args, flags, |regex| {
         let mut out = String::new();
         let mut copied_to = 0;
-        for found in regex.all_matches(a).take(matches_max) {
-            let span = found.get_match().map_or(copied_to..copied_to, |whole| whole.range());
+        for captures in regex.all_matches(args).take(matches_max) {
+            // Copy the text between the previous match and this one.
+            let span = match captures.get_match() {
+                Some(whole_match) => whole_match.range(),
+                None => copied_to..copied_to,
+            };
             out.push_str(&text[copied_to..span.start]);
 
-            let mut replacement = a.text(2).chars().peekable();
-            while let Some(letter) = replacement.next() {
-                let escaped =
-                    replacement.next_if(|next| letter == '\\' && "123456789&\\".contains(*next));
-                match escaped {
-                    None | Some('\\') => out.push(letter),
-                    Some(reference) => {
-                        // `\&` stands for group 0, the whole match.
-                        let group = reference.to_digit(10).unwrap_or(0) as usize;
-                        out.push_str(capture_group(a, &found, group).unwrap_or_default());
-                    }
-                }
-                a.check_size_and_cancel(out.len())?;
-            }
+            append_replacement(args, replacement, &captures, &mut out)?;
             copied_to = span.end;
         }
 
         ok(out + &text[copied_to..])
     })
+}
+
+/// Appends `replacement` to `out`. `\1` to `\9` stand for the groups in `captures`, `\&` for the
+/// whole match, and `\\` for a backslash.
+fn append_replacement(
+    args: &CallArgs<'_>,
+    replacement: &str,
+    captures: &Captures,
+    out: &mut String,
+) -> Result<()> {
+    let mut letters = replacement.chars().peekable();
+    while let Some(letter) = letters.next() {
+        let escaped = letters.next_if(|next| letter == '\\' && "123456789&\\".contains(*next));
+        match escaped {
+            None | Some('\\') => out.push(letter),
+            Some(reference) => {
+                // `\&` stands for group 0, the whole match.
+                let group = reference.to_digit(10).unwrap_or(0) as usize;
+                out.push_str(capture_group(args, captures, group).unwrap_or_default());
+            }
+        }
+        args.check_size_and_cancel(out.len())?;
+    }
+    Ok(())
 }
 
 /// Converts a 1-based argument to a 0-based index.
@@ -492,20 +535,25 @@ fn normalize_like_escape<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
 }
 
 /// Translates a `SIMILAR TO` pattern to a regular expression.
-fn similar_to_regex<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let escape = parse_escape_char_arg(a)?;
-    let mut letters = a.text(0).chars();
+fn similar_to_regex<'a>(args: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    let escape = parse_escape_char_arg(args)?;
+    let mut letters = args.text(0).chars();
+
+    // The pattern must match the whole string, so the result is anchored at both ends.
     let mut out = "^(?:".to_owned();
     let mut in_brackets = false;
 
     while let Some(letter) = letters.next() {
         match letter {
             _ if Some(letter) == escape => match letters.next() {
+                // An escaped quote marks the part of the match that `substring` returns.
                 Some('"') => return Err(unsupported("markers in the pattern of SIMILAR TO")),
                 Some(escaped) => out.extend(['\\', escaped]),
                 None => {}
             },
+            // A backslash that is not the escape character is an ordinary character.
             '\\' => out.push_str("\\\\"),
+            // A bracket expression has the same syntax in both languages.
             _ if in_brackets || letter == '[' => {
                 in_brackets = letter != ']';
                 out.push(letter);
@@ -513,6 +561,7 @@ fn similar_to_regex<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
             '%' => out.push_str(".*"),
             '_' => out.push('.'),
             '(' => out.push_str("(?:"),
+            // These characters are special only in a regular expression.
             '.' | '^' | '$' => out.extend(['\\', letter]),
             _ => out.push(letter),
         }

@@ -286,27 +286,31 @@ fn quote_literal(text: &str) -> String {
 
 /// Implements `format()`, with specifiers of the form `%[position$][-][width]` followed by `s`, `I`
 /// or `L`.
-fn format<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let Some(pattern) = a.non_null_value(0) else { return Ok(PgValue::Null) };
+fn format<'a>(args: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    const NULL_VALUE_NOT_ALLOWED: SqlState = SqlState("22004");
+
+    let Some(pattern) = args.non_null_value(0) else { return Ok(PgValue::Null) };
     let invalid = |problem: &str| pg_error(INVALID_VALUE, format!("{problem} for format()"));
 
-    let mut rest = pattern.text();
+    let mut remaining = pattern.text();
     let mut out = String::new();
     let mut arg_index: usize = 0;
-    while let Some((literal, specifier)) = rest.split_once('%') {
+    while let Some((literal, specifier)) = remaining.split_once('%') {
         out.push_str(literal);
 
+        // Split the specifier into its options and its type letter. `%%` is a percent sign.
         let options_len = specifier
             .find(|letter: char| !letter.is_ascii_digit() && !"$-".contains(letter))
             .ok_or_else(|| invalid("unterminated specifier"))?;
         let (options, tail) = specifier.split_at(options_len);
         let type_letter = tail.chars().next().unwrap_or('%');
-        rest = &tail[type_letter.len_utf8()..];
+        remaining = &tail[type_letter.len_utf8()..];
         if type_letter == '%' && options.is_empty() {
             out.push('%');
             continue;
         }
 
+        // An explicit position selects the argument. Otherwise, the next one is used.
         let mut width = options;
         if let Some((position, after_position)) = options.split_once('$') {
             arg_index = position.parse().map_err(|_| invalid("invalid argument position"))?;
@@ -315,17 +319,17 @@ fn format<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
             arg_index += 1;
         }
         // Argument 0 is the pattern itself.
-        let value = match a.values.get(arg_index) {
+        let value = match args.values.get(arg_index) {
             Some(value) if arg_index > 0 => value,
             _ => return Err(invalid("too few arguments")),
         };
 
-        let plain = text::format(value, a.arg_type(arg_index), a.zone())?;
+        let plain = text::format(value, args.arg_type(arg_index), args.zone())?;
         let formatted = match type_letter {
             's' => plain.into_owned(),
             'I' if value.is_null() => {
                 let message = "null values cannot be formatted as an SQL identifier";
-                return Err(pg_error(SqlState("22004"), message));
+                return Err(pg_error(NULL_VALUE_NOT_ALLOWED, message));
             }
             'I' => quote_ident(&plain),
             'L' if value.is_null() => "NULL".to_owned(),
@@ -334,20 +338,21 @@ fn format<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
             _ => return Err(invalid("unrecognized type specifier")),
         };
 
-        // The leading zero makes an absent width parse as 0.
+        // Pad the value to the width. The leading zero makes an absent width parse as 0.
         let width_digits = format!("0{}", width.trim_start_matches('-'));
         let chars_min: usize = width_digits.parse().map_err(|_| invalid("invalid width"))?;
-        a.check_size_and_cancel(chars_min.saturating_add(out.len() + formatted.len()))?;
+        args.check_size_and_cancel(chars_min.saturating_add(out.len() + formatted.len()))?;
 
         let padding = " ".repeat(chars_min.saturating_sub(formatted.chars().count()));
-        if width.starts_with('-') {
+        let is_left_aligned = width.starts_with('-');
+        if is_left_aligned {
             out.extend([formatted, padding]);
         } else {
             out.extend([padding, formatted]);
         }
     }
 
-    ok(out + rest)
+    ok(out + remaining)
 }
 
 fn unknown_encoding_error<T>(name: &str) -> Result<T> {

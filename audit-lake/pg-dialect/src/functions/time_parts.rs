@@ -55,19 +55,23 @@ pub(super) const ALL: &[FunctionEntry] = &[
     }),
 ];
 
-/// A vectorized fast path for the most common calls on timestamp columns. Returns `None` for any
-/// other call. `first_argument` is the first argument.
+/// Evaluates the most common calls on a timestamp column for the whole column at once. Returns
+/// `None` for any other call. `first_argument` is the zone or field name that precedes `times`.
 pub(super) fn try_vectorized_fast_path(
     call: &CallDescriptor,
     first_argument: &str,
     times: &ArrayRef,
 ) -> Option<ArrayRef> {
     let times = times.as_primitive_opt::<TimestampMicrosecondType>()?;
+    // A timestamp without a time zone is already a local time, so it must not be shifted.
     let column_zone = if times.timezone().is_some() { call.zone } else { PgTimeZone::UTC };
+    // The name of an overload includes its parameter list.
     let function_name = call.function.name.split('(').next()?;
 
-    let local_times = |zone: PgTimeZone| -> TimestampMicrosecondArray {
-        let constant_offset = zone.utc_offset_if_constant_between(|| min(times).zip(max(times)));
+    // If the zone has one offset throughout the column, it need not be looked up for each row.
+    let to_local_times = |zone: PgTimeZone| -> TimestampMicrosecondArray {
+        let time_range = || min(times).zip(max(times));
+        let constant_offset = zone.utc_offset_if_constant_between(time_range);
         match constant_offset {
             Some(offset) => times.unary(|moment| moment.saturating_add(offset)),
             None => times.unary(|moment| zone.to_local(moment)),
@@ -77,13 +81,13 @@ pub(super) fn try_vectorized_fast_path(
     let numbers: Decimal128Array = match (function_name, first_argument, &call.return_type) {
         ("timezone", _, PgType::Timestamp) => {
             let zone = PgTimeZone::parse(first_argument).ok()?;
-            return Some(Arc::new(local_times(zone)));
+            return Some(Arc::new(to_local_times(zone)));
         }
         ("extract", "hour", PgType::Numeric(0)) => {
-            local_times(column_zone).unary(|time| (time.rem_euclid(DAY) / HOUR).into())
+            to_local_times(column_zone).unary(|time| (time.rem_euclid(DAY) / HOUR).into())
         }
         ("extract", "dow", PgType::Numeric(0)) => {
-            local_times(column_zone).unary(|time| weekday(time).into())
+            to_local_times(column_zone).unary(|time| weekday(time).into())
         }
         _ => return None,
     };
@@ -136,40 +140,50 @@ fn extract_from_time(unit: DateTimeUnit, micros: i64) -> Option<PgValue<'static>
     })
 }
 
-fn extract_from_timestamp<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let kind = a.arg_type(1);
-    let unit = parse_time_unit_arg(a);
-    let moment = if *kind == PgType::Date { a.int(1) * DAY } else { a.int(1) };
-    let local = a.zone_for_arg(1).to_local(moment);
+/// Implements `extract` and `date_part` for a timestamp, date or time. The arguments are the name
+/// of the field and the value.
+fn extract_from_timestamp<'a>(args: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    let value_type = args.arg_type(1);
+    let field_name = args.text(0);
+    let unit = parse_time_unit_arg(args);
 
-    let has_clock = *kind != PgType::Date || a.function_name() == "date_part";
+    // A date is stored in days, and the other types in microseconds.
+    let moment = if *value_type == PgType::Date { args.int(1) * DAY } else { args.int(1) };
+    let local = args.zone_for_arg(1).to_local(moment);
+
+    // `date_part` treats a date as midnight, but `extract` rejects its time fields.
+    let has_clock = *value_type != PgType::Date || args.function_name() == "date_part";
     if has_clock
-        && let Some(part) = unit.and_then(|unit| extract_from_time(unit, local.rem_euclid(DAY)))
+        && let Some(unit) = unit
+        && let Some(part) = extract_from_time(unit, local.rem_euclid(DAY))
     {
         return Ok(part);
     }
 
     let date = || time::to_datetime(local);
-    let has_zone = *kind == PgType::Timestamptz;
-    Ok(match (unit, a.text(0)) {
+    let has_zone = *value_type == PgType::Timestamptz;
+    Ok(match (unit, field_name) {
         (_, "epoch") => Decimal { digits: moment.into(), scale: 6 }.into(),
-        _ if *kind == PgType::Time => return Err(invalid_unit_error(a)),
+        // A time of day has none of the remaining fields.
+        _ if *value_type == PgType::Time => return Err(invalid_unit_error(args)),
         (Some(DateTimeUnit::Day), _) => date()?.day().into(),
         (Some(DateTimeUnit::Week), _) => date()?.iso_week().week().into(),
         (Some(DateTimeUnit::Month), _) => date()?.month().into(),
         (Some(DateTimeUnit::Quarter), _) => date()?.quarter().into(),
         (Some(DateTimeUnit::Year), _) => date()?.year().into(),
         (Some(DateTimeUnit::Decade), _) => (date()?.year() / 10).into(),
+        // Centuries and millennia start in years that end in 1, so the division rounds up.
         (Some(DateTimeUnit::Century), _) => ((date()?.year() + 99) / 100).into(),
         (Some(DateTimeUnit::Millennium), _) => ((date()?.year() + 999) / 1_000).into(),
         (_, "dow") => weekday(local).into(),
+        // The ISO numbering runs from Monday as 1 to Sunday as 7.
         (_, "isodow") => ((weekday(local) + 6) % 7 + 1).into(),
         (_, "doy") => date()?.ordinal().into(),
         (_, "isoyear") => date()?.iso_week().year().into(),
         (_, "timezone") if has_zone => ((local - moment) / SECOND).into(),
         (_, "timezone_hour") if has_zone => ((local - moment) / HOUR).into(),
         (_, "timezone_minute") if has_zone => ((local - moment) % HOUR / MINUTE).into(),
-        _ => return Err(invalid_unit_error(a)),
+        _ => return Err(invalid_unit_error(args)),
     })
 }
 

@@ -211,24 +211,24 @@ const INPUT_TEMPLATE_PATTERNS: [(&str, usize, usize); 10] = [
 
 /// Implements `to_timestamp` and `to_date`. Input must match the template; much that PostgreSQL
 /// parses leniently is rejected.
-fn parse_datetime_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let input = a.text(0).to_ascii_lowercase();
-    let template = a.text(1).to_ascii_lowercase().replace("fm", "").replace("\"t\"", "-");
+fn parse_datetime_with_template<'a>(args: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    // The `FM` prefix is ignored. The quoted `T` of ISO 8601 is treated as a separator.
+    let input = args.text(0).to_ascii_lowercase();
+    let template = args.text(1).to_ascii_lowercase().replace("fm", "").replace("\"t\"", "-");
     let mut input = input.trim_ascii();
     let mut template = template.trim_ascii();
-    let invalid = || template_mismatch_error(a);
+    let invalid = || template_mismatch_error(args);
     let is_separator =
         |letter: char| (letter.is_ascii_punctuation() && letter != '"') || letter == ' ';
 
-    // Year, month, day, hour, minute, second and microseconds.
+    // The fields are year, month, day, hour, minute, second and microseconds.
+    const MONTH_FIELD: usize = 1;
     let mut fields = [1, 1, 1, 0, 0, 0, 0];
     let mut is_pm = None;
-    while !template.is_empty() && !input.is_empty() {
-        let mut numeric_patterns = INPUT_TEMPLATE_PATTERNS.into_iter().chain([("ms", 6, 3)]);
-        let numeric = numeric_patterns.find(|(word, ..)| template.starts_with(word));
-        let is_unsupported = template.starts_with("ddd") || template.starts_with("ssss");
 
-        if !is_unsupported && let Some((word, field, digits_max)) = numeric {
+    // Each iteration consumes one element of the template and the input that matches it.
+    while !template.is_empty() && !input.is_empty() {
+        if let Some((word, field, digits_max)) = match_numeric_pattern(template) {
             template = &template[word.len()..];
             let mut digits = input.bytes().take_while(u8::is_ascii_digit).count();
             if template.starts_with(char::is_alphabetic) {
@@ -245,7 +245,7 @@ fn parse_datetime_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> 
         } else if template.starts_with("mon") {
             let is_abbreviated = !template.starts_with("month");
             let (month, name_len) = match_month_name(input, is_abbreviated).ok_or_else(invalid)?;
-            fields[1] = month;
+            fields[MONTH_FIELD] = month;
             let word = if is_abbreviated { "mon" } else { "month" };
             template = &template[word.len()..];
             input = &input[name_len..];
@@ -257,26 +257,54 @@ fn parse_datetime_with_template<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> 
             template = &template[2..];
             input = &input[2..];
         } else if template.starts_with(is_separator) {
+            // A separator matches any one separator in the input, or none.
             template = &template[1..];
             if input.starts_with(|next: char| next.is_ascii_punctuation() || " t".contains(next)) {
                 input = &input[1..];
             }
         } else {
-            let pattern = quote_for_error(a.text(1));
+            let pattern = quote_for_error(args.text(1));
             return Err(unsupported(format!("the pattern {pattern} for parsing dates and times")));
         }
 
         input = input.trim_ascii_start();
     }
 
+    fields_to_datetime(args, fields, is_pm)
+}
+
+/// Returns the entry for the numeric pattern that starts `template`, as (pattern, field index,
+/// maximum digits).
+fn match_numeric_pattern(template: &str) -> Option<(&'static str, usize, usize)> {
+    // These unsupported patterns must not be mistaken for `dd` and `ss`.
+    if template.starts_with("ddd") || template.starts_with("ssss") {
+        return None;
+    }
+
+    let mut patterns = INPUT_TEMPLATE_PATTERNS.into_iter().chain([("ms", 6, 3)]);
+    patterns.find(|(word, ..)| template.starts_with(word))
+}
+
+/// Combines parsed fields into the date or timestamp that the call returns. `is_pm` is `None` if
+/// the input has neither AM nor PM.
+fn fields_to_datetime<'a>(
+    args: &'a CallArgs<'a>,
+    fields: [i64; 7],
+    is_pm: Option<bool>,
+) -> Result<PgValue<'a>> {
     let [year, month, day, hour, minute, second, micros] = fields;
     let midnight = time::micros_from_ymd(year, month, day)?;
-    let hour = is_pm.map_or(hour, |is_pm| hour % 12 + 12 * i64::from(is_pm));
-    let clock = time::micros_from_hms(hour, minute, second as f64)? + micros;
-    if *a.return_type() == PgType::Date {
+    let hour_of_day = match is_pm {
+        Some(true) => hour % 12 + 12,
+        Some(false) => hour % 12,
+        None => hour,
+    };
+    let clock = time::micros_from_hms(hour_of_day, minute, second as f64)? + micros;
+
+    if *args.return_type() == PgType::Date {
         return ok(midnight / DAY);
     }
-    ok(a.zone().to_utc(midnight + clock))
+    ok(args.zone().to_utc(midnight + clock))
 }
 
 fn template_mismatch_error(a: &CallArgs<'_>) -> DataFusionError {
@@ -287,8 +315,8 @@ fn template_mismatch_error(a: &CallArgs<'_>) -> DataFusionError {
 
 /// Implements `to_char` for the days and time of an interval. Patterns for other fields are
 /// rejected.
-fn interval_to_char<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
-    let PgInterval { days, micros, .. } = a.interval(0);
+fn interval_to_char<'a>(args: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
+    let PgInterval { days, micros, .. } = args.interval(0);
     // Each pattern, with its value and its number of digits.
     let patterns = [
         ("HH24", micros / HOUR, 2),
@@ -299,34 +327,37 @@ fn interval_to_char<'a>(a: &'a CallArgs<'a>) -> Result<PgValue<'a>> {
         ("US", micros % SECOND, 6),
     ];
 
-    let mut rest = a.text(1);
-    if rest.is_empty() {
+    let mut template = args.text(1);
+    // As in PostgreSQL, an empty template gives NULL.
+    if template.is_empty() {
         return Ok(PgValue::Null);
     }
 
     let mut out = String::new();
-    while let Some(first) = rest.chars().next() {
-        let pattern = patterns.into_iter().find(|(word, ..)| rest.starts_with(word));
+    while let Some(letter) = template.chars().next() {
+        let pattern = patterns.into_iter().find(|(word, ..)| template.starts_with(word));
 
         // A repeated last letter, as in `DDD`, makes it a different pattern.
         if let Some((word, number, digits)) = pattern
-            && !rest[word.len()..].starts_with(|next| word.ends_with(next))
+            && !template[word.len()..].starts_with(|next| word.ends_with(next))
         {
+            // For hours, minutes and seconds, a minus sign does not count toward the width.
             let needs_room_for_sign = number < 0 && !["DD", "MS", "US"].contains(&word);
             let width: usize = digits + usize::from(needs_room_for_sign);
             out.push_str(&format!("{number:0width$}"));
-            rest = &rest[word.len()..];
-        } else if let Some(after_quote) = rest.strip_prefix('"')
-            && let Some((quoted, after)) = after_quote.split_once('"')
+            template = &template[word.len()..];
+        } else if let Some(after_quote) = template.strip_prefix('"')
+            && let Some((quoted, after_text)) = after_quote.split_once('"')
             && !quoted.contains('\\')
         {
+            // Text in double quotes is copied as it is. Backslash escapes are not supported.
             out.push_str(quoted);
-            rest = after;
-        } else if first.is_alphabetic() || "\"\\".contains(first) {
+            template = after_text;
+        } else if letter.is_alphabetic() || "\"\\".contains(letter) {
             return Err(unsupported("interval patterns other than DD, HH24, MI, SS, MS and US"));
         } else {
-            out.push(first);
-            rest = &rest[first.len_utf8()..];
+            out.push(letter);
+            template = &template[letter.len_utf8()..];
         }
     }
 

@@ -38,24 +38,29 @@ impl OptimizerRule for RewriteRule<LogicalPlan> {
     }
 }
 
-/// Returns the rules for one optimizer pass.
+/// Returns the rules for one optimizer pass: DataFusion's own, with workarounds around those that
+/// would change a query's result.
 pub fn logical_optimizer_rules() -> Vec<LogicalRuleRef> {
     let custom_rule = |name, rewrite| -> LogicalRuleRef { Arc::new(RewriteRule(name, rewrite)) };
     let null_keys_rule =
         || custom_rule("spell_out_null_keys", null_safe_keys_to_filters as fn(_) -> _);
 
+    // DataFusion mishandles null-safe join keys, so they stay filters during the pass.
     let mut rules = vec![null_keys_rule()];
     for builtin in Optimizer::new().rules {
         match builtin.name() {
+            // This rule turns such filters back into keys, which must be undone.
             "extract_equijoin_predicate" => {
                 rules.push(builtin);
                 rules.push(null_keys_rule());
             }
+            // Temporary barriers keep filters from being pushed where they would be wrong.
             "push_down_filter" => {
                 rules.push(custom_rule("fence", add_pushdown_barrier));
                 rules.push(Arc::new(NormalizingPushdown(builtin)));
                 rules.push(custom_rule("unfence", remove_pushdown_barrier));
             }
+            // These rules trust functional dependencies, which can be out of date.
             "replace_distinct_aggregate"
             | "eliminate_join"
             | "eliminate_duplicated_expr"
@@ -67,6 +72,7 @@ pub fn logical_optimizer_rules() -> Vec<LogicalRuleRef> {
         }
     }
 
+    // At the end of the pass, the null-safe filters become join keys again.
     rules.push(Arc::new(ExtractEquijoinPredicate::new()));
     rules.push(custom_rule("order_by_each_key_once", dedup_aggregate_order_by));
     rules
@@ -82,23 +88,23 @@ pub(super) fn clear_functional_deps(mut plan: LogicalPlan) -> RewriteResult {
     }
 
     let schema = match &mut plan {
-        LogicalPlan::Aggregate(it) => &mut it.schema,
-        LogicalPlan::Distinct(Distinct::On(it)) => &mut it.schema,
-        LogicalPlan::EmptyRelation(it) => &mut it.schema,
-        LogicalPlan::Join(it) => &mut it.schema,
-        LogicalPlan::Projection(it) => &mut it.schema,
-        LogicalPlan::RecursiveQuery(it) => &mut it.schema,
-        LogicalPlan::SubqueryAlias(it) => &mut it.schema,
-        LogicalPlan::Union(it) => &mut it.schema,
-        LogicalPlan::Unnest(it) => &mut it.schema,
-        LogicalPlan::Window(it) => &mut it.schema,
+        LogicalPlan::Aggregate(node) => &mut node.schema,
+        LogicalPlan::Distinct(Distinct::On(node)) => &mut node.schema,
+        LogicalPlan::EmptyRelation(node) => &mut node.schema,
+        LogicalPlan::Join(node) => &mut node.schema,
+        LogicalPlan::Projection(node) => &mut node.schema,
+        LogicalPlan::RecursiveQuery(node) => &mut node.schema,
+        LogicalPlan::SubqueryAlias(node) => &mut node.schema,
+        LogicalPlan::Union(node) => &mut node.schema,
+        LogicalPlan::Unnest(node) => &mut node.schema,
+        LogicalPlan::Window(node) => &mut node.schema,
         // Other nodes use the schema of their input.
         _ => return Ok(Transformed::no(plan)),
     };
 
-    *schema = Arc::new(
-        DFSchema::clone(schema).with_functional_dependencies(FunctionalDependencies::empty())?,
-    );
+    let no_dependencies = FunctionalDependencies::empty();
+    let cleared_schema = DFSchema::clone(schema).with_functional_dependencies(no_dependencies)?;
+    *schema = Arc::new(cleared_schema);
     Ok(Transformed::yes(plan))
 }
 

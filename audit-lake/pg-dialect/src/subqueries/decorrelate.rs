@@ -15,7 +15,7 @@ use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{
     Aggregate, Distinct, Expr, ExprFunctionExt, FetchType, Join, Limit, LogicalPlan,
-    LogicalPlanBuilder as Builder, RecursiveQuery, SkipType, Union, lit, when,
+    LogicalPlanBuilder as Builder, RecursiveQuery, SkipType, SubqueryAlias, Union, lit, when,
 };
 
 use super::{Decorrelator, column_exprs, outer_refs};
@@ -79,38 +79,44 @@ impl CorrelationDomain {
 }
 
 impl Decorrelator<'_> {
-    /// Joins each row of `left` with its rows from the correlated `plan`. `from` supplies the
-    /// values of the outer references.
+    /// Joins each row of `left` with its rows from the correlated `plan`. `outer_source` supplies
+    /// the values of the outer references.
     pub(super) fn join_with_correlated_plan(
         &mut self,
         left: LogicalPlan,
-        from: &LogicalPlan,
+        outer_source: &LogicalPlan,
         plan: LogicalPlan,
-        how: JoinType,
+        join_type: JoinType,
         filter: Option<Expr>,
     ) -> Result<LogicalPlan> {
+        // If `plan` reads no column of the outer rows, an ordinary join is enough.
         let outer_columns: Vec<Column> = outer_refs(&plan)?
             .into_iter()
-            .filter(|column| from.schema().has_column(column))
+            .filter(|column| outer_source.schema().has_column(column))
             .collect();
         if outer_columns.is_empty() {
             let condition = filter.unwrap_or(lit(true));
-            return Builder::from(left).join_on(plan, how, [condition])?.build();
+            return Builder::from(left).join_on(plan, join_type, [condition])?.build();
         }
 
         // The domain has one row for each distinct combination of the outer values.
-        let columns: Vec<(Column, Column)> =
-            outer_columns.into_iter().map(|outer| (outer, self.new_unique_column())).collect();
-        let values =
-            columns.iter().map(|(outer, key)| Expr::Column(outer.clone()).alias(&key.name));
-        let outer_rows = self.types.clone_plan_within_budget(from)?;
+        let mut columns = Vec::new();
+        let mut values = Vec::new();
+        for outer_column in outer_columns {
+            let key = self.new_unique_column();
+            values.push(Expr::Column(outer_column.clone()).alias(&key.name));
+            columns.push((outer_column, key));
+        }
+        let outer_rows = self.types.clone_plan_within_budget(outer_source)?;
         let domain_plan = Builder::from(outer_rows).project(values)?.distinct()?.build()?;
         let domain = CorrelationDomain { plan: domain_plan, columns, iteration: None };
 
+        // Run `plan` for the whole domain, and match each outer row by its values. NULL is a value
+        // of the domain like any other, so it must match itself.
         let keys: (Vec<_>, Vec<_>) = domain.columns.iter().cloned().unzip();
         let right = self.decorrelate(plan, &domain)?;
         Builder::from(left)
-            .join_detailed(right, how, keys, filter, NullEquality::NullEqualsNull)?
+            .join_detailed(right, join_type, keys, filter, NullEquality::NullEqualsNull)?
             .build()
     }
 
@@ -121,11 +127,13 @@ impl Decorrelator<'_> {
         plan: LogicalPlan,
         domain: &CorrelationDomain,
     ) -> Result<LogicalPlan> {
+        // An uncorrelated plan returns the same rows for every row of the domain.
         if !domain.is_read_by(&plan)? {
             let domain_rows = self.types.clone_plan_within_budget(&domain.plan)?;
             return Builder::from(domain_rows).cross_join(plan)?.build();
         }
 
+        // Make this node's expressions read the domain's columns, without changing their names.
         let plan = optimizer::null_safe_keys_to_filters(plan)?.data;
         let names = NamePreserver::new(&plan);
         let mut exprs = Vec::new();
@@ -134,6 +142,7 @@ impl Decorrelator<'_> {
             exprs.push(name.restore(domain.replace_outer_refs(expr)?));
         }
 
+        // Rebuild the node on top of its rewritten input, and pass the domain's columns through.
         let mut rewrite_input = |input: &Arc<LogicalPlan>| {
             self.decorrelate(LogicalPlan::clone(input), domain).map(Builder::from)
         };
@@ -146,6 +155,7 @@ impl Decorrelator<'_> {
                 let rows = rewrite_input(&filter.input)?;
                 rows.filter(domain.replace_outer_refs(filter.predicate.clone())?)?.build()
             }
+            // A window must not span the rows of different domain values.
             LogicalPlan::Window(window) => {
                 let rows = rewrite_input(&window.input)?;
                 let mut partitioned = Vec::new();
@@ -155,19 +165,16 @@ impl Decorrelator<'_> {
                 }
                 rows.window(partitioned)?.build()
             }
+            // The order matters only below a `LIMIT`, which handles the sort itself.
             LogicalPlan::Sort(sort) => rewrite_input(&sort.input)?.build(),
             LogicalPlan::Subquery(inner) => rewrite_input(&inner.subquery)?.build(),
             LogicalPlan::Distinct(Distinct::All(rows)) => rewrite_input(rows)?.distinct()?.build(),
-            LogicalPlan::SubqueryAlias(alias) => {
-                let columns = column_exprs(&alias.input).into_iter().zip(alias.schema.iter());
-                let renamed = columns.map(|(column, (table, field))| {
-                    column.alias_qualified(table.cloned(), field.name())
-                });
-                rewrite_input(&alias.input)?.project(renamed.chain(domain.key_exprs()))?.build()
+            LogicalPlan::SubqueryAlias(alias) => self.decorrelate_alias(alias, domain),
+            LogicalPlan::Unnest(unnest) => {
+                let rows = rewrite_input(&unnest.input)?;
+                let columns = unnest.exec_columns.clone();
+                rows.unnest_columns_with_options(columns, unnest.options.clone())?.build()
             }
-            LogicalPlan::Unnest(unnest) => rewrite_input(&unnest.input)?
-                .unnest_columns_with_options(unnest.exec_columns.clone(), unnest.options.clone())?
-                .build(),
             LogicalPlan::Union(union) => self.decorrelate_union(union, domain),
             LogicalPlan::Aggregate(aggregate)
                 if !aggregate.group_expr.iter().any(|key| matches!(key, Expr::GroupingSet(_))) =>
@@ -175,6 +182,7 @@ impl Decorrelator<'_> {
                 self.decorrelate_aggregate(aggregate, exprs, domain)
             }
             LogicalPlan::RecursiveQuery(query) => self.decorrelate_recursive(query, domain),
+            // This scan reads the previous iteration of a recursive query.
             LogicalPlan::TableScan(_) if let Some((_, rows)) = &domain.iteration => {
                 Ok(rows.clone())
             }
@@ -183,10 +191,25 @@ impl Decorrelator<'_> {
                 if matches!(join.join_type, JoinType::Inner | JoinType::Left) =>
             {
                 let rows = self.decorrelate_join(join, domain)?;
-                rows.project(column_exprs(&plan).into_iter().chain(domain.key_exprs()))?.build()
+                let outputs = column_exprs(&plan).into_iter().chain(domain.key_exprs());
+                rows.project(outputs)?.build()
             }
             _ => Err(unsupported("this correlated subquery; write it as a join")),
         }
+    }
+
+    /// Decorrelates an alias node. A projection replaces it, because the alias would also rename
+    /// the domain's columns.
+    fn decorrelate_alias(
+        &mut self,
+        alias: &SubqueryAlias,
+        domain: &CorrelationDomain,
+    ) -> Result<LogicalPlan> {
+        let columns = column_exprs(&alias.input).into_iter().zip(alias.schema.iter());
+        let renamed = columns
+            .map(|(column, (table, field))| column.alias_qualified(table.cloned(), field.name()));
+        let rows = self.decorrelate(LogicalPlan::clone(&alias.input), domain)?;
+        Builder::from(rows).project(renamed.chain(domain.key_exprs()))?.build()
     }
 
     fn decorrelate_union(
@@ -194,12 +217,12 @@ impl Decorrelator<'_> {
         union: &Union,
         domain: &CorrelationDomain,
     ) -> Result<LogicalPlan> {
-        let each = union.inputs.iter().map(|input| {
+        let inputs = union.inputs.iter().map(|input| {
             let columns = column_exprs(input).into_iter().chain(domain.key_exprs());
             let input = self.decorrelate(LogicalPlan::clone(input), domain)?;
             Ok(Arc::new(Builder::from(input).project(columns)?.build()?))
         });
-        Ok(LogicalPlan::Union(Union::try_new_with_loose_types(each.collect::<Result<_>>()?)?))
+        Ok(LogicalPlan::Union(Union::try_new_with_loose_types(inputs.collect::<Result<_>>()?)?))
     }
 
     fn decorrelate_join(&mut self, join: &Join, domain: &CorrelationDomain) -> Result<Builder> {
@@ -242,13 +265,14 @@ impl Decorrelator<'_> {
     }
 
     /// Decorrelates an aggregate. Without `GROUP BY`, it returns a row even for domain values that
-    /// have no input rows.
+    /// have no input rows. `exprs` holds the grouping keys followed by the aggregate calls.
     fn decorrelate_aggregate(
         &mut self,
         aggregate: &Aggregate,
         mut exprs: Vec<Expr>,
         domain: &CorrelationDomain,
     ) -> Result<LogicalPlan> {
+        // Group by the domain's columns in addition to the original keys.
         let calls = exprs.split_off(aggregate.group_expr.len());
         let rows = self.decorrelate(LogicalPlan::clone(&aggregate.input), domain)?;
         let group_keys = exprs.into_iter().chain(domain.key_exprs());
@@ -257,7 +281,8 @@ impl Decorrelator<'_> {
             return Ok(groups);
         }
 
-        // The left join gives NULL where there are no input rows, but a count must be 0.
+        // Domain values without input rows are restored by a left join below. It gives NULL for
+        // them, but a count must be 0.
         let mut outputs = Vec::new();
         for (expr, (table, field)) in aggregate.aggr_expr.iter().zip(aggregate.schema.iter()) {
             let column = Expr::from((table, field));
@@ -274,6 +299,7 @@ impl Decorrelator<'_> {
         outputs.extend(domain.key_exprs());
 
         let domain_rows = Builder::from(self.types.clone_plan_within_budget(&domain.plan)?);
+        // The groups are already decorrelated, so they need no further rewrite.
         let joined = self.join_on_domain(
             domain_rows,
             groups,
@@ -285,6 +311,8 @@ impl Decorrelator<'_> {
         joined.project(outputs)?.build()
     }
 
+    /// Decorrelates a `WITH RECURSIVE` query. Both of its terms carry the domain's columns, so one
+    /// recursion serves all rows of the domain.
     fn decorrelate_recursive(
         &mut self,
         query: &RecursiveQuery,
@@ -292,13 +320,18 @@ impl Decorrelator<'_> {
     ) -> Result<LogicalPlan> {
         let mut decorrelate_term = |term: &LogicalPlan, domain: &CorrelationDomain| {
             let rows = self.decorrelate(term.clone(), domain)?;
-            Builder::from(rows).project(column_exprs(term).into_iter().chain(domain.key_exprs()))
+            let outputs = column_exprs(term).into_iter().chain(domain.key_exprs());
+            Builder::from(rows).project(outputs)
         };
         let static_term = decorrelate_term(&query.static_term, domain)?;
 
         // The work table holds the previous iteration, which now includes the domain's keys.
-        let work_table = CteWorkTable::new(&query.name, Arc::clone(static_term.schema().inner()));
-        let scan = Builder::scan(&query.name, provider_as_source(Arc::new(work_table)), None)?;
+        let work_schema = Arc::clone(static_term.schema().inner());
+        let work_table = CteWorkTable::new(&query.name, work_schema);
+        let source = provider_as_source(Arc::new(work_table));
+        let scan = Builder::scan(&query.name, source, None)?;
+
+        // The scan qualifies its columns with the table name, but the keys must stay unqualified.
         let mut outputs = Vec::new();
         for column in scan.schema().columns() {
             let is_key = domain.columns.iter().any(|(_, key)| key.name == column.name);
@@ -310,6 +343,7 @@ impl Decorrelator<'_> {
         }
         let previous_rows = scan.project(outputs)?.build()?;
 
+        // The recursive term reads these rows in place of its original work table.
         let iteration_domain = CorrelationDomain {
             plan: domain.plan.clone(),
             columns: domain.columns.clone(),
@@ -328,26 +362,28 @@ impl Decorrelator<'_> {
         limit: &Limit,
         domain: &CorrelationDomain,
     ) -> Result<LogicalPlan> {
+        // The counts must be constants, which DataFusion recognizes only without a cast.
         let strip_cast = |count: &Expr| match count {
             Expr::Cast(cast) => cast.expr.clone(),
             other => Box::new(other.clone()),
         };
-        let uncast = Limit {
+        let bare_limit = Limit {
             skip: limit.skip.as_deref().map(strip_cast),
             fetch: limit.fetch.as_deref().map(strip_cast),
             input: Arc::clone(&limit.input),
         };
-        let skip = uncast.get_skip_type()?;
-        let fetch = uncast.get_fetch_type()?;
+        let skip = bare_limit.get_skip_type()?;
+        let fetch = bare_limit.get_fetch_type()?;
         let (SkipType::Literal(skip), FetchType::Literal(fetch)) = (skip, fetch) else {
             return Err(unsupported("a non-constant LIMIT in a correlated subquery"));
         };
 
-        let (input, sort_keys) = self
-            .append_sort_key_columns(&limit.input)?
-            .unwrap_or_else(|| (LogicalPlan::clone(&limit.input), Vec::new()));
+        let (input, sort_keys) = match self.append_sort_key_columns(&limit.input)? {
+            Some(sorted) => sorted,
+            None => (LogicalPlan::clone(&limit.input), Vec::new()),
+        };
 
-        // Number the rows of each domain row, and keep those in the limit's range.
+        // Number the rows separately for each domain row.
         let number_column = self.new_unique_column();
         let mut numbering = row_number().partition_by(domain.key_exprs().collect());
         if !sort_keys.is_empty() {
@@ -357,9 +393,14 @@ impl Decorrelator<'_> {
         let rows = self.decorrelate(input, domain)?;
         let numbered_rows = Builder::from(rows).window([numbering])?;
 
+        // Keep the rows whose number is in the limit's range.
+        let last_number = match fetch {
+            Some(fetch) => skip.saturating_add(fetch) as u64,
+            None => u64::MAX,
+        };
         let number = Expr::Column(number_column);
-        let last = fetch.map_or(u64::MAX, |fetch| skip.saturating_add(fetch) as u64);
-        let is_in_range = number.clone().gt(lit(skip as u64)).and(number.lt_eq(lit(last)));
+        let is_after_offset = number.clone().gt(lit(skip as u64));
+        let is_in_range = is_after_offset.and(number.lt_eq(lit(last_number)));
         let outputs = column_exprs(&limit.input).into_iter().chain(domain.key_exprs());
         numbered_rows.filter(is_in_range)?.project(outputs)?.build()
     }

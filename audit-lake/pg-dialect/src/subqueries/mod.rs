@@ -48,8 +48,9 @@ pub(super) fn rewrite_subqueries_as_joins(
     let mut decorrelator = Decorrelator { types, name_count: 0, cte_uses: HashMap::new() };
     let cte_marker = format!("{SUFFIX_MARKER}with");
 
-    // Count how often each CTE is read.
-    let mut pending = vec![(plan.clone(), true)];
+    // Count how often each CTE is read, because several readers must all see the same rows.
+    let is_whole_plan = true;
+    let mut pending = vec![(plan.clone(), is_whole_plan)];
     while let Some((part, is_whole_plan)) = pending.pop() {
         part.apply_with_subqueries(|node| {
             match node {
@@ -60,7 +61,8 @@ pub(super) fn rewrite_subqueries_as_joins(
                 }
                 // Count the recursive term twice, because every iteration reads it again.
                 LogicalPlan::RecursiveQuery(query) if is_whole_plan => {
-                    pending.push((LogicalPlan::clone(&query.recursive_term), false))
+                    let is_whole_plan = false;
+                    pending.push((LogicalPlan::clone(&query.recursive_term), is_whole_plan));
                 }
                 _ => {}
             }
@@ -68,6 +70,7 @@ pub(super) fn rewrite_subqueries_as_joins(
         })?;
     }
 
+    // Rewrite from the bottom up, so that inner subqueries are replaced before outer ones.
     let rewritten = plan.transform_up_with_subqueries(|node| {
         decorrelator.rewrite_subqueries_in_node(node).map(Transformed::yes)
     })?;
@@ -167,6 +170,8 @@ impl Decorrelator<'_> {
         Column::new_unqualified(format!("{SUFFIX_MARKER}{}", self.name_count))
     }
 
+    /// Rewrites one plan node. Each subquery that DataFusion cannot run is joined onto the node's
+    /// input, and the node then reads its result as a column.
     fn rewrite_subqueries_in_node(&mut self, node: LogicalPlan) -> Result<LogicalPlan> {
         if let LogicalPlan::Join(join) = node {
             return self.rewrite_subqueries_in_join(join);
@@ -185,15 +190,17 @@ impl Decorrelator<'_> {
             return Ok(node);
         }
 
-        let Some(rows) = node.inputs().first().map(|rows| LogicalPlan::clone(rows)) else {
+        let Some(input) = node.inputs().first().map(|input| LogicalPlan::clone(input)) else {
             return Ok(node);
         };
         if !node.expressions().iter().any(contains_subquery) {
             return Ok(node);
         }
 
-        let rows = plan_fixups::materialize_if_nondeterministic(rows, MaterializedRows::default())?;
-        let mut wider = rows.clone();
+        // Each subquery reads the input again, so the input must always give the same rows.
+        let rows =
+            plan_fixups::materialize_if_nondeterministic(input, MaterializedRows::default())?;
+        let mut joined_rows = rows.clone();
         let names = NamePreserver::new(&node);
         let is_filter = matches!(node, LogicalPlan::Filter(_));
         let position =
@@ -203,32 +210,36 @@ impl Decorrelator<'_> {
         for expr in node.expressions() {
             let name = names.save(&expr);
             let replaced =
-                self.replace_subqueries_with_columns(expr, &rows, &mut wider, position)?;
+                self.replace_subqueries_with_columns(expr, &rows, &mut joined_rows, position)?;
             exprs.push(name.restore(replaced));
         }
 
-        if wider.schema().fields().len() == rows.schema().fields().len() {
-            // No join was added, so the input is read only once.
+        // If no join was added, the input is read only once, and the original one can stay.
+        let has_added_join = joined_rows.schema().fields().len() != rows.schema().fields().len();
+        if !has_added_join {
             let inputs = node.inputs().into_iter().cloned().collect();
             return if is_filter { node.with_new_exprs(exprs, inputs) } else { Ok(node) };
         }
 
-        let rewritten = node.with_new_exprs(exprs, vec![wider])?;
+        // Project the original columns, to hide those that the joins added.
+        let rewritten = node.with_new_exprs(exprs, vec![joined_rows])?;
         Builder::from(rewritten).project(column_exprs(&node))?.build()
     }
 
-    /// Replaces the subqueries in `expr` with columns, which it joins onto `wider`.
+    /// Replaces the subqueries in `expr` with columns, which it joins onto `joined_rows`. `rows` is
+    /// the same input before any such join.
     fn replace_subqueries_with_columns(
         &mut self,
         expr: Expr,
         rows: &LogicalPlan,
-        wider: &mut LogicalPlan,
+        joined_rows: &mut LogicalPlan,
         position: SubqueryPosition,
     ) -> Result<Expr> {
         if !contains_subquery(&expr) {
             return Ok(expr);
         }
 
+        // Replace nested subqueries first. Only `AND` and `OR` keep their operands in a condition.
         let child_position = match &expr {
             Expr::BinaryExpr(binary) if matches!(binary.op, Operator::And | Operator::Or) => {
                 position
@@ -236,79 +247,86 @@ impl Decorrelator<'_> {
             _ => SubqueryPosition::Value,
         };
         let replace_in_child = |child: Expr| {
-            self.replace_subqueries_with_columns(child, rows, wider, child_position)
+            self.replace_subqueries_with_columns(child, rows, joined_rows, child_position)
                 .map(Transformed::yes)
         };
         let expr = expr.map_children(replace_in_child)?.data;
 
         let Some(subquery) = as_subquery(&expr) else { return Ok(expr) };
+
         if can_datafusion_run_subquery(&expr, subquery, rows.schema(), position)? {
             // DataFusion considers two row values equal even if they contain a NULL.
             let mut guarded = expr.clone();
-            if let Expr::InSubquery(test) = &expr {
-                for field in row_constructor_fields(&test.expr).unwrap_or_default() {
+            if let Expr::InSubquery(in_subquery) = &expr {
+                for field in row_constructor_fields(&in_subquery.expr).unwrap_or_default() {
                     guarded = guarded.and(field.clone().is_not_null());
                 }
             }
             return Ok(guarded);
         }
 
+        // A simple `IN` becomes an equijoin. Every other subquery is evaluated as an aggregate.
         let plan = LogicalPlan::clone(&subquery.subquery);
-        if let Expr::InSubquery(test) = &expr
-            && can_be_join_key(&test.expr)
+        if let Expr::InSubquery(in_subquery) = &expr
+            && can_be_join_key(&in_subquery.expr)
             && is_small_and_uncorrelated(&plan)?
         {
-            let is_in = self.in_subquery_as_join(Expr::clone(&test.expr), plan, wider)?;
-            return Ok(if test.negated { not(is_in) } else { is_in });
+            let is_in =
+                self.in_subquery_as_join(Expr::clone(&in_subquery.expr), plan, joined_rows)?;
+            return Ok(if in_subquery.negated { not(is_in) } else { is_in });
         }
-        self.subquery_as_aggregate(&expr, plan, rows, wider)
+        self.subquery_as_aggregate(&expr, plan, rows, joined_rows)
     }
 
-    /// Evaluates `value IN (plan)` with an equijoin. Without a match, the result is NULL if the
-    /// subquery has rows and either `value` or one of the rows is NULL.
+    /// Evaluates `value IN (plan)` with an equijoin onto `joined_rows`, and returns the expression
+    /// for the result. Without a match, the result is NULL if the subquery has rows and either
+    /// `value` or one of the rows is NULL.
     fn in_subquery_as_join(
         &mut self,
         value: Expr,
         plan: LogicalPlan,
-        wider: &mut LogicalPlan,
+        joined_rows: &mut LogicalPlan,
     ) -> Result<Expr> {
         let value_column = self.new_unique_column();
         let match_column = self.new_unique_column();
         let has_null_column = self.new_unique_column();
 
+        // The subquery is read more than once, and must give the same rows each time.
         let plan = plan_fixups::materialize_if_nondeterministic(plan, MaterializedRows::default())?;
         let rows = Builder::from(plan);
         let item = column_exprs(rows.plan()).into_iter().next().unwrap_or_default();
 
+        // `has_null` tells whether any item is NULL. It is itself NULL if there are no items.
         let has_null_call = bool_or(item.clone().is_null()).alias(has_null_column.name);
         let has_null_plan = rows.clone().aggregate(Vec::<Expr>::new(), [has_null_call])?.build()?;
-        // NULL where there is no row.
         let has_null = scalar_subquery(has_null_plan.into());
 
+        // The items are made distinct, so that the join does not multiply the outer rows.
         let items = rows.project([item.alias(&match_column.name)])?.distinct()?.build()?;
         let outer_columns =
-            column_exprs(wider).into_iter().chain([value.alias(&value_column.name)]);
-        let outer_rows = Builder::from(wider.clone()).project(outer_columns)?;
+            column_exprs(joined_rows).into_iter().chain([value.alias(&value_column.name)]);
+        let outer_rows = Builder::from(joined_rows.clone()).project(outer_columns)?;
 
         let value = Expr::Column(value_column);
         let matched_item = Expr::Column(match_column);
         let condition = value.clone().eq(matched_item.clone());
-        *wider = outer_rows.join_on(items, JoinType::Left, [condition])?.build()?;
+        *joined_rows = outer_rows.join_on(items, JoinType::Left, [condition])?.build()?;
 
         let has_rows = has_null.clone().is_not_null();
         let is_unknown = has_rows.and(has_null.or(value.is_null()));
-        when(matched_item.is_not_null(), lit(true))
-            .when(is_unknown, Expr::default())
-            .otherwise(lit(false))
+        let null = Expr::default();
+        when(matched_item.is_not_null(), lit(true)).when(is_unknown, null).otherwise(lit(false))
     }
 
-    /// Evaluates a subquery as one row of aggregates for each row of its domain.
+    /// Evaluates the subquery `expr`, whose plan is `plan`, as one row of aggregates for each outer
+    /// row. Joins the aggregates onto `joined_rows`, and returns the expression that reads the
+    /// result. `rows` is the outer input before any such join.
     fn subquery_as_aggregate(
         &mut self,
         expr: &Expr,
         plan: LogicalPlan,
         rows: &LogicalPlan,
-        wider: &mut LogicalPlan,
+        joined_rows: &mut LogicalPlan,
     ) -> Result<Expr> {
         let result_column = self.new_unique_column();
         let check_column = self.new_unique_column();
@@ -324,14 +342,16 @@ impl Decorrelator<'_> {
             _ => (None, Operator::Eq, true),
         };
 
-        // For a comparison: whether a row decides it, and whether it is NULL for a row.
-        // Otherwise: the first value, and the number of rows.
+        // Reduce the subquery's rows to a result and a check value.
         let (result_call, check_call) = if let Some(value) = compared {
+            // One true row decides `ANY`, and one false row decides `ALL`. The check tells whether
+            // the comparison is NULL for some row.
             let holds =
-                self.build_subquery_row_comparison(value, operator, outputs, wider.schema())?;
+                self.build_subquery_row_comparison(value, operator, outputs, joined_rows.schema())?;
             let decides = if is_any { holds.clone() } else { not(holds.clone()) };
             (bool_or(decides), bool_or(holds.is_null()))
         } else {
+            // The result is the first value, or true for `EXISTS`. The check is the row count.
             let is_scalar = matches!(expr, Expr::ScalarSubquery(_));
             let value = if is_scalar { outputs.into_iter().next() } else { None };
             (first_value(value.unwrap_or(lit(true)), Vec::new()), count(lit(1_i64)))
@@ -339,46 +359,61 @@ impl Decorrelator<'_> {
         let calls = [result_call.alias(&result_column.name), check_call.alias(&check_column.name)];
         let plan = Builder::from(plan).aggregate(Vec::<Expr>::new(), calls)?.build()?;
 
-        // The compared value may contain the result of another subquery.
+        // Join the aggregates onto the outer rows. The compared value may contain the result of
+        // another subquery, which only the joined rows have.
         let reads_joined_column =
             outer_refs(&plan)?.iter().any(|column| column.name.starts_with(SUFFIX_MARKER));
         if reads_joined_column {
-            let once = MaterializedRows::default();
-            *wider = plan_fixups::materialize_if_nondeterministic(wider.clone(), once)?;
+            let shared_rows = MaterializedRows::default();
+            *joined_rows =
+                plan_fixups::materialize_if_nondeterministic(joined_rows.clone(), shared_rows)?;
         }
-        let from = if reads_joined_column { wider.clone() } else { rows.clone() };
-        *wider =
-            self.join_with_correlated_plan(wider.clone(), &from, plan, JoinType::Left, None)?;
+        let outer_source = if reads_joined_column { joined_rows.clone() } else { rows.clone() };
+        *joined_rows = self.join_with_correlated_plan(
+            joined_rows.clone(),
+            &outer_source,
+            plan,
+            JoinType::Left,
+            None,
+        )?;
 
         let result = Expr::Column(result_column);
         let check = Expr::Column(check_column);
+        let null = Expr::default();
         match expr {
+            // A scalar subquery must not return more than one row.
             Expr::ScalarSubquery(_) => {
-                let context = self.types.expr_context_for(wider.schema());
+                let context = self.types.expr_context_for(joined_rows.schema());
                 let is_one_row = context.resolve_call("one row", vec![check])?;
-                context.resolve_call("case when", vec![is_one_row, result, Expr::default()])
+                context.resolve_call("case when", vec![is_one_row, result, null])
             }
             Expr::Exists(test) if test.negated => Ok(not(result.is_true())),
             Expr::Exists(_) => Ok(result.is_true()),
-            _ => when(result, lit(is_any)).when(check, Expr::default()).otherwise(lit(!is_any)),
+            // If no row decides the comparison, it is NULL if any row gave NULL.
+            _ => when(result, lit(is_any)).when(check, null).otherwise(lit(!is_any)),
         }
     }
 
-    /// Builds the comparison between an outer value and a row of the subquery.
+    /// Builds the comparison between the outer query's `value` and a `row` of the subquery. The
+    /// result is evaluated inside the subquery.
     fn build_subquery_row_comparison(
         &self,
         value: &Expr,
         operator: Operator,
         row: Vec<Expr>,
-        around: &DFSchema,
+        outer_schema: &DFSchema,
     ) -> Result<Expr> {
+        // Inside the subquery, the columns in `value` are outer references.
         let to_outer_reference = |part: Expr| {
             let Expr::Column(column) = part else { return Ok(Transformed::no(part)) };
-            let field = Arc::clone(around.qualified_field_from_column(&column)?.1);
-            Ok(Transformed::yes(Expr::OuterReferenceColumn(field, column)))
+            let (_, field) = outer_schema.qualified_field_from_column(&column)?;
+            let reference = Expr::OuterReferenceColumn(Arc::clone(field), column);
+            Ok(Transformed::yes(reference))
         };
         let outer_value = value.clone().transform_up(to_outer_reference)?.data;
 
+        // The subquery has one column. For a row comparison, it is a struct of `c0`, `c1`, and so
+        // on.
         let inner_value = row.into_iter().next().unwrap_or_default();
         let Some(outer_fields) = row_constructor_fields(&outer_value) else {
             return Ok(binary_expr(outer_value, operator, inner_value));
@@ -399,6 +434,7 @@ impl Decorrelator<'_> {
     /// Rewrites a join. Each subquery in its condition is evaluated on the side whose columns it
     /// references.
     fn rewrite_subqueries_in_join(&mut self, join: Join) -> Result<LogicalPlan> {
+        // DataFusion wraps a `LATERAL` input in a subquery node, which is removed here.
         let unwrap_subquery = |node: LogicalPlan| match node {
             LogicalPlan::Subquery(wrapper) => {
                 Ok(Transformed::yes(Arc::unwrap_or_clone(wrapper.subquery)))
@@ -407,14 +443,18 @@ impl Decorrelator<'_> {
         };
         let right = LogicalPlan::clone(&join.right).transform_up(unwrap_subquery)?.data;
 
+        // Without a subquery in the condition, only a `LATERAL` input can need rewriting.
         let Some(filter) = join.filter.clone().filter(contains_subquery) else {
             return self.rewrite_lateral_join(Join { right: Arc::new(right), ..join });
         };
 
+        // Join each subquery's result onto the side that has all the columns it reads.
         let mut sides = [LogicalPlan::clone(&join.left), right];
         let mut reads_both_sides = false;
         let evaluate_on_one_side = |part: Expr| {
             let Some(subquery) = as_subquery(&part) else { return Ok(Transformed::no(part)) };
+
+            // Columns of enclosing queries do not count, but results of other subqueries do.
             let mut columns_read = outer_refs(&subquery.subquery)?;
             columns_read.extend(part.column_refs().into_iter().cloned());
             columns_read.retain(|column| {
@@ -429,8 +469,8 @@ impl Decorrelator<'_> {
                 return Ok(Transformed::no(part));
             };
 
-            let once = MaterializedRows::default();
-            let rows = plan_fixups::materialize_if_nondeterministic(side.clone(), once)?;
+            let shared_rows = MaterializedRows::default();
+            let rows = plan_fixups::materialize_if_nondeterministic(side.clone(), shared_rows)?;
             *side = rows.clone();
             self.replace_subqueries_with_columns(part, &rows, side, SubqueryPosition::Value)
                 .map(Transformed::yes)
@@ -444,6 +484,8 @@ impl Decorrelator<'_> {
         let (after_join, in_join): (Vec<_>, Vec<_>) = split_conjunction_owned(filter)
             .into_iter()
             .partition(|condition| reads_both_sides && contains_subquery(condition));
+
+        // Rebuild the join. The final projection hides the columns that the subqueries added.
         let [left, right] = sides.map(Arc::new);
         let schema = Arc::new(build_join_schema(left.schema(), right.schema(), &join.join_type)?);
         let outputs: Vec<Expr> = join.schema.iter().map(Expr::from).collect();

@@ -23,41 +23,47 @@ use crate::{SUFFIX_MARKER, any_subexpr};
 const ORDER_INDEPENDENT_AGGREGATES: [&str; 7] =
     ["count", "sum", "min", "max", "bool_and", "bool_or", "grouping"];
 
-/// Prepares a plan that is read more than once. Materializes it if a second execution could return
-/// different rows.
+/// Prepares a plan that is read more than once. Materializes it into `shared_rows` if a second
+/// execution could return different rows.
 pub(super) fn materialize_if_nondeterministic(
     plan: LogicalPlan,
-    once: MaterializedRows,
+    shared_rows: MaterializedRows,
 ) -> Result<LogicalPlan> {
     let mut may_differ = false;
-    let mut rounds = Vec::new();
-    let mut reads_round = false;
+    let mut own_recursions = Vec::new();
+    let mut reads_outer_recursion = false;
     plan.apply_with_subqueries(|node| {
-        let is_unsteady = |part: &Expr| match part {
+        // Volatile functions can differ between executions, and so can aggregates that depend on
+        // the order of their input.
+        let is_nondeterministic = |part: &Expr| match part {
             Expr::AggregateFunction(call) => {
                 !ORDER_INDEPENDENT_AGGREGATES.contains(&call.func.name())
             }
             other => other.is_volatile_node(),
         };
-        may_differ |= node.expressions().iter().any(|expr| any_subexpr(expr, is_unsteady));
+        may_differ |= node.expressions().iter().any(|expr| any_subexpr(expr, is_nondeterministic));
 
         match node {
-            // A lake table, or an already materialized plan.
-            LogicalPlan::SubqueryAlias(it) if it.alias.schema().is_some() => {
+            // A lake table and an already materialized plan always give the same rows.
+            LogicalPlan::SubqueryAlias(table) if table.alias.schema().is_some() => {
                 return Ok(TreeNodeRecursion::Jump);
             }
             LogicalPlan::Extension(_) => return Ok(TreeNodeRecursion::Jump),
+            // These nodes depend on the order of their input.
             LogicalPlan::Limit(_)
             | LogicalPlan::Window(_)
             | LogicalPlan::Distinct(Distinct::On(_)) => may_differ = true,
-            LogicalPlan::Aggregate(it) => {
-                may_differ |= it.schema.fields().iter().any(|field| field.data_type().is_floating())
+            // So does the rounding of floating-point aggregates.
+            LogicalPlan::Aggregate(aggregate) => {
+                let fields = aggregate.schema.fields();
+                may_differ |= fields.iter().any(|field| field.data_type().is_floating());
             }
-            LogicalPlan::RecursiveQuery(it) => rounds.push(it.name.clone()),
+            LogicalPlan::RecursiveQuery(query) => own_recursions.push(query.name.clone()),
             LogicalPlan::TableScan(scan) => {
+                // A scan with an internal name reads the previous iteration of a recursion.
                 let name = scan.table_name.table();
-                reads_round |=
-                    name.contains(SUFFIX_MARKER) && !rounds.iter().any(|round| round == name);
+                let is_own = own_recursions.iter().any(|recursion| recursion == name);
+                reads_outer_recursion |= name.contains(SUFFIX_MARKER) && !is_own;
             }
             _ => {}
         }
@@ -66,40 +72,22 @@ pub(super) fn materialize_if_nondeterministic(
 
     // A correlated plan, or one that reads a recursion's previous iteration, is meant to return
     // different rows each time.
-    Ok(if may_differ && !reads_round && outer_refs(&plan)?.is_empty() {
-        once.wrap_in_materialize_node(plan)
-    } else {
-        plan
-    })
+    if may_differ && !reads_outer_recursion && outer_refs(&plan)?.is_empty() {
+        return Ok(shared_rows.wrap_in_materialize_node(plan));
+    }
+    Ok(plan)
 }
 
 impl Decorrelator<'_> {
+    /// Corrects a plan node that DataFusion would evaluate differently from PostgreSQL. Other nodes
+    /// are returned unchanged.
     pub(super) fn apply_datafusion_workarounds(
         &mut self,
         node: LogicalPlan,
     ) -> Result<LogicalPlan> {
         match node {
-            LogicalPlan::Sort(mut sort) => {
-                for key in &mut sort.expr {
-                    let expr = std::mem::take(&mut key.expr);
-                    key.expr = self
-                        .types
-                        .expr_context_for(sort.input.schema())
-                        .sort_key_with_jsonb(expr)?;
-                }
-                if !sort.expr.iter().any(|key| key.expr.is_volatile()) {
-                    return self.add_sort_subquery_columns(sort);
-                }
-
-                // Compute `random()` as a column. Otherwise each phase of the sort would evaluate
-                // it again.
-                let outputs = column_exprs(&sort.input);
-                let mut plan = LogicalPlan::Sort(sort);
-                if let Some((with_key_columns, _)) = self.append_sort_key_columns(&plan)? {
-                    plan = with_key_columns;
-                }
-                Builder::from(plan).project(outputs)?.build()
-            }
+            LogicalPlan::Sort(sort) => self.fix_sort_keys(sort),
+            // All readers of a `WITH` query must see the same rows.
             LogicalPlan::SubqueryAlias(mut cte) => {
                 if let Some((use_count, shared_rows)) = self.cte_uses.get(cte.alias.table())
                     && *use_count >= 2
@@ -121,6 +109,27 @@ impl Decorrelator<'_> {
         }
     }
 
+    /// Makes a sort order its keys as PostgreSQL does, and evaluate a volatile key only once per
+    /// row.
+    fn fix_sort_keys(&mut self, mut sort: Sort) -> Result<LogicalPlan> {
+        for key in &mut sort.expr {
+            let context = self.types.expr_context_for(sort.input.schema());
+            let expr = std::mem::take(&mut key.expr);
+            key.expr = context.sort_key_with_jsonb(expr)?;
+        }
+        if !sort.expr.iter().any(|key| key.expr.is_volatile()) {
+            return self.add_sort_subquery_columns(sort);
+        }
+
+        // Compute `random()` as a column. Otherwise each phase of the sort would evaluate it again.
+        let outputs = column_exprs(&sort.input);
+        let mut plan = LogicalPlan::Sort(sort);
+        if let Some((with_key_columns, _)) = self.append_sort_key_columns(&plan)? {
+            plan = with_key_columns;
+        }
+        Builder::from(plan).project(outputs)?.build()
+    }
+
     /// Adds the columns that subqueries in sort keys refer to. DataFusion keeps only the columns
     /// that the keys refer to directly.
     fn add_sort_subquery_columns(&mut self, sort: Sort) -> Result<LogicalPlan> {
@@ -128,6 +137,7 @@ impl Decorrelator<'_> {
             return Ok(LogicalPlan::Sort(sort));
         };
 
+        // Collect the outer columns that the subqueries read.
         let mut columns_read: Vec<Column> = Vec::new();
         for key in &sort.expr {
             key.expr.apply(|part| {
@@ -138,6 +148,7 @@ impl Decorrelator<'_> {
             })?;
         }
 
+        // Find those that the projection below the sort drops.
         let mut missing = Vec::new();
         for column in projection.input.schema().columns() {
             if columns_read.contains(&column) && !projection.schema.has_column(&column) {
@@ -148,9 +159,10 @@ impl Decorrelator<'_> {
             return Ok(LogicalPlan::Sort(sort));
         }
 
-        let wider_input = Builder::from(LogicalPlan::clone(&projection.input))
-            .project(projection.expr.iter().cloned().chain(missing))?
-            .build()?;
+        // Keep those columns until after the sort, and then project them away.
+        let wider_outputs = projection.expr.iter().cloned().chain(missing);
+        let input = LogicalPlan::clone(&projection.input);
+        let wider_input = Builder::from(input).project(wider_outputs)?.build()?;
         let wider_sort = Sort { input: Arc::new(wider_input), ..sort.clone() };
         let sorted = self.rewrite_subqueries_in_node(LogicalPlan::Sort(wider_sort))?;
         Builder::from(sorted).project(column_exprs(&sort.input))?.build()
@@ -163,9 +175,11 @@ impl Decorrelator<'_> {
         let volatile_keys: Vec<Expr> =
             distinct.on_expr.iter().filter(|key| key.is_volatile()).cloned().collect();
 
+        // Replace each such expression with a new column. Equal expressions share one column.
         let mut precomputed: Vec<(Expr, Column)> = Vec::new();
         let mut replace_with_column = |part: Expr| {
-            if as_subquery(&part).is_none() && !volatile_keys.contains(&part) {
+            let needs_column = as_subquery(&part).is_some() || volatile_keys.contains(&part);
+            if !needs_column {
                 return Ok(Transformed::no(part));
             }
             if let Some((_, column)) = precomputed.iter().find(|(expr, _)| *expr == part) {
@@ -184,9 +198,12 @@ impl Decorrelator<'_> {
             return Ok(replaced.data);
         }
 
+        // Compute the new columns in a projection over the input, where subqueries are supported.
         let add_columns = |input: LogicalPlan| {
-            let added = precomputed.iter().map(|(expr, column)| expr.clone().alias(&column.name));
-            let outputs: Vec<Expr> = column_exprs(&input).into_iter().chain(added).collect();
+            let mut outputs = column_exprs(&input);
+            for (expr, column) in &precomputed {
+                outputs.push(expr.clone().alias(&column.name));
+            }
             let wider_input = Builder::from(input).project(outputs)?.build()?;
             self.rewrite_subqueries_in_node(wider_input).map(Transformed::yes)
         };
@@ -240,10 +257,13 @@ impl Decorrelator<'_> {
                 let number_column = self.new_unique_column();
                 let numbering = row_number().alias(&number_column.name);
                 let numbered = Builder::from(plan.clone()).window([numbering])?.build()?;
-                let key = Expr::Column(number_column).sort(true, false);
+                let ascending = true;
+                let nulls_first = false;
+                let key = Expr::Column(number_column).sort(ascending, nulls_first);
                 return Ok(Some((numbered, vec![key])));
             }
             LogicalPlan::Join(join) if join.join_type == JoinType::Left => &join.left,
+            // An alias with a schema is a lake table, which has no order.
             LogicalPlan::SubqueryAlias(named) if named.alias.schema().is_none() => &named.input,
             LogicalPlan::Projection(projection) => &projection.input,
             LogicalPlan::Filter(filter) => &filter.input,
@@ -254,28 +274,7 @@ impl Decorrelator<'_> {
         let Some((input, input_keys)) = self.append_sort_key_columns(input)? else {
             return Ok(None);
         };
-        let wider = match plan {
-            LogicalPlan::Projection(projection) => {
-                let key_columns = input_keys.iter().map(|key| &key.expr);
-                let outputs = projection.expr.iter().chain(key_columns).cloned();
-                Builder::from(input).project(outputs)?.build()?
-            }
-            LogicalPlan::Join(join) => {
-                let schema =
-                    build_join_schema(input.schema(), join.right.schema(), &join.join_type)?;
-                let left = Arc::new(input);
-                LogicalPlan::Join(Join { left, schema: Arc::new(schema), ..join.clone() })
-            }
-            other => other.with_new_exprs(other.expressions(), vec![input])?,
-        };
-
-        let mut keys = Vec::new();
-        for key in input_keys {
-            let (_, name) = key.expr.qualified_name();
-            let column = wider.schema().qualified_field_with_unqualified_name(&name)?;
-            keys.push(key.with_expr(Expr::from(column)));
-        }
-        Ok(Some((wider, keys)))
+        pass_sort_keys_through(plan, input, input_keys).map(Some)
     }
 
     /// Makes `row_number() OVER ()` and similar calls follow the input order, as in PostgreSQL.
@@ -353,4 +352,35 @@ fn reject_recursive_precision_loss(it: &RecursiveQuery) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Rebuilds the node `plan` on top of `input`, which has extra columns for `input_keys`. Returns
+/// the new node, and the same keys in terms of its output.
+fn pass_sort_keys_through(
+    plan: &LogicalPlan,
+    input: LogicalPlan,
+    input_keys: Vec<SortExpr>,
+) -> Result<(LogicalPlan, Vec<SortExpr>)> {
+    let wider = match plan {
+        LogicalPlan::Projection(projection) => {
+            let key_columns = input_keys.iter().map(|key| &key.expr);
+            let outputs = projection.expr.iter().chain(key_columns).cloned();
+            Builder::from(input).project(outputs)?.build()?
+        }
+        LogicalPlan::Join(join) => {
+            let schema = build_join_schema(input.schema(), join.right.schema(), &join.join_type)?;
+            let left = Arc::new(input);
+            LogicalPlan::Join(Join { left, schema: Arc::new(schema), ..join.clone() })
+        }
+        other => other.with_new_exprs(other.expressions(), vec![input])?,
+    };
+
+    // An alias changes the qualifier of the key columns, so each is looked up by its bare name.
+    let mut keys = Vec::new();
+    for key in input_keys {
+        let (_, name) = key.expr.qualified_name();
+        let column = wider.schema().qualified_field_with_unqualified_name(&name)?;
+        keys.push(key.with_expr(Expr::from(column)));
+    }
+    Ok((wider, keys))
 }

@@ -10,15 +10,19 @@ use super::{expressions, fold_ident, unqualified_builtin_name};
 /// Returns the column name for an expression, and whether an enclosing cast or `CASE` keeps that
 /// name.
 fn default_column_name(expr: &Expr) -> (String, bool) {
+    // A column or function name survives a cast. A fallback, such as a type name, does not.
     let kept = |name: &str| (name.to_owned(), true);
-    let or = |inner: Option<&Expr>, own: String| {
-        inner.map(default_column_name).filter(|(_, is_kept)| *is_kept).unwrap_or((own, false))
+    let fallback = |name: String| (name, false);
+    let kept_name_or = |inner: &Expr, fallback_name: String| match default_column_name(inner) {
+        (name, true) => (name, true),
+        (_, false) => fallback(fallback_name),
     };
 
     match expr {
         Expr::Identifier(name) => kept(&fold_ident(name)),
         Expr::CompoundIdentifier(parts) => kept(&parts.last().map(fold_ident).unwrap_or_default()),
         Expr::CompoundFieldAccess { root, access_chain } => {
+            // The last field gives the name. Subscripts do not count.
             let field = access_chain.iter().rev().find_map(|access| {
                 if let AccessExpr::Dot(field) = access { Some(field) } else { None }
             });
@@ -29,13 +33,14 @@ fn default_column_name(expr: &Expr) -> (String, bool) {
         }
         Expr::Nested(inner) | Expr::Collate { expr: inner, .. } => default_column_name(inner),
         Expr::Cast { expr, data_type, .. } => {
-            or(Some(expr), expressions::default_column_name_for_cast(data_type))
+            kept_name_or(expr, expressions::default_column_name_for_cast(data_type))
         }
         Expr::TypedString(typed) => {
-            or(None, expressions::default_column_name_for_cast(&typed.data_type))
+            fallback(expressions::default_column_name_for_cast(&typed.data_type))
         }
-        Expr::Interval(_) => or(None, "interval".to_owned()),
-        Expr::Case { else_result, .. } => or(else_result.as_deref(), "case".to_owned()),
+        Expr::Interval(_) => fallback("interval".to_owned()),
+        Expr::Case { else_result: Some(result), .. } => kept_name_or(result, "case".to_owned()),
+        Expr::Case { else_result: None, .. } => fallback("case".to_owned()),
         Expr::Subquery(query) => kept(&first_column_name(&query.body)),
         Expr::Array(_) => kept("array"),
         Expr::Tuple(_) => kept("row"),
@@ -48,7 +53,7 @@ fn default_column_name(expr: &Expr) -> (String, bool) {
         Expr::Overlay { .. } => kept("overlay"),
         Expr::Substring { shorthand, .. } => kept(if *shorthand { "substr" } else { "substring" }),
         Expr::Trim { trim_where, .. } => kept(function_name_for_trim_side(trim_where.as_ref())),
-        _ => or(None, "?column?".to_owned()),
+        _ => fallback("?column?".to_owned()),
     }
 }
 

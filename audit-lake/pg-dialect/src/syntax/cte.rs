@@ -59,17 +59,23 @@ impl CteScope {
             .rfind(|it| it.name == name && (it.is_recursive || it.columns.is_some()))
     }
 
+    /// Adds the queries of a `WITH` clause to the scope. Their columns are filled in later, when
+    /// each query is rewritten.
     fn add_bindings(&mut self, with: &With) -> Result<()> {
-        let first = self.in_scope.len();
+        const DUPLICATE_ALIAS: SqlState = SqlState("42712");
+
+        let clause_start = self.in_scope.len();
         for table in &with.cte_tables {
             self.count += 1;
             check_limit(self.count, CTES_MAX, "WITH queries")?;
 
+            // A name may hide one from an enclosing query, but must be unique within its clause.
             let name = fold_ident(&table.alias.name);
-            if self.in_scope[first..].iter().any(|earlier| earlier.name == name) {
-                let text =
+            let siblings = &self.in_scope[clause_start..];
+            if siblings.iter().any(|sibling| sibling.name == name) {
+                let message =
                     format!("WITH query name {} specified more than once", quote_for_error(&name));
-                return Err(pg_error(SqlState("42712"), text));
+                return Err(pg_error(DUPLICATE_ALIAS, message));
             }
             if name.starts_with("pg_") && catalog::has_relation(&name) {
                 return Err(unsupported(format!(
@@ -77,8 +83,9 @@ impl CteScope {
                 )));
             }
 
-            let own = quoted_ident(format!("{name}{SUFFIX_MARKER}with{}", self.count));
-            let alias = TableAlias { name: own, ..table.alias.clone() };
+            // The number makes the name unique in the whole plan.
+            let plan_name = quoted_ident(format!("{name}{SUFFIX_MARKER}with{}", self.count));
+            let alias = TableAlias { name: plan_name, ..table.alias.clone() };
             self.in_scope.push(CteBinding {
                 name,
                 alias,

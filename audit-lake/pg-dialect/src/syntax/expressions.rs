@@ -66,7 +66,9 @@ fn cast(expr: Expr, kind: &str) -> Expr {
     call("::", [expr, string_lit(kind)])
 }
 
-/// Rewrites an expression whose subexpressions have already been rewritten.
+/// Rewrites an expression whose subexpressions have already been rewritten. Most become a named
+/// call, which [`typing`] resolves later. Those on which DataFusion agrees with PostgreSQL stay as
+/// they are.
 pub(super) fn rewrite_expr_after_children(expr: Expr) -> Result<Expr> {
     Ok(match expr {
         Expr::Exists { .. }
@@ -74,6 +76,7 @@ pub(super) fn rewrite_expr_after_children(expr: Expr) -> Result<Expr> {
         | Expr::GroupingSets(_)
         | Expr::Cube(_)
         | Expr::Rollup(_) => expr,
+        // A null test on a row constructor applies to each of its fields.
         Expr::IsNull(ref row) | Expr::IsNotNull(ref row)
             if arguments_if_call_to(row, "row").is_some() =>
         {
@@ -87,8 +90,10 @@ pub(super) fn rewrite_expr_after_children(expr: Expr) -> Result<Expr> {
         Expr::Nested(inner) => *inner,
         Expr::Value(literal) => rewrite_literal(literal)?,
         Expr::Collate { expr, collation } => {
+            // A collation that means byte order has no effect, and is dropped.
             let name = unqualified_builtin_name(&collation)?;
-            if !["C", "POSIX", "default", "ucs_basic"].contains(&name.as_str()) {
+            let is_byte_order = ["C", "POSIX", "default", "ucs_basic"].contains(&name.as_str());
+            if !is_byte_order {
                 return Err(unsupported(format!(
                     "the collation {collation}; strings are sorted by byte order"
                 )));
@@ -107,6 +112,7 @@ pub(super) fn rewrite_expr_after_children(expr: Expr) -> Result<Expr> {
         }
         Expr::Interval(interval) => rewrite_interval(interval)?,
         Expr::Case { operand, conditions, else_result, .. } => {
+            // The arguments are the operand, each condition with its result, and the `ELSE` value.
             let name = if operand.is_some() { "case of" } else { "case when" };
             let mut arguments = Vec::new();
             if let Some(operand) = operand {
@@ -128,82 +134,94 @@ pub(super) fn rewrite_expr_after_children(expr: Expr) -> Result<Expr> {
     })
 }
 
+/// Rewrites an operator as a named call. Any other expression is passed on to
+/// [`rewrite_special_syntax_function`].
 fn rewrite_operator(expr: Expr) -> Result<Expr> {
+    // These name the `is_any` argument of `rewrite_any_or_all`.
+    const ANY: bool = true;
+    const ALL: bool = false;
+
     Ok(match expr {
         Expr::UnaryOp { op: UnaryOperator::Not, expr } => call("not", [*expr]),
+        // Unary plus is written as a double negation.
         Expr::UnaryOp { op: UnaryOperator::Plus, expr } => call("-", [call("-", [*expr])]),
         Expr::UnaryOp { op, expr } => call(&op.to_string(), [*expr]),
         Expr::BinaryOp { left, op, right } => call(&operator_name(&op), [*left, *right]),
         Expr::IsDistinctFrom(left, right) => call("is distinct from", [*left, *right]),
         Expr::IsNotDistinctFrom(left, right) => {
-            negate_if(call("is distinct from", [*left, *right]), true)
+            let is_distinct = call("is distinct from", [*left, *right]);
+            Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(is_distinct) }
         }
         Expr::InList { expr, list, negated } => {
-            negate_if(call("in list", [*expr].into_iter().chain(list)), negated)
+            let arguments = [*expr].into_iter().chain(list);
+            negate_if(call("in list", arguments), negated)
         }
         Expr::Between { expr, negated, low, high } => {
             negate_if(call("is between", [*expr, *low, *high]), negated)
         }
         Expr::InSubquery { expr, subquery, negated } => {
-            negate_if(rewrite_any_or_all(*expr, "=", Expr::Subquery(subquery), true), negated)
+            let equals_any = rewrite_any_or_all(*expr, "=", Expr::Subquery(subquery), ANY);
+            negate_if(equals_any, negated)
         }
         Expr::AnyOp { left, compare_op, right, .. } => {
-            rewrite_any_or_all(*left, &operator_name(&compare_op), *right, true)
+            rewrite_any_or_all(*left, &operator_name(&compare_op), *right, ANY)
         }
         Expr::AllOp { left, compare_op, right } => {
-            rewrite_any_or_all(*left, &operator_name(&compare_op), *right, false)
+            rewrite_any_or_all(*left, &operator_name(&compare_op), *right, ALL)
         }
+        // `~~` and `~~*` are PostgreSQL's operators for `LIKE` and `ILIKE`.
         Expr::Like { negated, any, expr, pattern, escape_char } => {
             rewrite_like(*expr, "~~", *pattern, escape_char, negated, any)
         }
         Expr::ILike { negated, any, expr, pattern, escape_char } => {
             rewrite_like(*expr, "~~*", *pattern, escape_char, negated, any)
         }
-        Expr::SimilarTo { negated, expr, pattern, escape_char } => negate_if(
-            call(
-                "~",
-                [
-                    *expr,
-                    call(
-                        "similar_to_escape",
-                        [*pattern].into_iter().chain(escape_char.map(Expr::Value)),
-                    ),
-                ],
-            ),
-            negated,
-        ),
+        // The pattern of `SIMILAR TO` is converted to a regular expression.
+        Expr::SimilarTo { negated, expr, pattern, escape_char } => {
+            let mut arguments = vec![*pattern];
+            arguments.extend(escape_char.map(Expr::Value));
+            let regex = call("similar_to_escape", arguments);
+            negate_if(call("~", [*expr, regex]), negated)
+        }
         other => rewrite_special_syntax_function(other)?,
     })
 }
 
-/// Rewrites functions that have special SQL syntax.
+/// Rewrites a function that has special SQL syntax, such as `EXTRACT(field FROM x)`, as an ordinary
+/// call. Refuses any other expression.
 fn rewrite_special_syntax_function(expr: Expr) -> Result<Expr> {
+    // The parser also accepts forms such as `CEIL(x TO DAY)`, which PostgreSQL does not have.
     let plain = CeilFloorKind::DateTimeField(DateTimeField::NoDateTime);
-    let all = |first: Vec<Box<Expr>>, last: Option<Box<Expr>>| {
-        first.into_iter().chain(last).map(|argument| *argument)
-    };
 
     Ok(match expr {
         Expr::AtTimeZone { timestamp, time_zone } => call("timezone", [*time_zone, *timestamp]),
         Expr::Extract { field, expr, .. } => {
-            call("extract", [string_lit(field.to_string().trim_matches(['\'', '"'])), *expr])
+            let field_name = string_lit(field.to_string().trim_matches(['\'', '"']));
+            call("extract", [field_name, *expr])
         }
         Expr::Ceil { expr, field } if field == plain => call("ceil", [*expr]),
         Expr::Floor { expr, field } if field == plain => call("floor", [*expr]),
         Expr::Position { expr, r#in } => call("position", [*r#in, *expr]),
         Expr::Substring { expr, substring_from, substring_for, shorthand, .. } => {
-            let from = substring_from.unwrap_or_else(|| Box::new(number_lit(1)));
-            call(
-                if shorthand { "substr" } else { "substring" },
-                all(vec![expr, from], substring_for),
-            )
+            // Without `FROM`, the substring starts at the first character.
+            let start = substring_from.map_or_else(|| number_lit(1), |start| *start);
+            let mut arguments = vec![*expr, start];
+            arguments.extend(substring_for.map(|length| *length));
+            let name = if shorthand { "substr" } else { "substring" };
+            call(name, arguments)
         }
-        Expr::Trim { trim_where, trim_what, expr, trim_characters } => call(
-            column_names::function_name_for_trim_side(trim_where.as_ref()),
-            all(vec![expr], trim_what).chain(trim_characters.into_iter().flatten()),
-        ),
+        Expr::Trim { trim_where, trim_what, expr, trim_characters } => {
+            // The characters to remove can be written before `FROM` or after a comma.
+            let mut arguments = vec![*expr];
+            arguments.extend(trim_what.map(|characters| *characters));
+            arguments.extend(trim_characters.unwrap_or_default());
+            let name = column_names::function_name_for_trim_side(trim_where.as_ref());
+            call(name, arguments)
+        }
         Expr::Overlay { expr, overlay_what, overlay_from, overlay_for } => {
-            call("overlay", all(vec![expr, overlay_what, overlay_from], overlay_for))
+            let mut arguments = vec![*expr, *overlay_what, *overlay_from];
+            arguments.extend(overlay_for.map(|length| *length));
+            call("overlay", arguments)
         }
         _ => return Err(unsupported("one of the expressions of this statement")),
     })
@@ -368,10 +386,14 @@ fn row_args_to_json(function: &mut Function) -> bool {
     has_any
 }
 
+/// Rewrites a function call as a named call for [`typing`] to resolve.
 fn rewrite_function_call(mut function: Function) -> Result<Expr> {
     let mut name = unqualified_builtin_name(&function.name)?;
-    let makes_json = name.contains("to_json")
-        || name.starts_with("json") && (name.contains("_build_") || name.ends_with("_agg"));
+
+    // Only the functions that build JSON accept a whole row, which they receive in JSON form.
+    let is_json_builder =
+        name.starts_with("json") && (name.contains("_build_") || name.ends_with("_agg"));
+    let makes_json = name.contains("to_json") || is_json_builder;
     if makes_json {
         let has_converted_row = row_args_to_json(&mut function);
         if has_converted_row && name == "row_to_json" {
@@ -383,6 +405,37 @@ fn rewrite_function_call(mut function: Function) -> Result<Expr> {
         return rewrite_aggregate_as_placeholder(function, &name);
     }
 
+    let arguments = take_plain_arguments(&mut function, &name)?;
+
+    // A set-returning function is evaluated as an array, which is then unnested. A marked name
+    // comes from a function in `FROM`, whose query does the unnesting itself.
+    let array_function_for = |name: &str| {
+        let entry = SET_RETURNING_FUNCTIONS.iter().find(|(set_name, _)| *set_name == name);
+        entry.map(|(_, array_name)| *array_name)
+    };
+    if let Some(unmarked) = name.strip_prefix(SUFFIX_MARKER) {
+        return Ok(call(array_function_for(unmarked).unwrap_or(unmarked), arguments));
+    }
+    if let Some(array_function) = array_function_for(&name) {
+        let rows = call("unnest", [call(array_function, arguments)]);
+        // Arrays cannot be nested, so `regexp_matches` returns each match as an array literal.
+        return Ok(if name == "regexp_matches" { cast(rows, "text[]") } else { rows });
+    }
+
+    // Refuse internal names, and `*_each`, which returns an array here but records in
+    // PostgreSQL.
+    let is_internal = name.contains(' ')
+        || !name.starts_with(|first: char| first.is_alphabetic() || first == '_');
+    if is_internal || name.contains("_each") {
+        let message = format!("function {} does not exist here", quote_for_error(&name));
+        return Err(pg_error(UNDEFINED_FUNCTION, message));
+    }
+    Ok(call(&name, arguments))
+}
+
+/// Takes the arguments out of a call to the ordinary function `name`. Fails if the call has a
+/// clause that only an aggregate may have, such as `DISTINCT` or `FILTER`.
+fn take_plain_arguments(function: &mut Function, name: &str) -> Result<Vec<Expr>> {
     let mut arguments = Vec::new();
     match &mut function.args {
         FunctionArguments::None => {}
@@ -404,28 +457,7 @@ fn rewrite_function_call(mut function: Function) -> Result<Expr> {
             return Err(pg_error(INVALID_STATEMENT, message));
         }
     }
-
-    let array_function_for = |name: &str| {
-        let entry = SET_RETURNING_FUNCTIONS.iter().find(|(set_name, _)| *set_name == name);
-        entry.map(|(_, array_name)| *array_name)
-    };
-    if let Some(unmarked) = name.strip_prefix(SUFFIX_MARKER) {
-        return Ok(call(array_function_for(unmarked).unwrap_or(unmarked), arguments));
-    }
-    if let Some(array_function) = array_function_for(&name) {
-        let rows = call("unnest", [call(array_function, arguments)]);
-        return Ok(if name == "regexp_matches" { cast(rows, "text[]") } else { rows });
-    }
-
-    // Refuse internal names, and `*_each`, which returns an array here but records in
-    // PostgreSQL.
-    let is_internal = name.contains(' ')
-        || !name.starts_with(|first: char| first.is_alphabetic() || first == '_');
-    if is_internal || name.contains("_each") {
-        let message = format!("function {} does not exist here", quote_for_error(&name));
-        return Err(pg_error(UNDEFINED_FUNCTION, message));
-    }
-    Ok(call(&name, arguments))
+    Ok(arguments)
 }
 
 /// Rewrites an aggregate or window call as `array_agg`, for which DataFusion accepts every clause.
@@ -436,6 +468,7 @@ fn rewrite_aggregate_as_placeholder(mut function: Function, name: &str) -> Resul
     }
 
     if let FunctionArguments::List(list) = &mut function.args {
+        // `count(*)` becomes a call without arguments. All others must be plain expressions.
         list.args.retain(|argument| {
             !matches!(argument, FunctionArg::Unnamed(FunctionArgExpr::Wildcard))
         });
@@ -445,6 +478,7 @@ fn rewrite_aggregate_as_placeholder(mut function: Function, name: &str) -> Resul
             }
         }
 
+        // The keys of `WITHIN GROUP` are passed on as an ordinary `ORDER BY` clause.
         let is_ordered_set = ["mode", "percentile_cont", "percentile_disc"].contains(&name);
         let has_within_group = !function.within_group.is_empty();
         if is_ordered_set != has_within_group {
@@ -458,7 +492,8 @@ fn rewrite_aggregate_as_placeholder(mut function: Function, name: &str) -> Resul
             list.clauses.push(FunctionArgumentClause::OrderBy(keys));
         }
 
-        // A number here is a constant, not a column position.
+        // A number here is a constant. Wrapping the key keeps DataFusion from reading it as a
+        // column position.
         for clause in &mut list.clauses {
             let FunctionArgumentClause::OrderBy(keys) = clause else { continue };
             for key in keys {
@@ -466,12 +501,15 @@ fn rewrite_aggregate_as_placeholder(mut function: Function, name: &str) -> Resul
             }
         }
     } else {
+        // A call without an argument list gets an empty one.
         function.args = build_function_node(name, []).args;
     }
 
     if let Some(WindowType::WindowSpec(window)) = &mut function.over {
         restore_window_frame_literals(window);
     }
+
+    // The real name travels as the first argument of the enclosing call.
     function.name = ObjectName::from(vec![quoted_ident("array_agg")]);
     Ok(call("aggregate of", [string_lit(name), Expr::Function(function)]))
 }

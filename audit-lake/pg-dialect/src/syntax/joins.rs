@@ -63,48 +63,61 @@ fn using_or_natural_column_names(
 }
 
 impl SyntaxRewriter {
-    /// Rewrites a table with its joins and returns the resulting scope. `before` is the scope to
-    /// their left, which `LATERAL` may reference.
+    /// Rewrites a table with its joins and returns the resulting scope. `outer_scope` holds the
+    /// earlier items of `FROM`, which `LATERAL` may reference.
     pub(super) fn rewrite_joins(
         &mut self,
-        all: &mut TableWithJoins,
-        before: &NameScope,
+        tables: &mut TableWithJoins,
+        outer_scope: &NameScope,
     ) -> Result<NameScope> {
-        let mut left = self.rewrite_table_factor(&mut all.relation, before)?;
-        for join in &mut all.joins {
-            let right = self.rewrite_table_factor(&mut join.relation, &before.concat(&left))?;
-            let (kind, how) = join_type_and_constraint(&mut join.join_operator)?;
-            let mut both = left.concat_rejecting_duplicates(&right)?;
-            if let Some(names) = using_or_natural_column_names(how, &left, &right)? {
-                let (merged, condition) = self.merge_using_columns(kind, &names, &left, &right)?;
-                both.columns.retain(|column| !names.contains(&column.name));
-                both.columns.splice(..0, merged);
-                *how = JoinConstraint::On(condition);
+        let mut left = self.rewrite_table_factor(&mut tables.relation, outer_scope)?;
+        for join in &mut tables.joins {
+            let lateral_scope = outer_scope.concat(&left);
+            let right = self.rewrite_table_factor(&mut join.relation, &lateral_scope)?;
+            let (join_type, constraint) = join_type_and_constraint(&mut join.join_operator)?;
+            let mut joined_scope = left.concat_rejecting_duplicates(&right)?;
+
+            // `USING` and `NATURAL` become `ON`. Each merged column replaces the two that it joins,
+            // and comes before all other columns.
+            if let Some(names) = using_or_natural_column_names(constraint, &left, &right)? {
+                let (merged, condition) =
+                    self.merge_using_columns(join_type, &names, &left, &right)?;
+                joined_scope.columns.retain(|column| !names.contains(&column.name));
+                joined_scope.columns.splice(..0, merged);
+                *constraint = JoinConstraint::On(condition);
             } else {
-                self.with_scope(both.clone(), |this| this.rewrite_exprs(how))?;
+                self.with_scope(joined_scope.clone(), |rewriter| {
+                    rewriter.rewrite_exprs(constraint)
+                })?;
             }
 
-            if matches!(kind, JoinType::Right | JoinType::Full) {
+            // An outer join fills the side that has no match with NULLs.
+            if matches!(join_type, JoinType::Right | JoinType::Full) {
                 left.mark_tables_nullable();
             }
-            if matches!(kind, JoinType::Left | JoinType::Full) {
+            if matches!(join_type, JoinType::Left | JoinType::Full) {
                 right.mark_tables_nullable();
             }
-            left = both;
+            left = joined_scope;
         }
 
         Ok(left)
     }
 
-    /// Returns the merged columns for `names` and the equivalent join condition.
+    /// Returns the merged columns for the `names` in a `USING` clause, and the equivalent `ON`
+    /// condition.
     fn merge_using_columns(
         &mut self,
-        kind: JoinType,
+        join_type: JoinType,
         names: &[String],
         left: &NameScope,
         right: &NameScope,
     ) -> Result<(Vec<Rc<ScopeColumn>>, Expr)> {
-        let merge_function = match kind {
+        const DUPLICATE_COLUMN: SqlState = SqlState("42701");
+
+        // A merged column takes its value from a side that the join never fills with NULLs. In a
+        // full join, it takes whichever value is present.
+        let merge_function = match join_type {
             JoinType::Left => "left of",
             JoinType::Right => "right of",
             JoinType::Full => "coalesce",
@@ -124,25 +137,31 @@ impl SyntaxRewriter {
                 return Err(using_error(UNDEFINED_COLUMN, "does not exist in the right table"));
             };
             if names[..index].contains(name) {
-                return Err(using_error(SqlState("42701"), "appears more than once"));
+                return Err(using_error(DUPLICATE_COLUMN, "appears more than once"));
             }
 
             let pair = vec![left_column.value.clone(), right_column.value.clone()];
-            equalities.push(call("=", self.budget.clone_within_budget(&pair)?));
+            let compared_pair = self.budget.clone_within_budget(&pair)?;
+            equalities.push(call("=", compared_pair));
             let value = call(merge_function, pair);
             merged.push(Rc::new(ScopeColumn { name: name.clone(), value }));
         }
 
-        let condition =
-            equalities.into_iter().reduce(and).unwrap_or(Expr::value(Value::Boolean(true)));
+        // A natural join without common columns matches all pairs of rows.
+        let always_true = Expr::value(Value::Boolean(true));
+        let condition = equalities.into_iter().reduce(and).unwrap_or(always_true);
         Ok((merged, condition))
     }
 
+    /// Rewrites one table, subquery, function or parenthesized join, and returns the scope that it
+    /// provides. `earlier_items` is the scope to its left, which `LATERAL` may reference.
     fn rewrite_table_factor(
         &mut self,
         table: &mut TableFactor,
-        before: &NameScope,
+        earlier_items: &NameScope,
     ) -> Result<NameScope> {
+        // Determine the origin first, because the expansion turns functions and views into
+        // subqueries.
         let mut origin = match table {
             TableFactor::Table { args: None, alias: None, .. } => TableOrigin::Stored,
             TableFactor::Table { args: Some(_), .. }
@@ -155,17 +174,20 @@ impl SyntaxRewriter {
         let (columns, alias) = match table {
             TableFactor::NestedJoin { table_with_joins, alias } => {
                 let Some(alias) = alias.take() else {
-                    return self.rewrite_joins(table_with_joins, before);
+                    return self.rewrite_joins(table_with_joins, earlier_items);
                 };
                 let (subquery, scope) =
-                    self.aliased_join_to_subquery(table_with_joins.clone(), alias, before)?;
+                    self.aliased_join_to_subquery(table_with_joins.clone(), alias, earlier_items)?;
                 *table = subquery;
                 return Ok(scope);
             }
             TableFactor::Derived { lateral, subquery, alias, .. } => {
-                let seen = if *lateral { before.clone() } else { NameScope::default() };
-                let columns = self.with_scope(seen, |this| this.rewrite_query(subquery, None))?;
-                if columns.len() != 1 && *alias == Some(relations::array_subquery_alias()) {
+                let visible_scope =
+                    if *lateral { earlier_items.clone() } else { NameScope::default() };
+                let columns = self
+                    .with_scope(visible_scope, |rewriter| rewriter.rewrite_query(subquery, None))?;
+                let is_array_subquery = *alias == Some(relations::array_subquery_alias());
+                if is_array_subquery && columns.len() != 1 {
                     return Err(pg_error(SYNTAX_ERROR, "subquery must return only one column"));
                 }
                 (columns, alias)
@@ -173,38 +195,46 @@ impl SyntaxRewriter {
             // The only table function that remains is DataFusion's `generate_series`.
             TableFactor::Table { args: Some(_), alias, .. } => (vec!["value".to_owned()], alias),
             TableFactor::Table { name, alias, .. } => {
-                (self.resolve_relation(name, &mut origin)?, alias)
+                let columns = self.resolve_relation(name, &mut origin)?;
+                (columns, alias)
             }
             other => return Err(unsupported(format!("{other} in FROM"))),
         };
 
-        let unnamed = || {
-            relations::table_alias(&format!("subquery{SUFFIX_MARKER}{}", before.table_count()), &[])
-        };
-        NameScope::for_table(alias.get_or_insert_with(unnamed), columns, origin, self.depth)
+        // Every table needs a name in the plan, so one without an alias gets a generated name.
+        let table_alias = alias.get_or_insert_with(|| {
+            let generated_name = format!("subquery{SUFFIX_MARKER}{}", earlier_items.table_count());
+            relations::table_alias(&generated_name, &[])
+        });
+        NameScope::for_table(table_alias, columns, origin, self.depth)
     }
 
-    /// Rewrites an aliased join as a subquery that selects all its columns.
+    /// Rewrites `(a JOIN b …) AS alias` as a subquery that selects all columns of the join. Returns
+    /// the subquery and the scope that it provides.
     fn aliased_join_to_subquery(
         &mut self,
         mut joined: Box<TableWithJoins>,
         mut alias: TableAlias,
-        before: &NameScope,
+        earlier_items: &NameScope,
     ) -> Result<(TableFactor, NameScope)> {
+        // The joined tables move into the subquery, which is one nesting level deeper.
         self.depth += 1;
-        let inner_scope = self.rewrite_joins(&mut joined, before)?;
+        let inner_scope = self.rewrite_joins(&mut joined, earlier_items)?;
         self.depth -= 1;
 
         let lateral = relations::has_lateral(&joined);
         let columns = self.budget.clone_columns_within_budget(&inner_scope.columns)?;
         let items = SelectList::new(columns, &inner_scope);
 
+        // Build the subquery from a template, and replace its `*` with the explicit columns.
         let join = TableFactor::NestedJoin { table_with_joins: joined, alias: None };
         let mut subquery = relations::parse_query_replacing_table("SELECT * FROM t", join)?;
         if let SetExpr::Select(select) = subquery.body.as_mut() {
-            select.projection = items.to_select_items(&inner_scope, false);
+            let is_sent_to_client = false;
+            select.projection = items.to_select_items(&inner_scope, is_sent_to_client);
         }
 
+        // Outside the subquery, only the alias is visible.
         let scope =
             NameScope::for_table(&mut alias, items.plan_names, TableOrigin::Other, self.depth)?;
         let table = TableFactor::Derived {
@@ -217,16 +247,18 @@ impl SyntaxRewriter {
     }
 
     /// Returns the columns of a table or `WITH` query, and replaces `name` with an unambiguous
-    /// name.
+    /// name. Updates `origin` if the name refers to a `WITH` query.
     fn resolve_relation(
         &self,
         name: &mut ObjectName,
         origin: &mut TableOrigin,
     ) -> Result<Vec<String>> {
+        // The name is read from the right: the table, and then its schema if there is one.
         let mut parts = name.0.iter().rev().filter_map(|part| part.as_ident().map(fold_ident));
         let table = parts.next().unwrap_or_default();
         let written_schema = parts.next();
 
+        // A `WITH` query hides a table of the same name, unless the name is qualified.
         if written_schema.is_none()
             && let Some(cte) = self.ctes.find(&table)
         {
@@ -241,6 +273,7 @@ impl SyntaxRewriter {
             return Ok(columns);
         }
 
+        // The error shows the name as the client wrote it.
         let written_name =
             if written_schema.is_some() { format!("{schema}.{table}") } else { table };
         let message = format!(

@@ -62,6 +62,8 @@ impl SyntaxRewriter {
         recursion: Option<usize>,
     ) -> Result<Vec<String>> {
         relations::normalize_query(query)?;
+
+        // Enter the query. Its `WITH` queries stay in scope until it ends.
         let outer_cte_count = self.ctes.in_scope.len();
         self.depth += 1;
         if let Some(with) = &mut query.with {
@@ -70,12 +72,15 @@ impl SyntaxRewriter {
 
         let columns = match query.body.as_mut() {
             SetExpr::Select(select) => self.rewrite_select(select, &mut query.order_by)?,
+            // Normalization wraps other bodies in a `SELECT`, except that of a recursive query.
             _ if query.order_by.is_some() => {
                 return Err(unsupported("ORDER BY in a recursive query"));
             }
             other => self.rewrite_query_body(other, recursion)?,
         };
 
+        // The added calls later convert `LIMIT` and `OFFSET` to `bigint` and reject negative
+        // constants.
         self.rewrite_exprs(&mut query.limit_clause)?;
         if let Some(LimitClause::LimitOffset { limit, offset, .. }) = &mut query.limit_clause {
             if let Some(limit) = limit {
@@ -91,13 +96,15 @@ impl SyntaxRewriter {
         Ok(columns)
     }
 
-    /// Rewrites a query body and returns its columns' names in the plan.
+    /// Rewrites a query body and returns its columns' names in the plan. `recursion` is the query's
+    /// index among the `WITH` queries, if it may refer to itself.
     fn rewrite_query_body(
         &mut self,
         mut body: &mut SetExpr,
         recursion: Option<usize>,
     ) -> Result<Vec<String>> {
-        // A chain of set operations is a left-deep tree.
+        // A chain of set operations is a left-deep tree. Descend to the leftmost operand, which
+        // names the columns, and save the other operands for later.
         let mut right_operands = Vec::new();
         let columns = loop {
             match body {
@@ -109,8 +116,9 @@ impl SyntaxRewriter {
                 SetExpr::Query(query) => break self.rewrite_query(query, None)?,
                 SetExpr::Values(values) => {
                     self.rewrite_exprs(values)?;
-                    let count = values.rows.first().map_or(0, |row| row.content.len());
-                    break (1..=count).map(|position| format!("column{position}")).collect();
+                    // PostgreSQL names the columns of `VALUES` by their position.
+                    let column_count = values.rows.first().map_or(0, |row| row.content.len());
+                    break (1..=column_count).map(|position| format!("column{position}")).collect();
                 }
                 SetExpr::Table(_) => return Err(unsupported("TABLE here; write SELECT * FROM")),
                 SetExpr::Insert(_)

@@ -19,18 +19,19 @@ use crate::error::{DATATYPE_MISMATCH, pg_error};
 const MAKE_INTERVAL_PARAMETERS: [&str; 7] =
     ["years", "months", "weeks", "days", "hours", "mins", "secs"];
 
-/// Corrects one expression, before its subexpressions are visited.
+/// Corrects one expression that `sqlparser` parses differently from PostgreSQL. It runs before the
+/// subexpressions are visited.
 pub(super) fn fix_parsed_expr(expr: &mut Expr) -> Result<()> {
     fix_is_distinct_from_precedence(expr);
     match expr {
-        // `-2 ^ 2` is 4.
+        // Unary minus binds more tightly than `^`, so `-2 ^ 2` is 4.
         Expr::UnaryOp { op: UnaryOperator::Minus, expr: inner }
             if matches!(**inner, Expr::BinaryOp { op: BinaryOperator::PGExp, .. }) =>
         {
             *expr = take_expr(inner);
             if let Expr::BinaryOp { left, .. } = expr {
-                **left =
-                    Expr::UnaryOp { op: UnaryOperator::Minus, expr: Box::new(take_expr(left)) };
+                let base = Box::new(take_expr(left));
+                **left = Expr::UnaryOp { op: UnaryOperator::Minus, expr: base };
             }
         }
         // Make the sign part of the literal, because the smallest integer has no positive
@@ -40,18 +41,19 @@ pub(super) fn fix_parsed_expr(expr: &mut Expr) -> Result<()> {
         {
             *expr = number_lit(format!("-{inner}"));
         }
-        // A float literal may be out of range for `numeric`.
+        // A float literal may be out of range for `numeric`, so it is cast from a string.
         Expr::Cast { expr: inner, data_type, .. }
             if as_number_literal(inner).is_some()
                 && default_column_name_for_cast(data_type).starts_with("float") =>
         {
             **inner = string_lit(inner.to_string());
         }
+        // `ARRAY(SELECT …)` becomes a scalar subquery that aggregates the rows.
         Expr::Function(Function { name, args: FunctionArguments::Subquery(query), .. })
             if unqualified_builtin_name(name)? == "array" =>
         {
-            *expr =
-                Expr::Subquery(Box::new(relations::array_subquery_to_agg(Clone::clone(query))?));
+            let aggregate = relations::array_subquery_to_agg(Clone::clone(query))?;
+            *expr = Expr::Subquery(Box::new(aggregate));
         }
         Expr::Function(function)
             if unqualified_builtin_name(&function.name)? == "make_interval" =>
@@ -61,6 +63,7 @@ pub(super) fn fix_parsed_expr(expr: &mut Expr) -> Result<()> {
         Expr::Function(Function { args: FunctionArguments::List(list), .. }) => {
             list.args.iter_mut().try_for_each(wildcard_arg_to_whole_row)?
         }
+        // These keywords are function calls without parentheses, not column names.
         Expr::Identifier(name)
             if name.quote_style.is_none()
                 && ["current_schema", "current_role"].contains(&fold_ident(name).as_str()) =>
@@ -161,11 +164,14 @@ fn as_number_literal(expr: &Expr) -> Option<&str> {
     }
 }
 
+/// Rewrites the arguments of a `make_interval` call as a complete positional list.
 fn named_args_to_positional(call: &mut Function) -> Result<()> {
     let FunctionArguments::List(list) = &mut call.args else { return Ok(()) };
 
+    // A parameter that the call omits defaults to zero.
     let mut values = MAKE_INTERVAL_PARAMETERS.map(|_| FunctionArgExpr::Expr(number_lit(0)));
     for (position, argument) in list.args.drain(..).enumerate() {
+        // Find the parameter that the argument is for. `None` means that there is none.
         let (index, value) = match argument {
             FunctionArg::Named { name, arg, .. }
             | FunctionArg::ExprNamed { name: Expr::Identifier(name), arg, .. } => {

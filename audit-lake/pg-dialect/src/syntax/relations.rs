@@ -69,30 +69,39 @@ fn exempt_query_from_wrapping(query: &mut Query) {
 /// Removes parentheses around a whole query body, and merges the clauses inside them with those
 /// outside.
 fn unwrap_parenthesized_query(query: &mut Query) -> Result<()> {
+    /// Moves a clause outward. Fails if it appears both inside and outside the parentheses.
     fn move_inner_clause_to_outer<T>(
         outer: &mut Option<T>,
         inner: Option<T>,
-        what: &str,
+        clause_name: &str,
     ) -> Result<()> {
-        match inner.and_then(|inner| outer.replace(inner)) {
-            Some(_) => Err(pg_error(SYNTAX_ERROR, format!("multiple {what} clauses not allowed"))),
-            None => Ok(()),
+        let Some(inner_clause) = inner else { return Ok(()) };
+        let outer_clause = outer.replace(inner_clause);
+        if outer_clause.is_some() {
+            let message = format!("multiple {clause_name} clauses not allowed");
+            return Err(pg_error(SYNTAX_ERROR, message));
         }
+        Ok(())
     }
 
-    while let SetExpr::Query(inner) = query.body.as_mut() {
-        let inner = std::mem::replace(inner.as_mut(), query_from_body(placeholder_query_body()));
+    while let SetExpr::Query(parenthesized) = query.body.as_mut() {
+        let placeholder = query_from_body(placeholder_query_body());
+        let inner = std::mem::replace(parenthesized.as_mut(), placeholder);
         query.body = inner.body;
         query.locks.extend(inner.locks);
         move_inner_clause_to_outer(&mut query.with, inner.with, "WITH")?;
         move_inner_clause_to_outer(&mut query.order_by, inner.order_by, "ORDER BY")?;
         move_inner_clause_to_outer(&mut query.fetch, inner.fetch, "FETCH")?;
+
+        // `LIMIT` and `OFFSET` share one syntax node, but each may come from a different level.
         match (&mut query.limit_clause, inner.limit_clause) {
             (
                 Some(LimitClause::LimitOffset { limit, offset, .. }),
-                Some(LimitClause::LimitOffset { limit: count, offset: skip, .. }),
-            ) => move_inner_clause_to_outer(limit, count, "LIMIT")
-                .and(move_inner_clause_to_outer(offset, skip, "OFFSET"))?,
+                Some(LimitClause::LimitOffset { limit: inner_limit, offset: inner_offset, .. }),
+            ) => {
+                move_inner_clause_to_outer(limit, inner_limit, "LIMIT")?;
+                move_inner_clause_to_outer(offset, inner_offset, "OFFSET")?;
+            }
             (outer, inner) => move_inner_clause_to_outer(outer, inner, "LIMIT")?,
         }
     }
@@ -104,10 +113,13 @@ fn unwrap_parenthesized_query(query: &mut Query) -> Result<()> {
 /// their column types are resolved.
 pub(super) fn normalize_query(query: &mut Query) -> Result<()> {
     unwrap_parenthesized_query(query)?;
+
+    // A locking clause such as `FOR UPDATE` counts as a write.
     if !query.locks.is_empty() {
         return Err(read_only_error());
     }
 
+    // `FETCH FIRST n ROWS` becomes `LIMIT n`, where `n` defaults to 1.
     if let Some(fetch) = query.fetch.take() {
         if fetch.with_ties || fetch.percent {
             return Err(unsupported("FETCH … WITH TIES; write rank()"));
@@ -120,6 +132,7 @@ pub(super) fn normalize_query(query: &mut Query) -> Result<()> {
         query.limit_clause = Some(LimitClause::LimitOffset { limit, offset, limit_by: Vec::new() });
     }
 
+    // A query that reads itself must keep its `UNION` at the top level to be recursive.
     if let Some(with) = &mut query.with
         && with.recursive
     {
@@ -130,7 +143,10 @@ pub(super) fn normalize_query(query: &mut Query) -> Result<()> {
         }
     }
 
-    if query.settings.is_none() && !matches!(*query.body, SetExpr::Select(_)) {
+    // Wrap any other body in a `SELECT`. A `settings` clause marks a query as exempt, which also
+    // keeps the inner query from being wrapped again.
+    let is_exempt = query.settings.is_some();
+    if !is_exempt && !matches!(*query.body, SetExpr::Select(_)) {
         let body = std::mem::replace(&mut *query.body, placeholder_query_body());
         let mut inner = query_from_body(body);
         exempt_query_from_wrapping(&mut inner);
@@ -153,11 +169,13 @@ pub(super) fn has_lateral(all: &TableWithJoins) -> bool {
 
 /// Rewrites table functions and catalog views as subqueries.
 pub(super) fn expand_table_function_or_view(table: &mut TableFactor) -> Result<()> {
+    // Only function calls continue past this match. `is_numbered` means `WITH ORDINALITY`.
     let (name, arguments, is_numbered, alias) = match table {
         TableFactor::Table { sample: Some(_), .. }
         | TableFactor::Derived { sample: Some(_), .. } => return Err(unsupported("TABLESAMPLE")),
         TableFactor::Table { args: None, .. } => return qualify_or_expand_catalog_table(table),
         TableFactor::Derived { .. } | TableFactor::NestedJoin { .. } => return Ok(()),
+        // This alias marks a `generate_series` call that an earlier expansion has produced.
         TableFactor::Table { alias: Some(alias), .. }
             if alias.name == quoted_ident(SUFFIX_MARKER) =>
         {
@@ -179,17 +197,22 @@ pub(super) fn expand_table_function_or_view(table: &mut TableFactor) -> Result<(
         other => return Err(unsupported(format!("{other} in FROM"))),
     };
     let mut alias = alias.unwrap_or_else(|| table_alias(&name, &[]));
+
+    // A function whose arguments read columns is implicitly `LATERAL`.
     let lateral = visit_expressions(&arguments, stop_at_column_reference).is_break();
 
+    // A few catalog functions are defined by a query, like views.
     let (query, mut columns) = match catalog::view_definition(&format!("pg_catalog.{name}()")) {
         Some(view) => (tokens::parse_query(view)?, Vec::new()),
         None => table_function_query(&name, &arguments, is_numbered)?,
     };
-    if let Some(first) = columns.first_mut()
-        && first.is_empty()
+
+    // An unnamed column takes the name of the table, except in the JSON array functions.
+    if let Some(first_column) = columns.first_mut()
+        && first_column.is_empty()
     {
         let is_json_elements = name.contains("_array_elements");
-        *first = if is_json_elements { "value".to_owned() } else { fold_ident(&alias.name) };
+        *first_column = if is_json_elements { "value".to_owned() } else { fold_ident(&alias.name) };
     }
 
     // Columns that the alias does not name keep their default names.
@@ -219,30 +242,42 @@ fn qualify_or_expand_catalog_table(table: &mut TableFactor) -> Result<()> {
     let TableFactor::Table { name, alias, .. } = table else { return Ok(()) };
     let parts: Vec<String> =
         name.0.iter().filter_map(|part| part.as_ident().map(fold_ident)).collect();
-    if name.0.iter().any(|part| part.as_ident().is_none_or(|part| part.quote_style == Some('\''))) {
+
+    // The parser also accepts a string literal as a table name, but PostgreSQL does not.
+    let has_invalid_part = name.0.iter().any(|part| match part.as_ident() {
+        Some(ident) => ident.quote_style == Some('\''),
+        None => true,
+    });
+    if has_invalid_part {
         return Err(pg_error(
             SYNTAX_ERROR,
             "syntax error: a table name must be unquoted or in double quotes",
         ));
     }
 
-    alias.get_or_insert_with(|| table_alias(parts.last().map_or("", String::as_str), &[]));
-    let (schema, own) = match &parts[..] {
-        [own] if own.starts_with("pg_") && catalog::has_relation(own) => ("pg_catalog", own),
+    // The query must still be able to refer to the table by its bare name.
+    let bare_name = parts.last().map_or("", String::as_str);
+    alias.get_or_insert_with(|| table_alias(bare_name, &[]));
+
+    let (schema, table_name) = match &parts[..] {
+        // As in PostgreSQL, a catalog table can be named without its schema.
+        [table_name] if table_name.starts_with("pg_") && catalog::has_relation(table_name) => {
+            ("pg_catalog", table_name)
+        }
         // Ignore the database name, which a client may choose freely.
-        [.., schema, own] => (schema.as_str(), own),
+        [.., schema, table_name] => (schema.as_str(), table_name),
         _ => return Ok(()),
     };
 
-    *name = ObjectName::from(vec![quoted_ident(schema), quoted_ident(own)]);
-    if let Some(view) = catalog::view_definition(&format!("{schema}.{own}")) {
+    *name = ObjectName::from(vec![quoted_ident(schema), quoted_ident(table_name)]);
+    if let Some(view) = catalog::view_definition(&format!("{schema}.{table_name}")) {
         *table = derived_table(tokens::parse_query(view)?, alias.take());
     }
     Ok(())
 }
 
 /// Returns the query that produces a function's rows, and its column names. An empty name means
-/// that the column is named after the table.
+/// that the column is named after the table. `is_numbered` is true for `WITH ORDINALITY`.
 fn table_function_query(
     name: &str,
     arguments: &[Expr],
@@ -259,6 +294,8 @@ fn table_function_query(
         return Ok((query, vec![String::new()]));
     }
 
+    // Any other set-returning function is evaluated as one array for each column. The marker in the
+    // function's name asks for the array instead of the rows.
     let array_call = |name: &str| {
         Expr::Function(build_function_node(&format!("{SUFFIX_MARKER}{name}"), arguments.to_vec()))
     };
@@ -275,16 +312,19 @@ fn table_function_query(
         }
         _ if is_numbered => return Err(unsupported(format!("{name} WITH ORDINALITY"))),
         _ => {
+            // The remaining functions are called in a select list.
             let call = Expr::Function(build_function_node(name, arguments.to_vec()));
             let query = query_from_template("SELECT $1", &[call])?;
             return Ok((query, vec![String::new()]));
         }
     };
 
+    // Unnest the arrays side by side. The subscripts of the first one number the rows.
     let mut items: Vec<String> =
         (1..=arrays.len()).map(|number| format!("unnest(${number}) AS c{number}")).collect();
     if is_numbered {
-        if columns.iter().filter(|name| **name == "unnest").count() > 1 {
+        let has_several_arguments = name == "unnest" && arguments.len() > 1;
+        if has_several_arguments {
             return Err(unsupported("WITH ORDINALITY for several arrays"));
         }
         items.push("generate_subscripts($1, 1)::int8".to_owned());

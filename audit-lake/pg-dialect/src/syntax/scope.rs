@@ -76,12 +76,14 @@ pub(super) fn apply_column_aliases(
     }
     if specified > available {
         let table = quote_for_error(&fold_and_truncate_ident(&alias.name));
-        let text = format!(
+        let message = format!(
             "table {table} has {available} columns available but {specified} columns specified"
         );
-        return Err(pg_error(INVALID_COLUMN_REFERENCE, text));
+        return Err(pg_error(INVALID_COLUMN_REFERENCE, message));
     }
 
+    // Columns beyond the alias list keep their names. Each name gets a suffix that makes it unique,
+    // because DataFusion rejects duplicates.
     let mut plan_names = Vec::new();
     for (index, column) in columns.iter().enumerate() {
         let name = match alias.columns.get(index) {

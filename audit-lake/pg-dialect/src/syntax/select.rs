@@ -108,26 +108,32 @@ impl SyntaxRewriter {
         select: &mut Select,
         order: &mut Option<OrderBy>,
     ) -> Result<Vec<String>> {
+        // `SELECT INTO` would create a table.
         if select.into.is_some() {
             return Err(read_only_error());
         }
         size_limits::check_select_size_limits(select)?;
 
-        let named = std::mem::take(&mut select.named_window);
-        windows::inline_named_windows(&named, &mut select.projection, &mut self.budget)?;
-        windows::inline_named_windows(&named, &mut select.distinct, &mut self.budget)?;
-        windows::inline_named_windows(&named, order, &mut self.budget)?;
+        // Replace each reference to a `WINDOW` clause with the window's definition.
+        let named_windows = std::mem::take(&mut select.named_window);
+        windows::inline_named_windows(&named_windows, &mut select.projection, &mut self.budget)?;
+        windows::inline_named_windows(&named_windows, &mut select.distinct, &mut self.budget)?;
+        windows::inline_named_windows(&named_windows, order, &mut self.budget)?;
 
+        // Rewrite `FROM` first, because it brings names into scope. It is taken out of `select`
+        // meanwhile, so that it is not visited again with the other clauses.
         let mut tables = std::mem::take(&mut select.from);
-        let mut from = NameScope::default();
-        for all in &mut tables {
-            from = from.concat_rejecting_duplicates(&self.rewrite_joins(all, &from)?)?;
+        let mut scope = NameScope::default();
+        for table in &mut tables {
+            let table_scope = self.rewrite_joins(table, &scope)?;
+            scope = scope.concat_rejecting_duplicates(&table_scope)?;
         }
-        let items = self.with_scope(from.clone(), |this| {
-            this.rewrite_clauses_except_from(select, order, &from)
+        let items = self.with_scope(scope.clone(), |rewriter| {
+            rewriter.rewrite_clauses_except_from(select, order, &scope)
         })?;
 
-        select.projection = items.to_select_items(&from, self.depth == 1);
+        let is_outermost = self.depth == 1;
+        select.projection = items.to_select_items(&scope, is_outermost);
         select.from = tables;
         Ok(items.plan_names)
     }
@@ -139,6 +145,7 @@ impl SyntaxRewriter {
         order: &mut Option<OrderBy>,
         from: &NameScope,
     ) -> Result<SelectList> {
+        // Expand the select list first, because the keys of other clauses can refer to its items.
         let mut columns = Vec::new();
         for item in std::mem::take(&mut select.projection) {
             columns.extend(self.expand_select_item(item, from)?);
@@ -146,15 +153,19 @@ impl SyntaxRewriter {
         }
         let items = SelectList::new(columns, from);
 
+        // Take out `DISTINCT` and `GROUP BY`, whose keys are resolved by their own rules.
         let mut distinct = select.distinct.take();
         let GroupByExpr::Expressions(written_keys, _) = &mut select.group_by else {
             return Err(pg_error(SYNTAX_ERROR, "syntax error: GROUP BY needs its keys"));
         };
         let written_keys = std::mem::take(written_keys);
-        let is_grouped = !written_keys.is_empty();
+        let has_group_by = !written_keys.is_empty();
         let group_keys = self.rewrite_group_by(written_keys, &items, from)?;
-        if group_keys.is_empty() && (is_grouped || select.having.is_some()) {
-            // All rows form one group, which DataFusion creates only if there is an aggregate.
+
+        // With `GROUP BY ()` or a bare `HAVING`, all rows form one group. DataFusion creates that
+        // group only if there is an aggregate, so one is added.
+        let is_single_group = group_keys.is_empty() && (has_group_by || select.having.is_some());
+        if is_single_group {
             let count = Expr::Function(build_function_node("count", []));
             let always_true = Expr::IsNotNull(Box::new(count));
             select.having = match select.having.take() {
@@ -168,24 +179,35 @@ impl SyntaxRewriter {
         let sort_keys = self.rewrite_order_by(order, &items, from)?;
 
         if let Some(Distinct::On(keys)) = &mut distinct {
-            check_limit(keys.len(), TARGET_LIST_ITEMS_MAX, "keys in DISTINCT ON")?;
-            for key in keys.iter_mut() {
-                if let Some(index) = self.resolve_key_to_select_index(key, &items, "DISTINCT ON")? {
-                    *key = self.budget.clone_within_budget(&items.columns[index].value)?;
-                }
-            }
-
-            let mut seen_keys = HashSet::new();
-            keys.retain(|key| seen_keys.insert(key.clone()));
-            // DataFusion requires the keys in the same order as in `ORDER BY`.
-            keys.sort_by_cached_key(|key| {
-                sort_keys.iter().position(|sort_key| sort_key == key).unwrap_or(usize::MAX)
-            });
+            self.rewrite_distinct_on_keys(keys, &items, &sort_keys)?;
         }
 
         select.distinct = distinct;
         select.group_by = GroupByExpr::Expressions(group_keys, Vec::new());
         Ok(items)
+    }
+
+    /// Resolves the keys of `DISTINCT ON`, removes duplicates, and orders them like `sort_keys`.
+    fn rewrite_distinct_on_keys(
+        &mut self,
+        keys: &mut Vec<Expr>,
+        items: &SelectList,
+        sort_keys: &[Expr],
+    ) -> Result<()> {
+        check_limit(keys.len(), TARGET_LIST_ITEMS_MAX, "keys in DISTINCT ON")?;
+        for key in keys.iter_mut() {
+            if let Some(index) = self.resolve_key_to_select_index(key, items, "DISTINCT ON")? {
+                *key = self.budget.clone_within_budget(&items.columns[index].value)?;
+            }
+        }
+
+        let mut seen_keys = HashSet::new();
+        keys.retain(|key| seen_keys.insert(key.clone()));
+        // DataFusion requires the keys in the same order as in `ORDER BY`.
+        keys.sort_by_cached_key(|key| {
+            sort_keys.iter().position(|sort_key| sort_key == key).unwrap_or(usize::MAX)
+        });
+        Ok(())
     }
 
     /// Rewrites `ORDER BY` and returns its key expressions.
@@ -210,23 +232,28 @@ impl SyntaxRewriter {
         keys.iter_mut().map(|key| &mut key.expr).map(value).collect()
     }
 
-    /// Expands a select list item into its columns.
+    /// Expands a select list item into its columns: one for an expression, and all matching columns
+    /// for `*` or `t.*`.
     fn expand_select_item(
         &mut self,
         item: SelectItem,
         from: &NameScope,
     ) -> Result<Vec<ScopeColumn>> {
-        let name = column_names::item_name_and_expr(&item)
-            .map(|(name, _)| client_column_name(&name).to_owned())
-            .unwrap_or_default();
+        // The name depends on the expression as it was written, so it is derived before the
+        // rewrite.
+        let name = match column_names::item_name_and_expr(&item) {
+            Some((name, _)) => client_column_name(&name).to_owned(),
+            None => String::new(),
+        };
 
-        let all = match item {
+        let wildcard_columns = match item {
             SelectItem::UnnamedExpr(mut value)
             | SelectItem::ExprWithAlias { expr: mut value, .. } => {
                 self.rewrite_exprs(&mut value)?;
                 // DataFusion would type a bare integer literal as `bigint`.
-                let value =
-                    if let Expr::Value(_) = value { call("itself", [value]) } else { value };
+                if matches!(value, Expr::Value(_)) {
+                    value = call("itself", [value]);
+                }
                 return Ok(vec![ScopeColumn { name, value }]);
             }
             SelectItem::Wildcard(_) if from.table_count() == 0 => {
@@ -243,7 +270,7 @@ impl SyntaxRewriter {
             other => return Err(unsupported(format!("{other} in a select list"))),
         };
 
-        self.budget.clone_columns_within_budget(all)
+        self.budget.clone_columns_within_budget(wildcard_columns)
     }
 
     /// Returns the index of the item that a key refers to or repeats. A bare name prefers an output

@@ -108,29 +108,32 @@ fn format_timestamp_column(values: &ArrayRef, patterns: &StringArray) -> Result<
     })
 }
 
-/// Formats each value with its pattern. The parsed pattern is reused while it stays the same.
+/// Formats each value with the pattern in the same row. The result is NULL if either is NULL.
+/// `format_row` receives the parsed pattern and the index of the row.
 fn format_rows_with_patterns<'p, P>(
     values: &ArrayRef,
     patterns: &'p StringArray,
-    read: impl Fn(&'p str) -> Result<P>,
-    write: impl Fn(&P, usize) -> Result<String>,
+    parse_pattern: impl Fn(&'p str) -> Result<P>,
+    format_row: impl Fn(&P, usize) -> Result<String>,
 ) -> Result<StringArray> {
-    let mut written = StringBuilder::new();
-    let mut known = None::<(&str, P)>;
-    for at in 0..values.len() {
-        if values.is_null(at) || patterns.is_null(at) {
-            written.append_null();
+    let mut results = StringBuilder::new();
+    let mut previous = None::<(&str, P)>;
+    for row in 0..values.len() {
+        if values.is_null(row) || patterns.is_null(row) {
+            results.append_null();
             continue;
         }
 
-        let text = patterns.value(at);
-        let pattern = match known.take() {
-            Some((before, pattern)) if before == text => pattern,
-            _ => read(text)?,
+        // The parsed pattern is reused for as long as its text stays the same.
+        let pattern_text = patterns.value(row);
+        let pattern = match previous.take() {
+            Some((previous_text, pattern)) if previous_text == pattern_text => pattern,
+            _ => parse_pattern(pattern_text)?,
         };
-        written.append_value(write(&pattern, at)?);
-        known = Some((text, pattern));
+        let formatted = format_row(&pattern, row)?;
+        results.append_value(formatted);
+        previous = Some((pattern_text, pattern));
     }
 
-    Ok(written.finish())
+    Ok(results.finish())
 }

@@ -43,18 +43,23 @@ struct DecimalDigits {
 impl DecimalDigits {
     /// Parses a formatted number and rounds it to `places` decimal places.
     fn parse_rounded(text: &str, places: usize) -> Self {
+        // Scientific notation is first converted to plain digits.
         let plain = match text.parse::<f64>() {
             Ok(value) if text.contains(['e', 'E']) => format!("{value:.places$}"),
             _ => text.to_owned(),
         };
-        let digits = plain.trim_start_matches(['-', '+']);
-        let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+        let unsigned = plain.trim_start_matches(['-', '+']);
+        let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
 
-        let next = fraction.as_bytes().get(places).copied().unwrap_or(b'0');
-        let kept: String = fraction.chars().chain(std::iter::repeat('0')).take(places).collect();
-        let mut all = format!("0{whole}{kept}").into_bytes();
-        if next >= b'5' {
-            for digit in all.iter_mut().rev() {
+        // Cut or pad the fraction to `places` digits. The leading zero leaves room for a carry.
+        let kept_fraction: String =
+            fraction.chars().chain(std::iter::repeat('0')).take(places).collect();
+        let mut digits = format!("0{whole}{kept_fraction}").into_bytes();
+
+        // Round half away from zero, carrying through any trailing nines.
+        let first_dropped = fraction.as_bytes().get(places).copied().unwrap_or(b'0');
+        if first_dropped >= b'5' {
+            for digit in digits.iter_mut().rev() {
                 *digit = if *digit == b'9' { b'0' } else { *digit + 1 };
                 if *digit != b'0' {
                     break;
@@ -62,13 +67,14 @@ impl DecimalDigits {
             }
         }
 
-        let all = String::from_utf8(all).unwrap_or_default();
-        let (whole, fraction) = all.split_at(all.len() - places);
-        let negative = plain.starts_with('-') && all.contains(|digit| digit != '0');
+        let rounded = String::from_utf8(digits).unwrap_or_default();
+        let (rounded_whole, rounded_fraction) = rounded.split_at(rounded.len() - places);
+        // A number that rounds to zero loses its sign.
+        let is_nonzero = rounded.contains(|digit| digit != '0');
         Self {
-            negative,
-            integer_part: whole.trim_start_matches('0').to_owned(),
-            fraction: fraction.to_owned(),
+            negative: plain.starts_with('-') && is_nonzero,
+            integer_part: rounded_whole.trim_start_matches('0').to_owned(),
+            fraction: rounded_fraction.to_owned(),
         }
     }
 }
@@ -97,53 +103,65 @@ impl NumberPattern {
     /// Parses the next element of a pattern and returns the rest. Returns `None` if the element is
     /// not supported at this position.
     fn parse_next_pattern_element<'p>(&mut self, text: &'p str) -> Option<&'p str> {
+        // Signs and literal text go before the number until the first digit has been seen.
         let has_digits = !self.integer_part.is_empty() || self.fraction.is_some();
-        let upper = text.get(..2).unwrap_or(text).to_uppercase();
-        if upper == "FM" || upper == "MI" {
-            match upper.as_str() {
-                "FM" => self.is_padded = false,
-                _ => self.sign = if has_digits { SignPosition::Last } else { SignPosition::First },
-            }
+
+        // `FM` turns padding off, and `MI` puts a minus sign in a fixed position.
+        let two_letters = text.get(..2).unwrap_or(text).to_uppercase();
+        if two_letters == "FM" {
+            self.is_padded = false;
+            return text.get(2..);
+        }
+        if two_letters == "MI" {
+            self.sign = if has_digits { SignPosition::Last } else { SignPosition::First };
             return text.get(2..);
         }
 
-        let next = text.chars().next()?;
-        let rest = text.get(next.len_utf8()..)?;
-        match next {
+        let symbol = text.chars().next()?;
+        let remaining = text.get(symbol.len_utf8()..)?;
+        match symbol {
             // No digit may follow the trailing literal text.
             '9' | '0' | ',' | 'G' | 'g' | '.' | 'D' | 'd' if !self.suffix.is_empty() => {
                 return None;
             }
-            '9' | '0' => self.fraction.as_mut().unwrap_or(&mut self.integer_part).push(next),
+            '9' | '0' => match &mut self.fraction {
+                Some(fraction) => fraction.push(symbol),
+                None => self.integer_part.push(symbol),
+            },
+            // Group separators and the decimal point are recognized only before the fraction.
             ',' | 'G' | 'g' if self.fraction.is_none() => self.integer_part.push(','),
             '.' | 'D' | 'd' if self.fraction.is_none() => self.fraction = Some(Vec::new()),
             'S' | 's' => {
                 self.sign = if has_digits { SignPosition::After } else { SignPosition::Before }
             }
             '"' => {
-                let (quoted, rest) = rest.split_once('"')?;
+                let (quoted, after_quote) = remaining.split_once('"')?;
                 let literal = if has_digits { &mut self.suffix } else { &mut self.prefix };
                 literal.push_str(quoted);
-                return Some(rest);
+                return Some(after_quote);
             }
+            // Any other letter or digit may be a pattern that is not implemented here.
             letter if letter.is_ascii_alphanumeric() || letter == '\\' => return None,
             other if has_digits => self.suffix.push(other),
             other => self.prefix.push(other),
         }
 
-        Some(rest)
+        Some(remaining)
     }
 
+    /// Formats the decimal text `number` with this pattern.
     pub(super) fn format(&self, number: &str) -> String {
+        // Round to the pattern's decimal places. A number that does not fit is shown as `#` signs.
         let places = self.fraction.as_ref().map_or(0, Vec::len);
         let decimal = DecimalDigits::parse_rounded(number, places);
-        let room = self.integer_part.iter().filter(|place| **place != ',').count();
-        let mut digits = if decimal.integer_part.len() > room {
+        let digit_positions = self.integer_part.iter().filter(|place| **place != ',').count();
+        let mut digits = if decimal.integer_part.len() > digit_positions {
             self.overflow_placeholder()
         } else {
-            self.format_digits(&decimal, room)
+            self.format_digits(&decimal, digit_positions)
         };
 
+        // Split off the leading blanks, because a sign can go on either side of them.
         let blank_count = digits.len() - digits.trim_start().len();
         let mut blanks = digits.drain(..blank_count).collect::<String>();
         if !self.is_padded {
@@ -151,17 +169,17 @@ impl NumberPattern {
         }
 
         let space = if self.is_padded { " " } else { "" };
-        let minus = if decimal.negative { "-" } else { space };
-        let always = if decimal.negative { "-" } else { "+" };
-        let number = match self.sign {
-            SignPosition::Minus => format!("{blanks}{minus}{digits}"),
-            SignPosition::Before => format!("{blanks}{always}{digits}"),
-            SignPosition::After => format!("{blanks}{digits}{always}"),
-            SignPosition::First => format!("{minus}{blanks}{digits}"),
-            SignPosition::Last => format!("{blanks}{digits}{minus}"),
+        let minus_or_space = if decimal.negative { "-" } else { space };
+        let plus_or_minus = if decimal.negative { "-" } else { "+" };
+        let signed_number = match self.sign {
+            SignPosition::Minus => format!("{blanks}{minus_or_space}{digits}"),
+            SignPosition::Before => format!("{blanks}{plus_or_minus}{digits}"),
+            SignPosition::After => format!("{blanks}{digits}{plus_or_minus}"),
+            SignPosition::First => format!("{minus_or_space}{blanks}{digits}"),
+            SignPosition::Last => format!("{blanks}{digits}{minus_or_space}"),
         };
 
-        format!("{}{number}{}", self.prefix, self.suffix)
+        format!("{}{signed_number}{}", self.prefix, self.suffix)
     }
 
     /// Returns the `#` placeholder for a number that has more digits than the pattern.
@@ -172,36 +190,50 @@ impl NumberPattern {
         whole + &fraction.map_or(String::new(), |places| format!(".{}", "#".repeat(places.len())))
     }
 
-    fn format_digits(&self, decimal: &DecimalDigits, room: usize) -> String {
+    /// Writes the digits of `decimal` into the pattern's positions, without a sign.
+    /// `digit_positions` is the number of positions before the decimal point, and must be enough
+    /// for the number.
+    fn format_digits(&self, decimal: &DecimalDigits, digit_positions: usize) -> String {
         let mut digits = decimal.integer_part.chars();
         let mut out = String::new();
-        let mut left = room;
-        let mut begun = false;
+        let mut positions_left = digit_positions;
+        let mut has_begun = false;
+
+        // Positions stay blank until the number's first digit or the pattern's first `0`.
         for place in &self.integer_part {
             if *place == ',' {
-                out.push(if begun { ',' } else { ' ' });
+                out.push(if has_begun { ',' } else { ' ' });
                 continue;
             }
-            begun |= *place == '0' || left <= decimal.integer_part.len();
-            let digit = if left <= decimal.integer_part.len() { digits.next() } else { Some('0') };
-            out.push(if begun { digit.unwrap_or('0') } else { ' ' });
-            left -= 1;
+
+            let is_inside_number = positions_left <= decimal.integer_part.len();
+            has_begun |= is_inside_number || *place == '0';
+            if is_inside_number {
+                out.push(digits.next().unwrap_or('0'));
+            } else if has_begun {
+                out.push('0');
+            } else {
+                out.push(' ');
+            }
+            positions_left -= 1;
         }
 
         let Some(places) = &self.fraction else {
-            // Print 0 if there is no other digit.
-            if !begun && out.pop().is_some() {
+            // If there is no digit at all, the last blank becomes a 0.
+            if !has_begun && !out.is_empty() {
+                out.pop();
                 out.push('0');
             }
             return out;
         };
 
+        // Without padding, trailing zeros are dropped where the pattern has a `9`.
         let mut fraction = decimal.fraction.clone();
         if !self.is_padded {
             while fraction.ends_with('0') && places.get(fraction.len() - 1) == Some(&'9') {
                 fraction.pop();
             }
-            if !begun && fraction.is_empty() {
+            if !has_begun && fraction.is_empty() {
                 out.push('0');
             }
         }

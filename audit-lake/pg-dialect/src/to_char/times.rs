@@ -123,39 +123,48 @@ impl<'p> DateTimePattern<'p> {
     }
 }
 
-/// Parses the next element of a template into `parts`, and returns the rest.
+/// Parses the next element of a template into `parts`, and returns the rest of the template.
 fn parse_next_pattern_element<'p>(text: &'p str, parts: &mut Vec<PatternPart<'p>>) -> &'p str {
+    const PREFIXES: [&str; 6] = ["FM", "fm", "TM", "tm", "FX", "fx"];
+    const SUFFIXES: [&str; 4] = ["TH", "th", "SP", "sp"];
+
+    // A double quote starts literal text, unless a backslash escapes it.
     if let Some(quoted) = text.strip_prefix('"') {
         return parse_quoted_text(quoted, parts);
     }
-    if let Some(rest) = text.strip_prefix("\\\"") {
+    if let Some(after_quote) = text.strip_prefix("\\\"") {
         parts.push(PatternPart::Text("\""));
-        return rest;
+        return after_quote;
     }
 
-    let mut rest = text;
+    // The prefixes `FM` and `TM` turn padding off. `FX` has no effect on output.
+    let mut remaining = text;
     let mut is_padded = true;
-    while let Some(prefix) =
-        ["FM", "fm", "TM", "tm", "FX", "fx"].iter().find(|p| rest.starts_with(**p))
-    {
-        is_padded &= prefix.eq_ignore_ascii_case("fx");
-        rest = &rest[prefix.len()..];
+    while let Some(prefix) = PREFIXES.into_iter().find(|prefix| remaining.starts_with(*prefix)) {
+        if !prefix.eq_ignore_ascii_case("fx") {
+            is_padded = false;
+        }
+        remaining = &remaining[prefix.len()..];
     }
 
-    let found = TEMPLATE_PATTERNS.iter().filter(|(word, _)| rest.starts_with(word));
-    if let Some((word, field)) = found.max_by_key(|(word, _)| word.len()) {
-        let rest = &rest[word.len()..];
-        let suffix = ["TH", "th", "SP", "sp"].iter().find(|suffix| rest.starts_with(**suffix));
-        let (suffix, rest) = rest.split_at(suffix.map_or(0, |suffix| suffix.len()));
-        let suffix = if suffix.eq_ignore_ascii_case("sp") { "" } else { suffix };
+    // The longest pattern wins, so that `HH24` is not read as `HH`.
+    let candidates = TEMPLATE_PATTERNS.iter().filter(|(word, _)| remaining.starts_with(word));
+    if let Some((word, field)) = candidates.max_by_key(|(word, _)| word.len()) {
+        let after_word = &remaining[word.len()..];
+
+        // The suffix `TH` asks for an ordinal number. `SP` is accepted but ignored.
+        let written_suffix =
+            SUFFIXES.into_iter().find(|suffix| after_word.starts_with(*suffix)).unwrap_or("");
+        let suffix = if written_suffix.eq_ignore_ascii_case("sp") { "" } else { written_suffix };
         parts.push(PatternPart::Field { field: *field, is_padded, suffix });
-        return rest;
+        return &after_word[written_suffix.len()..];
     }
 
-    let length = rest.chars().next().map_or(0, char::len_utf8);
-    let (literal, rest) = rest.split_at(length);
+    // Any other character is copied as it is.
+    let char_len = remaining.chars().next().map_or(0, char::len_utf8);
+    let (literal, after_literal) = remaining.split_at(char_len);
     parts.push(PatternPart::Text(literal));
-    rest
+    after_literal
 }
 
 /// Parses quoted text, up to the closing quote or the end of the template.

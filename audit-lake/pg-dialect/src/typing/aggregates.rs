@@ -91,6 +91,8 @@ struct AggregateInput<'t> {
 }
 
 impl ExprContext<'_> {
+    /// Resolves a call to the aggregate or window function `name`. `carrier` is the placeholder
+    /// call that holds its arguments and clauses.
     pub(super) fn resolve_aggregate(self, name: &str, carrier: Expr) -> Result<Expr> {
         let (arguments, is_distinct, filter, order, mut window) = match carrier {
             Expr::AggregateFunction(AggregateFunction { params, .. }) => {
@@ -106,63 +108,83 @@ impl ExprContext<'_> {
             _ => return Err(self.undefined_function_error(name, &[])),
         };
 
-        let read =
+        // PostgreSQL would evaluate an aggregate that reads only outer columns in the outer query.
+        let inputs =
             || arguments.iter().chain(filter.as_deref()).chain(order.iter().map(|key| &key.expr));
         if window.is_none()
-            && read().any(Expr::contains_outer)
-            && !read().any(Expr::any_column_refs)
+            && inputs().any(Expr::contains_outer)
+            && !inputs().any(Expr::any_column_refs)
         {
-            // PostgreSQL would evaluate this aggregate in the outer query.
             return Err(unsupported(format!(
                 "{name} over only outer-query columns in a subquery; move it to the outer query"
             )));
         }
 
-        let has_range = window.as_ref().map(|window| &window.window_frame).is_some_and(|frame| {
-            let is_near = |bound: &WindowFrameBound| {
-                !bound.is_unbounded() && *bound != WindowFrameBound::CurrentRow
-            };
-            frame.units == WindowFrameUnits::Range
-                && (is_near(&frame.start_bound) || is_near(&frame.end_bound))
-        });
-        for key in window.iter_mut().flat_map(|window| &mut window.order_by) {
+        if let Some(window) = &mut window {
+            self.resolve_window_order(window)?;
+        }
+        let filter = filter.map(|filter| self.coerce_to_bool(*filter)).transpose()?;
+        let mut typed_arguments = Vec::new();
+        for argument in arguments {
+            typed_arguments.push(self.resolve_aggregate_argument(
+                name,
+                argument,
+                filter.as_ref(),
+            )?);
+        }
+
+        let rows = AggregateInput { context: self, is_distinct, filter, order, window };
+        if !WINDOW_FUNCTIONS.contains(&name) {
+            return rows.build_aggregate(name, typed_arguments);
+        }
+        if rows.window.is_none() {
+            let message = format!("window function {name} requires an OVER clause");
+            return Err(pg_error(INVALID_STATEMENT, message));
+        }
+        rows.build_window_call(name, typed_arguments)
+    }
+
+    /// Converts the `ORDER BY` keys of a window so that DataFusion orders them as PostgreSQL does.
+    fn resolve_window_order(self, window: &mut WindowFunctionParams) -> Result<()> {
+        let is_offset = |bound: &WindowFrameBound| {
+            !bound.is_unbounded() && *bound != WindowFrameBound::CurrentRow
+        };
+        let frame = &window.window_frame;
+        let has_range_offset = frame.units == WindowFrameUnits::Range
+            && (is_offset(&frame.start_bound) || is_offset(&frame.end_bound));
+
+        for key in &mut window.order_by {
             key.expr = self.sort_key_with_jsonb(std::mem::take(&mut key.expr))?;
-            if has_range {
+            if has_range_offset {
                 // A day in a frame offset is a day in the session's time zone.
                 key.expr = self.cast_to_session_time_zone(std::mem::take(&mut key.expr))?;
             }
         }
+        Ok(())
+    }
 
-        let filter = filter.map(|filter| self.coerce_to_bool(*filter)).transpose()?;
-        let typed = |argument| {
-            let argument = self.narrow_int_literal(argument);
-            if self.type_of(&argument)? == PgType::Unknown
-                && ["count", "min", "max", "array_agg"].contains(&name)
-            {
-                self.coerce(argument, &PgType::Text)
-            } else if let Some(filter) = filter.as_ref()
-                && may_raise_runtime_error(&argument)
-            {
-                // DataFusion would also evaluate the argument for rows that the filter excludes.
-                self.build_case(
-                    vec![self.types.clone_expr_within_budget(filter)?, argument, Expr::default()],
-                    false,
-                )
-            } else {
-                Ok(argument)
-            }
-        };
-        let arguments = arguments.into_iter().map(typed).collect::<Result<Vec<_>>>()?;
-
-        let rows = AggregateInput { context: self, is_distinct, filter, order, window };
-        match (WINDOW_FUNCTIONS.contains(&name), &rows.window) {
-            (true, None) => Err(pg_error(
-                INVALID_STATEMENT,
-                format!("window function {name} requires an OVER clause"),
-            )),
-            (true, _) => rows.build_window_call(name, arguments),
-            _ => rows.build_aggregate(name, arguments),
+    /// Prepares one argument of the aggregate `name`, whose `FILTER` condition is `filter`.
+    fn resolve_aggregate_argument(
+        self,
+        name: &str,
+        argument: Expr,
+        filter: Option<&Expr>,
+    ) -> Result<Expr> {
+        let argument = self.narrow_int_literal(argument);
+        let is_untyped = self.type_of(&argument)? == PgType::Unknown;
+        if is_untyped && ["count", "min", "max", "array_agg"].contains(&name) {
+            return self.coerce(argument, &PgType::Text);
         }
+
+        // DataFusion would also evaluate the argument for rows that the filter excludes.
+        if let Some(filter) = filter
+            && may_raise_runtime_error(&argument)
+        {
+            let condition = self.types.clone_expr_within_budget(filter)?;
+            let has_operand = false;
+            return self.build_case(vec![condition, argument, Expr::default()], has_operand);
+        }
+        Ok(argument)
     }
 }
 
@@ -171,6 +193,8 @@ impl AggregateInput<'_> {
     fn datafusion_call(&self, name: &str, arguments: &[Expr]) -> Result<Expr> {
         let types = self.context.types;
         let engine = &types.engine;
+
+        // One SQL aggregate can need several calls, so each copy counts against the budget.
         let filter = match &self.filter {
             Some(filter) => Some(Box::new(types.clone_expr_within_budget(filter)?)),
             None => None,
@@ -180,6 +204,7 @@ impl AggregateInput<'_> {
             args.push(types.clone_expr_within_budget(argument)?);
         }
 
+        // With `OVER`, the name can be a window function or an aggregate.
         if let Some(window) = &self.window {
             let fun = match engine.udwf(name) {
                 Ok(function) => WindowFunctionDefinition::WindowUDF(function),
@@ -189,11 +214,14 @@ impl AggregateInput<'_> {
             return Ok(Expr::WindowFunction(Box::new(WindowFunction { fun, params })));
         }
 
+        // `ORDER BY` is passed on only to aggregates whose result depends on it.
         let mut order = Vec::new();
         let depends_on_order = name.ends_with("_agg") || name.ends_with("_value");
         if depends_on_order {
             for key in &self.order {
                 let expr = types.clone_expr_within_budget(&key.expr)?;
+                // The key for `jsonb` is valid only for ordering, but `DISTINCT` also compares
+                // keys.
                 let sortable = if self.is_distinct {
                     self.context.sort_key(expr)?
                 } else {
@@ -204,13 +232,23 @@ impl AggregateInput<'_> {
         }
 
         let function = engine.udaf(name)?;
-        let call =
-            AggregateFunction::new_udf(function, args, self.is_distinct, filter, order, None);
+        let null_treatment = None;
+        let call = AggregateFunction::new_udf(
+            function,
+            args,
+            self.is_distinct,
+            filter,
+            order,
+            null_treatment,
+        );
         Ok(Expr::AggregateFunction(call))
     }
 
+    /// Builds a call to a function that exists only as a window function, such as `rank` or `lag`.
     fn build_window_call(&self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
         let context = self.context;
+        // A bucket count or an offset must be a constant. Only `lag` and `lead` allow one that is
+        // zero or negative.
         let constant_count = |argument: &Expr| -> Result<Expr> {
             let as_int = context.coerce(argument.clone(), &PgType::Int4)?;
             let count = match context.constant_value(&as_int)? {
@@ -242,11 +280,13 @@ impl AggregateInput<'_> {
                 self.datafusion_call(name, &[value.clone(), offset])
             }
             ("lag" | "lead", [value, offset, default]) => {
-                // DataFusion accepts only a constant as the default value.
+                // DataFusion accepts only a constant as the default value, so this becomes `CASE
+                // WHEN has_row THEN shifted ELSE default END`.
                 let has_row = self.datafusion_call(name, &[lit(true), constant_count(offset)?])?;
                 let shifted =
                     self.datafusion_call(name, &[value.clone(), constant_count(offset)?])?;
-                context.build_case(vec![has_row, shifted, default.clone()], false)
+                let has_operand = false;
+                context.build_case(vec![has_row, shifted, default.clone()], has_operand)
             }
             _ => Err(context.undefined_function_error(name, &arguments)),
         }
@@ -274,13 +314,15 @@ impl AggregateInput<'_> {
         Self { order, ..self.clone() }.datafusion_call(name, arguments)
     }
 
+    /// Builds the aggregate `name` from DataFusion's aggregates, with PostgreSQL's result type. The
+    /// case is chosen by the name, the arguments and their types.
     fn build_aggregate(&self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
-        let place = self.context;
+        let context = self.context;
         let kinds = self.context.types_of(&arguments)?;
-        let floats = || {
+        let arguments_as_floats = || {
             arguments
                 .iter()
-                .map(|number| place.coerce(number.clone(), &PgType::Float8))
+                .map(|number| context.coerce(number.clone(), &PgType::Float8))
                 .collect::<Result<Vec<_>>>()
         };
         let are_numbers = kinds.iter().all(PgType::is_number);
@@ -293,46 +335,49 @@ impl AggregateInput<'_> {
             ("sum", [value], [kind]) if are_numbers || *kind == PgType::Interval => {
                 self.build_sum(value, kind)
             }
-            ("avg", _, [PgType::Float4 | PgType::Float8]) => self.datafusion_call(name, &floats()?),
+            ("avg", _, [PgType::Float4 | PgType::Float8]) => {
+                self.datafusion_call(name, &arguments_as_floats()?)
+            }
+            // An exact average is the sum divided by the count.
             ("avg", [value], [kind]) if are_numbers || *kind == PgType::Interval => {
                 let sum = self.build_sum(value, kind)?;
-                let sum = if are_numbers { place.coerce(sum, &PgType::NUMERIC)? } else { sum };
-                place.resolve_call("/", vec![sum, self.datafusion_call("count", &arguments)?])
+                let sum = if are_numbers { context.coerce(sum, &PgType::NUMERIC)? } else { sum };
+                let count = self.datafusion_call("count", &arguments)?;
+                context.resolve_call("/", vec![sum, count])
             }
-            ("min" | "max", [value], [PgType::Interval]) if self.window.is_none() => {
-                Self { is_distinct: false, ..self.non_null_rows_sorted_by(value, name == "min") }
-                    .datafusion_call("first_value", &arguments)
-            }
-            ("min" | "max", _, [PgType::Interval]) => {
-                let span = self.datafusion_call(name, &[place.sort_key(arguments[0].clone())?])?;
-                place.resolve_call("interval of", vec![span])
+            ("min" | "max", [value], [PgType::Interval]) => {
+                self.build_interval_min_or_max(name, value)
             }
             ("min" | "max", _, [kind])
                 if !matches!(kind, PgType::Json | PgType::Jsonb | PgType::Record) =>
             {
                 self.datafusion_call(name, &arguments)
             }
-            // DataFusion's versions cannot retract rows that leave the frame.
-            ("bool_and" | "every" | "bool_or", _, [PgType::Bool]) if self.window.is_some() => {
-                self.datafusion_call(if name == "bool_or" { "max" } else { "min" }, &arguments)
-            }
             ("bool_and" | "every" | "bool_or", _, [PgType::Bool]) => {
-                self.datafusion_call(&name.replace("every", "bool_and"), &arguments)
+                // In a window, DataFusion's versions cannot retract rows that leave the frame.
+                let function = match (name, &self.window) {
+                    ("bool_or", Some(_)) => "max",
+                    ("bool_or", None) => "bool_or",
+                    (_, Some(_)) => "min",
+                    (_, None) => "bool_and",
+                };
+                self.datafusion_call(function, &arguments)
             }
             ("bit_and" | "bit_or" | "bit_xor", _, [kind]) if kind.is_integer() => {
                 self.datafusion_call(name, &arguments)
             }
             _ if name.ends_with("_agg") => self.build_array_agg_like(name, &arguments, &kinds),
             (_, [_, _], _) if BIVARIATE_AGGREGATES.contains(&name) && are_numbers => {
-                let answer = self.datafusion_call(name, &floats()?)?;
+                let answer = self.datafusion_call(name, &arguments_as_floats()?)?;
                 let is_count = name == "regr_count";
                 Ok(if is_count { cast(answer, PgType::Int8.to_arrow()) } else { answer })
             }
             (_, [_], [kind]) if VARIANCE_AGGREGATES.contains(&name) && are_numbers => {
-                let answer =
-                    self.datafusion_call(&name.replace("variance", "var_samp"), &floats()?)?;
+                let function = name.replace("variance", "var_samp");
+                let answer = self.datafusion_call(&function, &arguments_as_floats()?)?;
+                // PostgreSQL returns `numeric` unless the input is floating-point.
                 if kind.can_implicitly_cast_to(&PgType::NUMERIC) {
-                    place.coerce(answer, &PgType::NUMERIC)
+                    context.coerce(answer, &PgType::NUMERIC)
                 } else {
                     Ok(answer)
                 }
@@ -342,53 +387,75 @@ impl AggregateInput<'_> {
             {
                 self.build_ordered_set_agg(name, arguments)
             }
-            _ => Err(place.undefined_function_error(name, &arguments)),
+            _ => Err(context.undefined_function_error(name, &arguments)),
         }
     }
 
-    /// Builds the aggregates that collect every value, such as `array_agg`.
+    /// Builds `min` or `max` of intervals, which PostgreSQL compares by their length.
+    fn build_interval_min_or_max(&self, name: &str, value: &Expr) -> Result<Expr> {
+        if self.window.is_some() {
+            let length = self.context.sort_key(value.clone())?;
+            let extreme_length = self.datafusion_call(name, &[length])?;
+            return self.context.resolve_call("interval of", vec![extreme_length]);
+        }
+
+        // Taking the first value in sorted order preserves its months and days.
+        let ascending = name == "min";
+        let rows = Self { is_distinct: false, ..self.non_null_rows_sorted_by(value, ascending) };
+        rows.datafusion_call("first_value", std::slice::from_ref(value))
+    }
+
+    /// Builds the aggregates that collect every value, such as `array_agg`. `kinds` holds the types
+    /// of `arguments`.
     fn build_array_agg_like(
         &self,
         name: &str,
         arguments: &[Expr],
         kinds: &[PgType],
     ) -> Result<Expr> {
-        let place = self.context;
+        let context = self.context;
         match (name, arguments, kinds) {
             ("array_agg", _, [PgType::List(_)]) => Err(unsupported("arrays of several dimensions")),
             ("array_agg", [_], _) => self.build_call_sorted_if_distinct(name, arguments),
-            ("string_agg", [value, between], _)
+            ("string_agg", [value, delimiter], _)
                 if kinds.iter().all(|kind| kind.can_implicitly_cast_to(&PgType::Text)) =>
             {
-                let between = place.coerce(between.clone(), &PgType::Text)?;
-                let between = place
-                    .constant_value(&between)?
-                    .ok_or_else(|| unsupported("string_agg with a non-constant delimiter"))?;
+                let delimiter_expr = context.coerce(delimiter.clone(), &PgType::Text)?;
+                let Some(constant_delimiter) = context.constant_value(&delimiter_expr)? else {
+                    return Err(unsupported("string_agg with a non-constant delimiter"));
+                };
 
-                let value = if kinds[0] == PgType::Unknown {
-                    place.coerce(value.clone(), &PgType::Text)?
+                let is_value_untyped = kinds[0] == PgType::Unknown;
+                let value = if is_value_untyped {
+                    context.coerce(value.clone(), &PgType::Text)?
                 } else {
                     value.clone()
                 };
-                self.build_call_sorted_if_distinct(name, &[value, lit(between.text())])
+                self.build_call_sorted_if_distinct(name, &[value, lit(constant_delimiter.text())])
             }
             ("json_agg" | "jsonb_agg", [_], _)
             | ("json_object_agg" | "jsonb_object_agg", [_, _], _) => {
-                let lists = arguments.iter().map(|value| {
-                    self.build_call_sorted_if_distinct("array_agg", std::slice::from_ref(value))
-                });
-                place.build_call(&format!("{name} of"), lists.collect::<Result<_>>()?)
+                // Collect each argument into an array, and convert the arrays to JSON afterwards.
+                let mut lists = Vec::new();
+                for argument in arguments {
+                    let single_argument = std::slice::from_ref(argument);
+                    lists.push(self.build_call_sorted_if_distinct("array_agg", single_argument)?);
+                }
+                context.build_call(&format!("{name} of"), lists)
             }
-            _ => Err(place.undefined_function_error(name, arguments)),
+            _ => Err(context.undefined_function_error(name, arguments)),
         }
     }
 
+    /// Builds `sum(value)` with PostgreSQL's result type. `kind` is the type of `value`, which is a
+    /// number or an interval.
     fn build_sum(&self, value: &Expr, kind: &PgType) -> Result<Expr> {
         let context = self.context;
         let sum_of = |addend: Expr| self.datafusion_call("sum", &[addend]);
 
         match kind {
-            // DataFusion's sum would wrap around on overflow.
+            // DataFusion's sum would wrap around on overflow, so a second, floating-point sum is
+            // computed to detect that.
             PgType::Numeric(_) => {
                 let as_float = context.coerce(value.clone(), &PgType::Float8)?;
                 let exact_sum = sum_of(value.clone())?;
@@ -396,7 +463,9 @@ impl AggregateInput<'_> {
                 context.build_call("sum of", vec![exact_sum, float_sum])
             }
             PgType::Int2 | PgType::Int4 | PgType::Float8 => sum_of(value.clone()),
+            // The sum of `bigint` values is `numeric`.
             PgType::Int8 => sum_of(cast(value.clone(), PgType::Numeric(0).to_arrow())),
+            // The sum of `real` values stays `real`.
             PgType::Float4 => {
                 let sum = sum_of(value.clone())?;
                 context.coerce(sum, kind)
@@ -441,7 +510,8 @@ impl AggregateInput<'_> {
         )
     }
 
-    /// Builds an ordered-set aggregate (`WITHIN GROUP`).
+    /// Builds an ordered-set aggregate: `mode`, `percentile_disc` or `percentile_cont`. The values
+    /// are collected into a sorted array, from which the result is picked.
     fn build_ordered_set_agg(&self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
         let context = self.context;
         let [key] = &self.order[..] else {
@@ -450,17 +520,20 @@ impl AggregateInput<'_> {
 
         let kind = context.type_of(&key.expr)?;
         let value = context.sort_key(key.expr.clone())?;
-        let rows = Self { order: Vec::new(), ..self.non_null_rows_sorted_by(&value, true) };
+        let ascending = true;
+        let rows = Self { order: Vec::new(), ..self.non_null_rows_sorted_by(&value, ascending) };
         let sorted_values = || {
             let values = rows.datafusion_call("array_agg", std::slice::from_ref(&value))?;
             let direction = lit(if key.asc { "ASC" } else { "DESC" });
             context.datafusion_call("array_sort", vec![values, direction])
         };
+        // An interval is sorted by its length, which must be converted back at the end.
         let restore_type = |answer: Expr| match kind {
             PgType::Interval => context.build_call("interval of", vec![answer]),
             _ => Ok(answer),
         };
 
+        // Only `mode` has no argument.
         let Some(fraction) = arguments.pop() else {
             let mode = context.build_call("mode of", vec![sorted_values()?])?;
             return restore_type(mode);
@@ -469,6 +542,7 @@ impl AggregateInput<'_> {
             return self.build_percentile_array(name, fraction);
         }
 
+        // The fraction must be a constant between 0 and 1.
         let as_float = context.coerce(fraction, &PgType::Float8)?;
         let Some(fraction) = context.constant_value(&as_float)? else {
             return Err(unsupported(format!("{name} with a non-constant fraction")));
@@ -486,11 +560,13 @@ impl AggregateInput<'_> {
         };
 
         let answer = if name == "percentile_disc" {
+            // Take the first value whose 1-based position reaches the fraction.
             let position = context.datafusion_call("ceil", vec![count * lit(fraction.float())])?;
             let position = context.datafusion_call("greatest", vec![position, lit(1.0)])?;
             value_at(position)?
         } else if kind.is_number() || kind == PgType::Interval {
-            // DataFusion's own function interpolates to only six digits.
+            // Interpolate between the two nearest values. DataFusion's own function does so to only
+            // six digits.
             let index = lit(fraction.float()) * (count - lit(1.0));
             let below = context.datafusion_call("floor", vec![index.clone()])?;
             let above = context.datafusion_call("ceil", vec![index.clone()])?;
@@ -501,7 +577,10 @@ impl AggregateInput<'_> {
             return Err(context.undefined_function_error(name, std::slice::from_ref(&key.expr)));
         };
 
+        // A NULL fraction gives NULL.
         let answer = restore_type(answer)?;
-        context.build_case(vec![lit(!fraction.is_null()), answer, Expr::default()], false)
+        let has_fraction = lit(!fraction.is_null());
+        let has_operand = false;
+        context.build_case(vec![has_fraction, answer, Expr::default()], has_operand)
     }
 }

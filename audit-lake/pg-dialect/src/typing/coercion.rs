@@ -155,8 +155,13 @@ impl ExprContext<'_> {
     /// Converts `expr` to the type `to`. Fails if there is no such cast. A `numeric` keeps its
     /// scale.
     pub(crate) fn coerce(self, expr: Expr, to: &PgType) -> Result<Expr> {
+        const CANNOT_COERCE: SqlState = SqlState("42846");
+
+        // As text, a value such as `x::regclass` is the object's name, not its OID.
         let expr = if *to == PgType::Text { self.oid_alias_to_name(expr)? } else { expr };
         let from = self.type_of(&expr)?;
+
+        // An untyped parameter takes its type from this use. A typed NULL stands in for it.
         if let Expr::Placeholder(parameter) = &expr {
             self.infer_parameter_type(&parameter.id, to)?;
             return typed_literal(&PgValue::Null, to);
@@ -166,33 +171,42 @@ impl ExprContext<'_> {
             return Ok(expr);
         }
         if !casts::can_cast(&from, to) {
-            return Err(pg_error(SqlState("42846"), format!("cannot cast type {from} to {to}")));
+            return Err(pg_error(CANNOT_COERCE, format!("cannot cast type {from} to {to}")));
         }
 
+        // A constant is converted during planning.
         if let Some(value) = self.constant_value(&expr)? {
-            let now = self.types.statement.start_times.0;
+            let (now, _) = self.types.statement.start_times;
             let converted = casts::cast(&value, &from, to, self.session_time_zone(), Some(now))?;
             return typed_literal(&converted, to);
         }
 
+        self.build_runtime_cast(expr, from, to)
+    }
+
+    /// Builds the cast of a non-constant expression from the type `from` to the type `to`.
+    fn build_runtime_cast(self, expr: Expr, from: PgType, to: &PgType) -> Result<Expr> {
+        // A `numeric` column needs one scale for all rows. Integers need no decimals.
         let is_from_integer = from.element_type().unwrap_or(&from).is_integer();
         let numeric = if is_from_integer { PgType::Numeric(0) } else { PgType::NUMERIC };
-        let to = match to {
+        let result_type = match to {
             PgType::Numeric(_) => numeric,
             PgType::List(item) if matches!(**item, PgType::Numeric(_)) => numeric.array_type(),
             other => other.clone(),
         };
         if from == PgType::Unknown {
-            return Ok(cast(expr, to.to_arrow()));
+            return Ok(cast(expr, result_type.to_arrow()));
         }
 
-        let has_length = |kind: &PgType| {
+        // With these types, the result can be longer than the argument.
+        let may_grow = |kind: &PgType| {
             matches!(kind, PgType::Bytea | PgType::Jsonb | PgType::Record | PgType::List(_))
         };
-        let name = if has_length(&from) || has_length(&to) { "cast longer" } else { "cast of" };
+        let name =
+            if may_grow(&from) || may_grow(&result_type) { "cast longer" } else { "cast of" };
         let function = functions::resolve_overload(name, &[from])
             .ok_or_else(|| self.undefined_function_error(name, &[]))?;
-        Ok(self.build_dispatch_udf_call(function, to, vec![expr]))
+        Ok(self.build_dispatch_udf_call(function, result_type, vec![expr]))
     }
 
     /// Converts all expressions to one type and scale. Integers are widened with DataFusion's own
@@ -250,56 +264,65 @@ impl ExprContext<'_> {
 
     /// Builds an explicit cast to the type name `type_name`, including its modifiers.
     pub(super) fn build_explicit_cast(self, expr: Expr, type_name: &str) -> Result<Expr> {
-        let (name, modifiers) = split_type_name_and_modifiers(type_name);
-        let name = match (name.as_str(), &modifiers[..]) {
+        let (written_name, modifiers) = split_type_name_and_modifiers(type_name);
+        let name = match (written_name.as_str(), &modifiers[..]) {
+            // Up to 24 bits of precision, `float(p)` means `real`.
             ("float", [1..=24]) => "float4",
             ("character", _) => "char",
             (name, _) => name,
         };
 
-        let unknown = || {
-            format!(
-                "type {} does not exist, or the lake does not have it",
-                quote_for_error(type_name)
-            )
+        // `unknown` and internal names such as `numeric.2` are not valid in a cast.
+        let to = match PgType::from_name(name) {
+            Some(kind) if kind != PgType::Unknown && !name.contains('.') => kind,
+            _ => {
+                let message = format!(
+                    "type {} does not exist, or the lake does not have it",
+                    quote_for_error(type_name)
+                );
+                return Err(pg_error(UNDEFINED_OBJECT, message));
+            }
         };
-        let to = PgType::from_name(name)
-            .filter(|kind| *kind != PgType::Unknown && !name.contains('.'))
-            .ok_or_else(|| pg_error(UNDEFINED_OBJECT, unknown()))?;
 
+        // A cast to an OID alias type such as `regclass` accepts a number or an object's name.
         if name.starts_with("reg") && to == PgType::Oid {
             let is_integer = self.type_of(&expr)?.is_integer();
             let expr = if is_integer { self.coerce(expr, &PgType::Oid)? } else { expr };
             return self.build_call("number as", vec![lit(name), expr]);
         }
 
-        // Handle `ARRAY[]::int[]`, and casts to `oid`, after which a value is no longer displayed
-        // by name.
-        let expr = match as_dispatch_udf_call(&expr) {
-            Some((_, items))
-                if call_descriptor(&expr).starts_with("array(") && to.element_type().is_some() =>
-            {
-                let items = items
-                    .iter()
-                    .map(|item| self.coerce(item.clone(), to.element_type().unwrap_or(&to)))
-                    .collect::<Result<Vec<_>>>()?;
-                if items.is_empty() {
-                    typed_literal(&PgValue::List(Vec::new()), &to)?
-                } else {
-                    self.build_call("array", items)?
-                }
-            }
-            Some(_) if call_descriptor(&expr).starts_with("number as(") && to == PgType::Oid => {
-                cast(expr, to.to_arrow())
-            }
-            _ => expr,
-        };
+        let prepared = self.prepare_cast_operand(expr, &to)?;
+        let converted = self.coerce(prepared, &to)?;
+        self.apply_type_modifiers(converted, &to, name, &modifiers, type_name)
+    }
 
-        let expr = self.coerce(expr, &to)?;
-        self.apply_type_modifiers(expr, &to, name, &modifiers, type_name)
+    /// Adjusts the two kinds of operand that an explicit cast to `to` treats specially.
+    fn prepare_cast_operand(self, expr: Expr, to: &PgType) -> Result<Expr> {
+        // An array constructor is cast item by item, which also gives `ARRAY[]::int[]` its type.
+        if let Some((_, items)) = as_dispatch_udf_call(&expr)
+            && call_descriptor(&expr).starts_with("array(")
+            && let Some(item_type) = to.element_type()
+        {
+            if items.is_empty() {
+                return typed_literal(&PgValue::List(Vec::new()), to);
+            }
+
+            let mut typed_items = Vec::new();
+            for item in items {
+                typed_items.push(self.coerce(item.clone(), item_type)?);
+            }
+            return self.build_call("array", typed_items);
+        }
+
+        // After a cast to `oid`, a value such as `x::regclass` is no longer displayed by name.
+        if call_descriptor(&expr).starts_with("number as(") && *to == PgType::Oid {
+            return Ok(cast(expr, to.to_arrow()));
+        }
+        Ok(expr)
     }
 
     /// Applies a length or a precision, such as that of `varchar(10)`, to a value of the type `to`.
+    /// `name` and `modifiers` are the parts of `type_name`, which is used only in error messages.
     fn apply_type_modifiers(
         self,
         expr: Expr,
@@ -308,34 +331,38 @@ impl ExprContext<'_> {
         modifiers: &[i32],
         type_name: &str,
     ) -> Result<Expr> {
+        const NAME_LENGTH_MAX: i32 = 63;
+
         match (name, modifiers) {
+            // A cast to a string type with a length limit truncates the value.
             ("char", [] | [1]) => self.build_call("left", vec![expr, lit(1)]),
-            ("name", []) if self.as_string_constant(&expr)?.is_none_or(|name| name.len() < 64) => {
-                Ok(expr)
-            }
-            ("name", []) => self.build_call("left", vec![expr, lit(63)]),
+            ("name", []) => match self.as_string_constant(&expr)? {
+                Some(constant) if constant.len() > NAME_LENGTH_MAX as usize => {
+                    self.build_call("left", vec![expr, lit(NAME_LENGTH_MAX)])
+                }
+                _ => Ok(expr),
+            },
+            // The precision of `float(p)` has already selected the type.
             (_, []) | ("float" | "float4", [_]) => Ok(expr),
             ("varchar" | "character varying", &[length @ 1..=i32::MAX]) => {
                 self.build_call("left", vec![expr, lit(length)])
             }
+            // `numeric(digits, scale)` rounds to the scale, which defaults to 0.
             (_, &[digits] | &[digits, _])
                 if *to == PgType::NUMERIC && (1..=i32::from(DIGITS_MAX)).contains(&digits) =>
             {
-                self.build_call(
-                    "with precision",
-                    vec![expr, lit(modifiers.get(1).copied().unwrap_or(0)), lit(digits)],
-                )
+                let scale = modifiers.get(1).copied().unwrap_or(0);
+                self.build_call("with precision", vec![expr, lit(scale), lit(digits)])
             }
+            // `timestamp(decimals)` rounds the seconds.
             (_, &[decimals @ 0..=i32::MAX])
                 if matches!(to, PgType::Timestamp | PgType::Timestamptz) =>
             {
                 self.build_call("with precision", vec![expr, lit(decimals)])
             }
             _ if modifiers.iter().any(|number| *number < 1) && *to == PgType::Text => {
-                Err(pg_error(
-                    INVALID_VALUE,
-                    format!("invalid length in {}", quote_for_error(type_name)),
-                ))
+                let message = format!("invalid length in {}", quote_for_error(type_name));
+                Err(pg_error(INVALID_VALUE, message))
             }
             _ => Err(unsupported(format!("the type {}", quote_for_error(type_name)))),
         }

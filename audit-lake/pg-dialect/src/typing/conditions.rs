@@ -164,34 +164,44 @@ impl ExprContext<'_> {
         }
     }
 
+    /// Builds the comparison `left name right`, where `name` is an operator such as `<=`.
     pub(crate) fn build_comparison(self, name: &str, left: Expr, right: Expr) -> Result<Expr> {
         let operator =
             parse_comparison_operator(name).ok_or_else(|| unsupported(format!("{name} here")))?;
-        if let (Some(left), Some(right)) =
-            (row_constructor_fields(&left), row_constructor_fields(&right))
+        if let Some(left_fields) = row_constructor_fields(&left)
+            && let Some(right_fields) = row_constructor_fields(&right)
         {
-            return self.build_row_comparison(name, left, right);
+            return self.build_row_comparison(name, left_fields, right_fields);
         }
 
-        let both = [left, right];
-        let kinds = self.types_of(&both)?;
+        // Other records cannot be compared at all, and `jsonb` only for equality.
+        let operands = [left, right];
+        let kinds = self.types_of(&operands)?;
         let is_equality =
             matches!(operator, Operator::Eq | Operator::NotEq | Operator::IsDistinctFrom);
-        if kinds.contains(&PgType::Record) || kinds.contains(&PgType::Jsonb) && !is_equality {
+        let orders_jsonb = kinds.contains(&PgType::Jsonb) && !is_equality;
+        if kinds.contains(&PgType::Record) || orders_jsonb {
             return Err(unsupported(format!("{} {name} {}", kinds[0], kinds[1])));
         }
         if coercion::common_type(kinds).is_err() {
-            return Err(self.undefined_function_error(name, &both));
+            return Err(self.undefined_function_error(name, &operands));
         }
 
-        let mut both = self.coerce_to_comparable_type(both.into())?;
-        if !is_equality && self.type_of(&both[0])?.element_type().is_some() {
-            return Ok(binary_expr(self.build_call("order of", both)?, operator, lit(0)));
+        // DataFusion orders NULL elements differently, so arrays are ordered by a function whose
+        // result is negative, zero or positive.
+        let mut keys = self.coerce_to_comparable_type(operands.into())?;
+        if !is_equality && self.type_of(&keys[0])?.element_type().is_some() {
+            let ordering = self.build_call("order of", keys)?;
+            return Ok(binary_expr(ordering, operator, lit(0)));
         }
-        Ok(binary_expr(both.remove(0), operator, both.remove(0)))
+
+        let left_key = keys.remove(0);
+        let right_key = keys.remove(0);
+        Ok(binary_expr(left_key, operator, right_key))
     }
 
-    /// Compares two rows field by field. The first field that differs decides.
+    /// Compares two rows field by field with the operator `name`. The first field that differs
+    /// decides.
     fn build_row_comparison(self, name: &str, left: &[Expr], right: &[Expr]) -> Result<Expr> {
         if left.len() != right.len() {
             return Err(pg_error(SYNTAX_ERROR, "unequal number of entries in row expressions"));
@@ -203,6 +213,7 @@ impl ExprContext<'_> {
             self.build_comparison(operator, left_field, right_field)
         };
 
+        // Rows are equal if all their fields are, and differ if any field does.
         let is_ordering = name.starts_with(['<', '>']) && name != "<>";
         if !is_ordering {
             let comparisons =
@@ -211,12 +222,13 @@ impl ExprContext<'_> {
             return Ok(combine_conditions(comparisons, is_any));
         }
 
+        // The condition below nests once for each field, so the length is limited.
         if !(1..=GUARD_CONDITIONS_MAX).contains(&left.len()) {
             return Err(unsupported(format!("{name} between rows of this length")));
         }
 
         // `(a, b) <= (c, d)` becomes `a < c OR (a = c AND b <= d)`, built from the last field.
-        let strict_operator = &name[..1];
+        let strict_operator = if name.starts_with('<') { "<" } else { ">" };
         let last = left.len() - 1;
         let mut condition = compare_field(name, last)?;
         for index in (0..last).rev() {
@@ -240,7 +252,7 @@ impl ExprContext<'_> {
         self.build_any_all_over_list("=", value, fixed.into_iter().chain(read).collect(), true)
     }
 
-    /// Builds a condition that `operator` holds for any of `items`, or for all of them.
+    /// Builds `value operator ANY (items)`, or the same with `ALL` if `is_any` is false.
     fn build_any_all_over_list(
         self,
         operator: &str,
@@ -254,6 +266,7 @@ impl ExprContext<'_> {
             && row_constructor_fields(&value).is_none()
             && !items.is_empty();
 
+        // If the test cannot be an `IN` list, each item gets a comparison of its own.
         let mut conditions = Vec::new();
         if !is_in_list {
             for item in items {
@@ -263,10 +276,12 @@ impl ExprContext<'_> {
             return Ok(combine_conditions(conditions, is_any));
         }
 
+        // Convert the value and the items to one type.
         let operands = [value].into_iter().chain(items).collect();
         let mut items = self.coerce_to_comparable_type(operands)?;
         let value = items.remove(0);
 
+        // NULL items leave the list, and become one NULL condition at the end.
         let count_with_nulls = items.len();
         items.retain(|item| !matches!(self.constant_value(item), Ok(Some(PgValue::Null))));
         let has_null = items.len() < count_with_nulls;
@@ -274,8 +289,13 @@ impl ExprContext<'_> {
         if !items.is_empty() {
             let reads_columns =
                 items.iter().any(|item| item.any_column_refs() || item.contains_outer());
-            let in_list = value.in_list(items, !is_any);
-            conditions.push(if reads_columns { hide_from_simplifier(in_list) } else { in_list });
+            let is_negated = !is_any;
+            let mut in_list = value.in_list(items, is_negated);
+            if reads_columns {
+                // DataFusion's simplifier mishandles NULL in lists, and a column may be NULL.
+                in_list = hide_from_simplifier(in_list);
+            }
+            conditions.push(in_list);
         }
         if has_null {
             conditions.push(lit(ScalarValue::Boolean(None)));
@@ -283,6 +303,8 @@ impl ExprContext<'_> {
         Ok(combine_conditions(conditions, is_any))
     }
 
+    /// Builds `value operator ANY (list)` for an array, or the same with `ALL` if `is_any` is
+    /// false.
     fn build_any_all_over_array(
         self,
         operator: &str,
@@ -290,6 +312,9 @@ impl ExprContext<'_> {
         mut list: Expr,
         is_any: bool,
     ) -> Result<Expr> {
+        const WRONG_OBJECT_TYPE: SqlState = SqlState("42809");
+
+        // An untyped literal such as `'{1,2}'` is read as an array of the value's type.
         if self.type_of(&list)? == PgType::Unknown {
             let value_type = coercion::common_type([self.type_of(&value)?])?;
             list = self.coerce(list, &value_type.array_type())?;
@@ -297,26 +322,26 @@ impl ExprContext<'_> {
 
         let list_type = self.type_of(&list)?;
         let Some(item_type) = list_type.element_type() else {
-            return Err(pg_error(
-                SqlState("42809"),
-                "ANY and ALL need an array on their right side",
-            ));
+            let message = "ANY and ALL need an array on their right side";
+            return Err(pg_error(WRONG_OBJECT_TYPE, message));
         };
+
+        // PostgreSQL compares `real` with other numeric types as `double precision`.
         let operand_types = [self.type_of(&value)?, item_type.clone()];
         if matches!(coercion::common_operand_type(&operand_types), Ok(PgType::Float8)) {
             value = self.coerce(value, &PgType::Float8)?;
         }
 
+        // If the items are known during planning, compare with them as a list.
         if let Some(array) = self.constant_value(&list)? {
             if matches!(array, PgValue::Null) {
                 let null = typed_literal(&PgValue::Null, item_type)?;
                 return self.resolve_predicate_call(operator, vec![value, null]);
             }
-            let items = array
-                .items()
-                .iter()
-                .map(|item| typed_literal(item, item_type))
-                .collect::<Result<_>>()?;
+            let mut items = Vec::new();
+            for item in array.items() {
+                items.push(typed_literal(item, item_type)?);
+            }
             return self.build_any_all_over_list(operator, value, items, is_any);
         }
         if let Some((_, items)) = as_dispatch_udf_call(&list)
@@ -325,10 +350,13 @@ impl ExprContext<'_> {
             return self.build_any_all_over_list(operator, value, items.to_vec(), is_any);
         }
 
+        // Otherwise, a function such as `=any` searches the array at run time.
         let quantifier = if is_any { "any" } else { "all" };
         self.build_call(&format!("{operator}{quantifier}"), vec![value, list])
     }
 
+    /// Builds `value operator ANY (rows)` for a subquery, or the same with `ALL` if `is_any` is
+    /// false.
     fn build_any_all_over_subquery(
         self,
         operator: &str,
@@ -336,6 +364,7 @@ impl ExprContext<'_> {
         rows: &Subquery,
         is_any: bool,
     ) -> Result<Expr> {
+        // The subquery must have one column for each compared value.
         let columns: Vec<Expr> = rows.subquery.schema().iter().map(Expr::from).collect();
         let values = match row_constructor_fields(value) {
             Some(fields) => fields.to_vec(),
@@ -352,6 +381,8 @@ impl ExprContext<'_> {
 
         let op = parse_comparison_operator(operator)
             .ok_or_else(|| unsupported(format!("{operator} with the rows of a subquery")))?;
+
+        // Convert each value and its column to a common type.
         let inner_context = self.types.expr_context_for(rows.subquery.schema());
         let mut outer_keys = Vec::new();
         let mut inner_keys = Vec::new();
@@ -369,26 +400,32 @@ impl ExprContext<'_> {
             inner_keys.push(inner_context.comparison_key(column)?);
         }
 
-        let pack = |mut keys: Vec<Expr>| {
+        // DataFusion compares with a single column, so several keys are packed into a struct.
+        let pack_into_one = |mut keys: Vec<Expr>| {
             if keys.len() == 1 { Ok(keys.remove(0)) } else { self.datafusion_call("struct", keys) }
         };
-        let inner_row = pack(inner_keys)?.alias(format!("row{SUFFIX_MARKER}"));
+        let inner_row = pack_into_one(inner_keys)?.alias(format!("row{SUFFIX_MARKER}"));
         let plan = LogicalPlanBuilder::from(rows.subquery.as_ref().clone())
             .project([inner_row])?
             .build()?;
         let subquery = Subquery { subquery: plan.into(), ..rows.clone() };
-        let outer_row = Box::new(pack(outer_keys)?);
+        let outer_row = Box::new(pack_into_one(outer_keys)?);
 
         // `= ANY` means `IN`, and `<> ALL` means `NOT IN`.
         let in_operator = if is_any { Operator::Eq } else { Operator::NotEq };
         if op == in_operator {
-            return Ok(Expr::InSubquery(InSubquery::new(outer_row, subquery, !is_any)));
+            let is_negated = !is_any;
+            return Ok(Expr::InSubquery(InSubquery::new(outer_row, subquery, is_negated)));
         }
         let quantifier = if is_any { SetQuantifier::Any } else { SetQuantifier::All };
         Ok(Expr::SetComparison(SetComparison::new(outer_row, subquery, op, quantifier)))
     }
 
+    /// Builds a `LIKE` match (`~~`) or a regular expression match (`~`). A leading `!` in
+    /// `operator` negates the match, and a trailing `*` makes it ignore case.
     fn build_pattern_match(self, operator: &str, text: Expr, pattern: Expr) -> Result<Expr> {
+        const INVALID_ESCAPE_SEQUENCE: SqlState = SqlState("22025");
+
         let operands = [text, pattern];
         let kinds = self.types_of(&operands)?;
         if kinds.iter().any(|kind| !kind.can_implicitly_cast_to(&PgType::Text)) {
@@ -405,11 +442,12 @@ impl ExprContext<'_> {
         let is_like = operator.contains("~~");
         if is_like {
             if let Some(constant) = &constant_pattern {
+                // With an odd number of backslashes at the end, the last one escapes nothing.
                 let trailing_escapes =
                     constant.bytes().rev().take_while(|byte| *byte == b'\\').count();
                 if trailing_escapes % 2 == 1 {
                     let message = "LIKE pattern must not end with escape character";
-                    return Err(pg_error(SqlState("22025"), message));
+                    return Err(pg_error(INVALID_ESCAPE_SEQUENCE, message));
                 }
             }
             let like = Like::new(is_negated, Box::new(text), Box::new(pattern), None, ignores_case);
@@ -421,8 +459,8 @@ impl ExprContext<'_> {
             Some(constant) => Some(patterns::validate_and_translate_regex(&constant, flags)?),
             None => None,
         };
-        // DataFusion turns simple regular expressions into LIKE, where a backslash would be an
-        // escape.
+        // A constant pattern can use DataFusion's own operator, unless it may match a backslash.
+        // DataFusion turns simple regular expressions into LIKE, where that would be an escape.
         let is_match = match translated {
             Some(regex) if !regex.contains(r"\\") && !regex.contains(r"\x") => {
                 binary_expr(text, Operator::RegexMatch, lit(regex))
@@ -444,21 +482,17 @@ impl ExprContext<'_> {
         let left = self.coerce_to_bool(left)?;
         let mut right = self.coerce_to_bool(right)?;
 
-        // Search both sides at any depth, because DataFusion folds away the constants between the
-        // lists first.
-        let is_in_both = |part: &Expr| {
-            let Some(value) = in_list_left_operand(part) else { return false };
-            any_subexpr(&left, |other| in_list_left_operand(other) == Some(value))
-        };
-        let may_merge_lists = is_and || any_subexpr(&right, |part| matches!(part, Expr::Not(_)));
-        if may_merge_lists && any_subexpr(&right, is_in_both) && !includes_subquery(&right) {
+        // DataFusion's simplifier mishandles NULL when it merges two `IN` lists on the same value.
+        if may_merge_in_lists(&left, is_and, &right) && !includes_subquery(&right) {
             right = hide_from_simplifier(right);
         }
 
+        // Only a right side that can fail needs a guard. One with a subquery is left as it is.
         if !may_raise_runtime_error(&right) || includes_subquery(&right) {
             return Ok(binary_expr(left, op, right));
         }
 
+        // A guard is a copy of a preceding condition, so it must be safe to evaluate twice.
         let right_columns: HashSet<_> = right.column_refs();
         let mut guards = Vec::new();
         for condition in last_operands(&left, op) {
@@ -476,10 +510,13 @@ impl ExprContext<'_> {
             }
         }
 
+        // Evaluate the right side only if the guards have not already decided the result.
         if !guards.is_empty() {
-            let guard = combine_conditions(guards, !is_and);
+            let is_or = !is_and;
+            let guard = combine_conditions(guards, is_or);
             let is_undecided = if is_and { guard.is_not_false() } else { guard.is_not_true() };
-            right = self.build_case(vec![is_undecided, right, Expr::default()], false)?;
+            let has_operand = false;
+            right = self.build_case(vec![is_undecided, right, Expr::default()], has_operand)?;
         }
         Ok(binary_expr(left, op, right))
     }
@@ -506,4 +543,17 @@ fn last_operands(mut chain: &Expr, op: Operator) -> Vec<&Expr> {
         }
     }
     operands
+}
+
+/// Returns true if DataFusion may merge an `IN` list in `left` with one in `right`. The two sides
+/// are combined with `AND` if `is_and` is set, and with `OR` otherwise.
+fn may_merge_in_lists(left: &Expr, is_and: bool, right: &Expr) -> bool {
+    // Search both sides at any depth, because DataFusion folds away the constants between the
+    // lists first.
+    let is_in_both = |part: &Expr| {
+        let Some(value) = in_list_left_operand(part) else { return false };
+        any_subexpr(left, |other| in_list_left_operand(other) == Some(value))
+    };
+    let may_merge = is_and || any_subexpr(right, |part| matches!(part, Expr::Not(_)));
+    may_merge && any_subexpr(right, is_in_both)
 }

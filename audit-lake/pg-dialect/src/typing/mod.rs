@@ -204,31 +204,25 @@ impl ExprContext<'_> {
     /// Resolves a function, an operator, or one of the internal calls that [`super::syntax`]
     /// generates.
     pub(super) fn resolve_call(self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
+        const INVALID_ROW_COUNT: SqlState = SqlState("2201W");
+
         if let Some(answer) = self.resolve_session_function(name, &arguments)? {
             return Ok(answer);
         }
 
         match (name, &mut arguments[..]) {
             ("itself", [expr]) => Ok(std::mem::take(expr)),
-            ("shown", [expr])
-                if is_int2vector_or_oidvector(expr)
-                    && self.type_of(expr)?.element_type().is_some() =>
-            {
-                let name = expr.qualified_name().1;
-                Ok(self
-                    .resolve_call("array_to_string", vec![std::mem::take(expr), lit(" ")])?
-                    .alias(name))
-            }
-            ("shown", [expr]) => self.oid_alias_to_name(std::mem::take(expr)),
+            ("shown", [expr]) => self.format_result_column(std::mem::take(expr)),
             ("::", [expr, kind]) => {
                 self.build_explicit_cast(std::mem::take(expr), literal_text(kind))
             }
             ("count of rows", [count]) => match self.constant_value(count)? {
                 Some(count) if count.float() < 0.0 => {
-                    Err(pg_error(SqlState("2201W"), "LIMIT and OFFSET must not be negative"))
+                    Err(pg_error(INVALID_ROW_COUNT, "LIMIT and OFFSET must not be negative"))
                 }
                 _ => self.coerce(std::mem::take(count), &PgType::Int8),
             },
+            // A call to a type's name is a cast.
             ("date" | "text" | "timestamptz" | "int4" | "int8" | "float8", [value]) => {
                 self.build_explicit_cast(std::mem::take(value), name)
             }
@@ -245,27 +239,33 @@ impl ExprContext<'_> {
             ("coalesce" | "greatest" | "least", [_, ..]) => {
                 self.resolve_coalesce_like(name, arguments)
             }
+            // `nullif(a, b)` is `CASE WHEN a = b THEN NULL ELSE a END`.
             ("nullif", [value, other]) => {
-                let is_same = self.build_comparison(
-                    "=",
-                    self.types.clone_expr_within_budget(value)?,
-                    std::mem::take(other),
-                )?;
-                self.build_case(vec![is_same, lit(ScalarValue::Null), std::mem::take(value)], false)
+                let compared = self.types.clone_expr_within_budget(value)?;
+                let is_same = self.build_comparison("=", compared, std::mem::take(other))?;
+                let branches = vec![is_same, lit(ScalarValue::Null), std::mem::take(value)];
+                let has_operand = false;
+                self.build_case(branches, has_operand)
             }
-            ("to_regclass" | "to_regtype" | "to_regnamespace", [object_name]) => self.build_call(
-                "number as",
-                vec![lit(name.trim_start_matches("to_")), std::mem::take(object_name), lit(true)],
-            ),
-            ("row", all) if all.iter().any(|field| row_constructor_fields(field).is_some()) => {
+            // These work like a cast to the OID alias type, but give NULL for an unknown name.
+            ("to_regclass" | "to_regtype" | "to_regnamespace", [object_name]) => {
+                let alias_type = lit(name.trim_start_matches("to_"));
+                let may_be_missing = lit(true);
+                let operands = vec![alias_type, std::mem::take(object_name), may_be_missing];
+                self.build_call("number as", operands)
+            }
+            ("row", fields)
+                if fields.iter().any(|field| row_constructor_fields(field).is_some()) =>
+            {
                 Err(unsupported("a row inside a row"))
             }
             ("row", _) => self.datafusion_call("struct", arguments),
+            // These functions expect the name of the field in lower case.
             ("extract" | "date_part" | "date_trunc", [field, ..])
                 if self.type_of(field)?.can_implicitly_cast_to(&PgType::Text) =>
             {
                 *field = match self.as_string_constant(field)? {
-                    Some(name) => lit(name.to_lowercase()),
+                    Some(field_name) => lit(field_name.to_lowercase()),
                     None => self.build_call("lower", vec![std::mem::take(field)])?,
                 };
                 self.build_call(name, arguments)
@@ -274,40 +274,53 @@ impl ExprContext<'_> {
         }
     }
 
+    /// Converts a result column to the form in which the client sees it. A catalog vector is
+    /// printed with spaces between its elements, and an OID alias as the object's name.
+    fn format_result_column(self, expr: Expr) -> Result<Expr> {
+        if is_int2vector_or_oidvector(&expr) && self.type_of(&expr)?.element_type().is_some() {
+            let (_, column_name) = expr.qualified_name();
+            let text = self.resolve_call("array_to_string", vec![expr, lit(" ")])?;
+            return Ok(text.alias(column_name));
+        }
+        self.oid_alias_to_name(expr)
+    }
+
+    /// Resolves the array functions and subscripts that need special handling. Any other call is
+    /// passed on to [`Self::resolve_predicate_call`].
     fn resolve_array_call(self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
+        let is_array =
+            |expr: &Expr| self.type_of(expr).is_ok_and(|kind| kind.element_type().is_some());
+
         match (name, &mut arguments[..]) {
             ("unnest", [list]) if self.type_of(list)?.element_type().is_some() => {
                 Ok(Expr::Unnest(Unnest::new(std::mem::take(list))))
             }
+            // This function returns each element as `x`, together with its subscript as `n`.
             ("_pg_expandarray", [list]) => {
-                let places = self.resolve_call(
-                    "generate_subscripts",
-                    vec![self.types.clone_expr_within_budget(list)?, lit(1)],
-                )?;
-                let items = self.resolve_call("unnest", vec![std::mem::take(list)])?;
-                let places = self.resolve_call("unnest", vec![places])?;
-                self.datafusion_call("named_struct", vec![lit("x"), items, lit("n"), places])
+                let list_copy = self.types.clone_expr_within_budget(list)?;
+                let dimension = lit(1);
+                let subscripts =
+                    self.resolve_call("generate_subscripts", vec![list_copy, dimension])?;
+                let item = self.resolve_call("unnest", vec![std::mem::take(list)])?;
+                let subscript = self.resolve_call("unnest", vec![subscripts])?;
+                self.datafusion_call("named_struct", vec![lit("x"), item, lit("n"), subscript])
             }
+            // A subscript selects a record's field, a JSON member or an array's element.
             ("[]", [record, _]) if self.type_of(record)? == PgType::Record => {
                 self.datafusion_call("get_field", arguments)
             }
             ("[]", [json, _]) if self.type_of(json)? == PgType::Jsonb => {
                 self.build_call("->", arguments)
             }
-            ("[]", [list, place]) => {
-                let place = self.coerce(std::mem::take(place), &PgType::Int4)?;
-                let place = if is_int2vector_or_oidvector(list) {
-                    self.resolve_call("+", vec![place, lit(1)])?
-                } else {
-                    place
-                };
-                self.build_call(name, vec![std::mem::take(list), place])
+            ("[]", [list, subscript]) => {
+                let mut index = self.coerce(std::mem::take(subscript), &PgType::Int4)?;
+                // Catalog vectors start at index 0, but other arrays start at 1.
+                if is_int2vector_or_oidvector(list) {
+                    index = self.resolve_call("+", vec![index, lit(1)])?;
+                }
+                self.build_call(name, vec![std::mem::take(list), index])
             }
-            ("array", all)
-                if all.iter().any(|item| {
-                    self.type_of(item).is_ok_and(|kind| kind.element_type().is_some())
-                }) =>
-            {
+            ("array", items) if items.iter().any(is_array) => {
                 Err(unsupported("arrays of several dimensions"))
             }
             _ => self.resolve_predicate_call(name, arguments),
@@ -365,6 +378,7 @@ impl ExprContext<'_> {
         let item_type = coercion::common_type(item_types)
             .map_err(|_| self.undefined_function_error(name, &arguments))?;
 
+        // Convert each argument to the type of its parameter.
         let mut coerced = Vec::new();
         for (index, (argument, kind)) in arguments.into_iter().zip(kinds).enumerate() {
             let argument = match function.param_type(index) {
@@ -373,6 +387,8 @@ impl ExprContext<'_> {
                     self.coerce(argument, &item_type.clone().array_type())?
                 }
                 Some(SignatureType::Item) => self.coerce(argument, &item_type)?,
+                // A parameter of any type receives an untyped literal as text, and an OID alias as
+                // its name. The privilege functions take the OID itself.
                 _ if kind == PgType::Unknown => self.coerce(argument, &PgType::Text)?,
                 _ if name.starts_with("has_") => argument,
                 _ => self.oid_alias_to_name(argument)?,
@@ -385,6 +401,7 @@ impl ExprContext<'_> {
             FunctionImpl::Rows(_) => {
                 Ok(self.build_dispatch_udf_call(function, result_type, coerced))
             }
+            // `to_char` takes the time zone from the Arrow type of its argument.
             FunctionImpl::Engine(name @ "to_char") => {
                 let localized = coerced
                     .into_iter()
@@ -423,13 +440,18 @@ impl ExprContext<'_> {
             .call([lit(described.encode())].into_iter().chain(arguments).collect())
     }
 
-    /// Returns a function's result type for these arguments.
+    /// Returns a function's result type for these arguments. `item` is the element type that its
+    /// array and element parameters share.
     fn infer_function_result_type(
         self,
         function: &FunctionOverload,
         arguments: &[Expr],
         item: PgType,
     ) -> Result<PgType> {
+        // The number of digits that a long product keeps free before the decimal point.
+        const PRODUCT_INTEGER_DIGITS: u8 = 8;
+
+        // A `numeric` column has one scale for all rows, which is derived from the arguments.
         let kinds = self.types_of(arguments)?;
         let widest_scale = kinds.iter().map(PgType::scale).max().unwrap_or(0);
         let quotient_scale = widest_scale.max(QUOTIENT_SCALE);
@@ -449,14 +471,18 @@ impl ExprContext<'_> {
             }
             SignatureType::Item => item,
             SignatureType::List => item.array_type(),
+            // A product needs the sum of the scales, within the digits that are available. If a
+            // factor already has the scale of a quotient, the widest scale is used instead.
             SignatureType::Product if !kinds.contains(&PgType::NUMERIC) => {
                 let mut scale: u8 = kinds.iter().map(PgType::scale).sum();
                 if scale > QUOTIENT_SCALE {
-                    scale = quotient_scale.max(scale.min(DIGITS_MAX - 8));
+                    let capped_scale = scale.min(DIGITS_MAX - PRODUCT_INTEGER_DIGITS);
+                    scale = capped_scale.max(quotient_scale);
                 }
                 PgType::Numeric(scale)
             }
             SignatureType::Widest | SignatureType::Product => PgType::Numeric(widest_scale),
+            // Rounding to a constant number of decimals gives exactly that scale.
             SignatureType::Rounded => {
                 if let Some(argument) = arguments.get(1)
                     && let Some(decimals) = self.constant_value(argument)?
@@ -466,6 +492,7 @@ impl ExprContext<'_> {
                     PgType::Numeric(quotient_scale)
                 }
             }
+            // The scale of an extracted field depends on which field it is.
             SignatureType::Field => {
                 if let Some(argument) = arguments.first()
                     && let Some(field) = self.as_string_constant(argument)?
@@ -481,15 +508,22 @@ impl ExprContext<'_> {
     /// Builds `CASE`. The arguments are the operand, if there is one, then pairs of condition and
     /// result, and finally the `ELSE` value.
     fn build_case(self, mut arguments: Vec<Expr>, has_operand: bool) -> Result<Expr> {
+        // Separate the `WHEN` expressions from the results. The `ELSE` value is the last result.
         let operand = has_operand.then(|| arguments.remove(0));
-        let (whens, results): (Vec<_>, Vec<_>) =
-            arguments.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).unzip();
-        let mut results =
-            self.coerce_to_common_type(results.into_iter().chain(arguments.pop()).collect())?;
+        let mut whens = Vec::new();
+        let mut results = Vec::new();
+        for pair in arguments.chunks_exact(2) {
+            whens.push(pair[0].clone());
+            results.push(pair[1].clone());
+        }
+        results.extend(arguments.pop());
+        results = self.coerce_to_common_type(results)?;
 
-        let mut whens: Vec<Expr> = match operand {
+        // An operand is compared with each `WHEN` value, so it is converted together with them.
+        whens = match operand {
             Some(operand) => {
-                self.coerce_to_comparable_type([operand].into_iter().chain(whens).collect())?
+                whens.insert(0, operand);
+                self.coerce_to_comparable_type(whens)?
             }
             None => {
                 whens.into_iter().map(|when| self.coerce_to_bool(when)).collect::<Result<_>>()?
@@ -497,18 +531,21 @@ impl ExprContext<'_> {
         };
 
         // DataFusion rewrites a boolean CASE with AND and OR, and would then evaluate all its
-        // branches.
-        let is_hidden = self.types_of(&results)?.contains(&PgType::Bool)
+        // branches. If one of them can fail, the CASE is computed on integers instead.
+        let uses_integers = self.types_of(&results)?.contains(&PgType::Bool)
             && results.iter().chain(&whens).any(conditions::may_raise_runtime_error);
-        if is_hidden {
+        if uses_integers {
             results = results.into_iter().map(|truth| cast(truth, DataType::Int8)).collect();
         }
 
-        let operand = has_operand.then(|| Box::new(whens.remove(0)));
+        let typed_operand = has_operand.then(|| Box::new(whens.remove(0)));
         let otherwise = results.pop().map(Box::new);
-        let pairs = whens.into_iter().map(Box::new).zip(results.into_iter().map(Box::new));
-        let case = Expr::Case(Case::new(operand, pairs.collect(), otherwise));
-        Ok(if is_hidden { cast(case, DataType::Boolean) } else { case })
+        let mut branches = Vec::new();
+        for (when, result) in whens.into_iter().zip(results) {
+            branches.push((Box::new(when), Box::new(result)));
+        }
+        let case = Expr::Case(Case::new(typed_operand, branches, otherwise));
+        Ok(if uses_integers { cast(case, DataType::Boolean) } else { case })
     }
 
     fn resolve_coalesce_like(self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {

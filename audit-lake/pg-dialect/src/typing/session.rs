@@ -16,23 +16,27 @@ use crate::{DATABASE, QueryParameter, SettingChange};
 const PARAMETERS_MAX: usize = u16::MAX as usize;
 
 impl ExprContext<'_> {
-    /// Resolves a session function. Returns `None` if `name` is not one.
+    /// Resolves a function that reads the session's state, such as `now()` or `current_user`.
+    /// Returns `None` if `name` is not such a function.
     pub(super) fn resolve_session_function(
         self,
         name: &str,
         arguments: &[Expr],
     ) -> Result<Option<Expr>> {
-        let scene = &self.types.statement;
-        let who = &self.types.statement.identity;
+        let statement = &self.types.statement;
+        let identity = &statement.identity;
+        let (transaction_start, statement_start) = statement.start_times;
         let text = |text: Option<&str>| typed_literal(&text.into(), &PgType::Text);
+        // As in PostgreSQL, the current time is the start of the transaction.
         let now = |kind: PgType| {
-            self.coerce(typed_literal(&scene.start_times.0.into(), &PgType::Timestamptz)?, &kind)
+            let timestamp = typed_literal(&transaction_start.into(), &PgType::Timestamptz)?;
+            self.coerce(timestamp, &kind)
         };
 
         let answer = match (name, arguments) {
             ("now" | "current_timestamp" | "transaction_timestamp", []) => now(PgType::Timestamptz),
             ("statement_timestamp" | "clock_timestamp", []) => {
-                typed_literal(&scene.start_times.1.into(), &PgType::Timestamptz)
+                typed_literal(&statement_start.into(), &PgType::Timestamptz)
             }
             ("current_timestamp", [decimals]) => {
                 self.build_call("with precision", vec![now(PgType::Timestamptz)?, decimals.clone()])
@@ -42,27 +46,32 @@ impl ExprContext<'_> {
             ("localtime", []) => now(PgType::Time),
             ("age", [then]) => self.build_call(name, vec![now(PgType::Date)?, then.clone()]),
             ("session_user" | "current_user" | "current_role" | "user", []) => {
-                text(Some(&who.user))
+                text(Some(&identity.user))
             }
-            ("session_scope", []) => text(who.scope.as_deref()),
+            ("session_scope", []) => text(identity.scope.as_deref()),
             ("current_database" | "current_catalog", []) => {
-                if who.database != DATABASE {
-                    self.record_setting_read("current_database", &who.database);
+                // The client chooses this name freely, so it is recorded with the query.
+                if identity.database != DATABASE {
+                    self.record_setting_read("current_database", &identity.database);
                 }
-                text(Some(&who.database))
+                text(Some(&identity.database))
             }
-            ("pg_backend_pid", []) => Ok(lit(who.session)),
+            ("pg_backend_pid", []) => Ok(lit(identity.session)),
             ("pg_typeof", [value]) => text(Some(&self.type_of(value)?.to_string())),
-            ("pg_setting_names", []) => typed_literal(
-                &scene.settings.iter().map(|(name, _)| name.as_str()).collect(),
-                &PgType::Text.array_type(),
-            ),
-            ("current_setting", [name]) => self.plan_current_setting(name, false),
-            ("current_setting", [name, may_miss]) => self.plan_current_setting(
-                name,
-                self.constant_value(&self.coerce_to_bool(may_miss.clone())?)?
-                    .is_some_and(|may_miss| may_miss.int() != 0),
-            ),
+            ("pg_setting_names", []) => {
+                let names = statement.settings.iter().map(|(name, _)| name.as_str());
+                typed_literal(&names.collect(), &PgType::Text.array_type())
+            }
+            ("current_setting", [name]) => {
+                let may_miss = false;
+                self.plan_current_setting(name, may_miss)
+            }
+            ("current_setting", [name, missing_ok]) => {
+                // Only a constant true allows the setting to be missing.
+                let flag = self.coerce_to_bool(missing_ok.clone())?;
+                let may_miss = self.constant_value(&flag)?.is_some_and(|value| value.int() != 0);
+                self.plan_current_setting(name, may_miss)
+            }
             ("set_config", [name, value, is_local]) => self.plan_set_config(name, value, is_local),
             ("parameter of", [name]) => self.resolve_parameter(literal_text(name)),
             _ => return Ok(None),
@@ -77,34 +86,40 @@ impl ExprContext<'_> {
         self.types.settings.lock().insert(name.to_owned(), value.to_owned());
     }
 
+    /// Plans `current_setting(name)` from the settings that the statement runs with. If `may_miss`
+    /// is true, an unknown name gives NULL instead of an error.
     fn plan_current_setting(self, name: &Expr, may_miss: bool) -> Result<Expr> {
         let settings = &self.types.statement.settings;
         let name = self.coerce(name.clone(), &PgType::Text)?;
 
-        let Some(wanted) = self.as_string_constant(&name)? else {
-            // The name is known only at run time, so a `CASE` chooses among all settings.
+        let Some(constant_name) = self.as_string_constant(&name)? else {
+            // The name is known only at run time, so the call becomes
+            // `CASE lower(name) WHEN setting THEN value ... ELSE NULL END`.
             let mut branches = Vec::new();
             for (setting, value) in settings {
                 self.record_setting_read(setting, value);
                 branches.extend([lit(setting.to_lowercase()), lit(value)]);
             }
 
-            let operand = self.build_call("lower", vec![name])?;
-            let arguments =
-                [operand].into_iter().chain(branches).chain([Expr::default()]).collect();
-            return self.build_case(arguments, true);
+            let mut case_arguments = vec![self.build_call("lower", vec![name])?];
+            case_arguments.extend(branches);
+            case_arguments.push(Expr::default());
+            let has_operand = true;
+            return self.build_case(case_arguments, has_operand);
         };
 
-        let found = settings.iter().find(|(setting, _)| setting.eq_ignore_ascii_case(&wanted));
-        if let Some((setting, value)) = found {
+        // A constant name is looked up now, and the call becomes a literal.
+        let entry =
+            settings.iter().find(|(setting, _)| setting.eq_ignore_ascii_case(&constant_name));
+        if let Some((setting, value)) = entry {
             self.record_setting_read(setting, value);
         } else if !may_miss {
             let message =
-                format!("unrecognized configuration parameter {}", quote_for_error(&wanted));
+                format!("unrecognized configuration parameter {}", quote_for_error(&constant_name));
             return Err(pg_error(UNDEFINED_OBJECT, message));
         }
 
-        let value = found.map(|(_, value)| value.as_str());
+        let value = entry.map(|(_, value)| value.as_str());
         typed_literal(&value.into(), &PgType::Text)
     }
 

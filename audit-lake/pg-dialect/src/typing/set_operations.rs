@@ -27,28 +27,33 @@ impl RelationPlanner for TypeResolver {
         mut relation: TableFactor,
         context: &mut dyn RelationPlannerContext,
     ) -> Result<RelationPlanning> {
+        // The relation is planned without its alias, which is attached to the finished plan.
         let alias = match &mut relation {
             TableFactor::Derived { alias, .. } | TableFactor::Table { alias, .. } => alias.take(),
             _ => None,
         };
 
         let mut plan = match relation {
+            // DataFusion would resolve the column types of these subqueries too late.
             TableFactor::Derived { subquery, .. }
                 if matches!(*subquery.body, SetExpr::SetOperation { .. } | SetExpr::Values(_)) =>
             {
                 self.plan_set_expr(*subquery.body, context)?
             }
-            // Every table in `FROM` has an alias. With the alias removed, the table comes back here
-            // once and is left to DataFusion.
+            // Every table in `FROM` has an alias. `context.plan` calls this method again without
+            // the alias, and the last arm then leaves the table to DataFusion.
             table if alias.is_some() => context.plan(table)?,
             other => return Ok(RelationPlanning::Original(Box::new(other))),
         };
 
-        // DataFusion already uses functional dependencies while it plans aggregates and windows.
+        // DataFusion's functional dependencies can be wrong. They are cleared this early because it
+        // already uses them while it plans aggregates and windows.
         if !plan.schema().functional_dependencies().is_empty() {
             plan = plan.transform_up(optimizer::clear_functional_deps)?.data;
         }
-        Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias))))
+
+        let planned = PlannedRelation::new(plan, alias);
+        Ok(RelationPlanning::Planned(Box::new(planned)))
     }
 }
 
@@ -64,15 +69,18 @@ fn output_column_or_its_literal(plan: &LogicalPlan, at: usize) -> Expr {
 }
 
 impl TypeResolver {
+    /// Plans a chain of `UNION`, `INTERSECT` and `EXCEPT` operations, or one of its operands.
     fn plan_set_expr(
         &self,
         mut body: SetExpr,
         context: &mut dyn RelationPlannerContext,
     ) -> Result<LogicalPlan> {
-        // A chain of set operations is a left-deep tree.
+        // The chain is a left-deep tree. Descend to its leftmost operand, and stack each operation
+        // with its right operand on the way.
         let mut pending = Vec::new();
         while let SetExpr::SetOperation { left, op, set_quantifier, right } = body {
-            pending.push(((op, set_quantifier), *right));
+            let operation = (op, set_quantifier);
+            pending.push((operation, *right));
             body = *left;
         }
 
@@ -84,6 +92,7 @@ impl TypeResolver {
             }
         };
 
+        // Apply the operations from left to right.
         while let Some((operation, right)) = pending.pop() {
             let (operator, quantifier) = operation;
             let mut operands = vec![plan, self.plan_set_expr(right, context)?];
@@ -95,13 +104,14 @@ impl TypeResolver {
                 }
             }
 
-            let operands = self.unify_column_types(operands)?;
-            plan = apply_set_operator(operator, quantifier, operands)?;
+            let unified = self.unify_column_types(operands)?;
+            plan = apply_set_operator(operator, quantifier, unified)?;
         }
 
         Ok(plan)
     }
 
+    /// Plans a `VALUES` list. The values in each column are coerced to their common type.
     fn plan_values(
         &self,
         values: Values,
@@ -111,7 +121,7 @@ impl TypeResolver {
         let row_count = values.rows.len();
         let column_count = values.rows.first().map_or(0, |row| row.content.len());
 
-        // Types are resolved column by column.
+        // Types are resolved column by column, so the rows are transposed first.
         let mut columns: Vec<Vec<Expr>> = vec![Vec::new(); column_count];
         for row in values.rows {
             if row.content.len() != column_count {
@@ -123,6 +133,7 @@ impl TypeResolver {
             }
         }
 
+        // Coerce each column, and put its values back into their rows.
         let mut rows: Vec<Vec<Expr>> = vec![Vec::new(); row_count];
         for column in columns {
             let coerced = self.expr_context_for(&schema).coerce_to_common_type(column)?;
@@ -131,30 +142,45 @@ impl TypeResolver {
             }
         }
 
+        // DataFusion allows only constants in `VALUES`.
         let is_variable = |part: &Expr| {
             subqueries::as_subquery(part).is_some()
                 || matches!(part, Expr::OuterReferenceColumn(..))
         };
-        if !rows.iter().flatten().any(|value| any_subexpr(value, is_variable)) {
-            return LogicalPlanBuilder::values(rows)?.build();
+        let has_variable = rows.iter().flatten().any(|value| any_subexpr(value, is_variable));
+        if has_variable {
+            return Self::plan_rows_as_union(rows, column_count);
         }
+        LogicalPlanBuilder::values(rows)?.build()
+    }
 
-        // DataFusion allows only constants in `VALUES`, so each row becomes a query.
+    /// Plans the rows of a `VALUES` list as a `UNION ALL` of one query for each row.
+    fn plan_rows_as_union(rows: Vec<Vec<Expr>>, column_count: usize) -> Result<LogicalPlan> {
         let names: Vec<String> =
             (1..=column_count).map(|position| format!("column{position}")).collect();
+
+        // A union has no order, so each query also returns the position of its row.
         let order_column = format!("row{SUFFIX_MARKER}");
+        let produce_one_row = true;
         let mut queries = Vec::new();
         for (row, position) in rows.into_iter().zip(0_i64..) {
-            let named_values = row.into_iter().zip(&names).map(|(value, name)| value.alias(name));
-            let outputs = named_values.chain([lit(position).alias(&order_column)]);
-            queries.push(LogicalPlanBuilder::empty(true).project(outputs)?.build()?);
+            let mut outputs = Vec::new();
+            for (value, name) in row.into_iter().zip(&names) {
+                outputs.push(value.alias(name));
+            }
+            outputs.push(lit(position).alias(&order_column));
+
+            let query = LogicalPlanBuilder::empty(produce_one_row).project(outputs)?;
+            queries.push(query.build()?);
         }
 
-        let combined = if row_count == 1 {
+        let combined = if queries.len() == 1 {
             queries.remove(0)
         } else {
             apply_set_operator(SetOperator::Union, SetQuantifier::All, queries)?
         };
+
+        // Restore the order of the rows, and then drop the position.
         LogicalPlanBuilder::from(combined)
             .sort_by([ident(&order_column)])?
             .project(names.iter().map(ident))?
@@ -173,42 +199,55 @@ impl TypeResolver {
             ));
         }
 
-        let common_type_of = |columns: &[Expr]| {
-            let mut kinds = Vec::new();
-            for (plan, column) in plans.iter().zip(columns) {
-                kinds.push(self.expr_context_for(plan.schema()).type_of(column)?);
-            }
-            coercion::common_type(kinds)
-        };
-
+        // Each plan gets one projection, and all projections are built column by column.
         let mut projections = vec![Vec::new(); plans.len()];
         for (index, name) in names.iter().enumerate() {
-            let columns: Vec<Expr> =
-                plans.iter().map(|plan| output_column_or_its_literal(plan, index)).collect();
-            let kind = common_type_of(&columns)?;
-
-            let mut coerced = Vec::new();
-            for (plan, column) in plans.iter().zip(columns) {
-                coerced.push(self.expr_context_for(plan.schema()).coerce(column, &kind)?);
-            }
-
-            // Coercion keeps the scale of a `numeric`, so the types can still differ.
-            let kind = common_type_of(&coerced)?;
-            let is_record = kind.element_type().unwrap_or(&kind) == &PgType::Record;
-            for (projection, column) in projections.iter_mut().zip(coerced) {
-                let column = if is_record { column } else { cast(column, kind.to_arrow()) };
+            let columns = self.unify_column(&plans, index)?;
+            for (projection, column) in projections.iter_mut().zip(columns) {
                 projection.push(column.alias(name));
             }
         }
 
-        plans
-            .into_iter()
-            .zip(projections)
-            .map(|(plan, projection)| LogicalPlanBuilder::from(plan).project(projection)?.build())
-            .collect()
+        let mut unified = Vec::new();
+        for (plan, projection) in plans.into_iter().zip(projections) {
+            let projected = LogicalPlanBuilder::from(plan).project(projection)?;
+            unified.push(projected.build()?);
+        }
+        Ok(unified)
+    }
+
+    /// Returns column `index` of each plan, converted to the type that they have in common.
+    fn unify_column(&self, plans: &[LogicalPlan], index: usize) -> Result<Vec<Expr>> {
+        let columns: Vec<Expr> =
+            plans.iter().map(|plan| output_column_or_its_literal(plan, index)).collect();
+        let common_type = self.common_column_type(plans, &columns)?;
+
+        let mut coerced = Vec::new();
+        for (plan, column) in plans.iter().zip(columns) {
+            coerced.push(self.expr_context_for(plan.schema()).coerce(column, &common_type)?);
+        }
+
+        // Coercion keeps the scale of a `numeric`, so the types can still differ.
+        let final_type = self.common_column_type(plans, &coerced)?;
+        let is_record = final_type.element_type().unwrap_or(&final_type) == &PgType::Record;
+        if is_record {
+            return Ok(coerced);
+        }
+        Ok(coerced.into_iter().map(|column| cast(column, final_type.to_arrow())).collect())
+    }
+
+    /// Returns the common type of `columns`, which holds one expression for each plan.
+    fn common_column_type(&self, plans: &[LogicalPlan], columns: &[Expr]) -> Result<PgType> {
+        let mut kinds = Vec::new();
+        for (plan, column) in plans.iter().zip(columns) {
+            kinds.push(self.expr_context_for(plan.schema()).type_of(column)?);
+        }
+        coercion::common_type(kinds)
     }
 }
 
+/// Combines plans whose column types are already unified. `UNION` takes two or more operands;
+/// `INTERSECT` and `EXCEPT` take exactly two.
 fn apply_set_operator(
     operator: SetOperator,
     quantifier: SetQuantifier,
@@ -232,11 +271,20 @@ fn apply_set_operator(
 
     let left = operands.remove(0);
     let right = operands.remove(0);
-    let columns: Vec<Expr> = left
-        .schema()
-        .iter()
-        .map(|(_, field)| Expr::Column(Column::new_unqualified(field.name())))
-        .collect();
+    intersect_or_except(operator, left, right, is_all)
+}
+
+/// Plans `INTERSECT` or `EXCEPT`. `is_all` is true for the `ALL` form, which keeps duplicates.
+fn intersect_or_except(
+    operator: SetOperator,
+    left: LogicalPlan,
+    right: LogicalPlan,
+    is_all: bool,
+) -> Result<LogicalPlan> {
+    let mut columns = Vec::new();
+    for (_, field) in left.schema().iter() {
+        columns.push(Expr::Column(Column::new_unqualified(field.name())));
+    }
 
     // With ALL, duplicates are numbered so that each row matches at most one row on the other side.
     let prepare_side = |plan: LogicalPlan, name: &str| {
@@ -255,5 +303,7 @@ fn apply_set_operator(
     } else {
         LogicalPlanBuilder::except(left, right, is_all)?
     };
+
+    // The result has only the original columns, without the row number.
     LogicalPlanBuilder::from(combined).project(columns)?.build()
 }

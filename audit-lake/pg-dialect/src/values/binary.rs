@@ -45,7 +45,12 @@ pub fn encode_value(value: &PgValue<'_>, kind: &PgType, out: &mut BytesMut) -> R
         PgType::Unknown | PgType::Text | PgType::Json | PgType::Bytea => {
             out.put_slice(value.bytes())
         }
-        PgType::Jsonb => out.extend([&[JSONB_VERSION], value.bytes()].concat()),
+        PgType::Jsonb => {
+            out.put_u8(JSONB_VERSION);
+            out.put_slice(value.bytes());
+        }
+
+        // Values count from the Unix epoch, but the wire format counts from 2000-01-01.
         PgType::Date => out.put_i32((value.int() - POSTGRES_EPOCH_DAYS) as i32),
         PgType::Timestamp | PgType::Timestamptz => {
             out.put_i64(value.int().saturating_sub(POSTGRES_EPOCH_DAYS * DAY))
@@ -56,28 +61,40 @@ pub fn encode_value(value: &PgValue<'_>, kind: &PgType, out: &mut BytesMut) -> R
             out.put_i32(days);
             out.put_i32(months);
         }
-        PgType::List(of) if **of == PgType::Record => {
+
+        // Records are held as text, so an array of records is sent as `text[]`.
+        PgType::List(item_type) if **item_type == PgType::Record => {
             encode_value(value, &PgType::Text.array_type(), out)?
         }
-        PgType::List(of) if of.element_type().is_none() => {
-            let items = value.items();
-            out.put_i32((!items.is_empty()).into());
-            out.put_i32(items.iter().any(PgValue::is_null).into());
-            out.put_u32(of.to_wire().oid());
-            if !items.is_empty() {
-                // The element count and the lower bound.
-                out.put_i32(items.len() as i32);
-                out.put_i32(1);
-            }
-            items.iter().try_for_each(|item| {
-                write_length_prefixed(item, out, |out| encode_value(item, of, out))
-            })?;
+        PgType::List(item_type) if item_type.element_type().is_none() => {
+            encode_array(value.items(), item_type, out)?
         }
+        // Single records and nested arrays remain.
         PgType::Record | PgType::List(_) => {
             return Err(unsupported(format!("{kind} in the binary format; cast it to text")));
         }
     }
 
+    Ok(())
+}
+
+/// Appends a one-dimensional array: its header, and then each element with its length.
+fn encode_array(items: &[PgValue<'_>], item_type: &PgType, out: &mut BytesMut) -> Result<()> {
+    // An empty array has no dimensions.
+    let dimension_count = i32::from(!items.is_empty());
+    let has_null = items.iter().any(PgValue::is_null);
+    out.put_i32(dimension_count);
+    out.put_i32(i32::from(has_null));
+    out.put_u32(item_type.to_wire().oid());
+    if !items.is_empty() {
+        // The element count and the lower bound.
+        out.put_i32(items.len() as i32);
+        out.put_i32(1);
+    }
+
+    for item in items {
+        write_length_prefixed(item, out, |out| encode_value(item, item_type, out))?;
+    }
     Ok(())
 }
 
@@ -129,6 +146,8 @@ pub fn decode_utf8(bytes: &[u8]) -> Result<&str> {
     })
 }
 
+/// Reads one value of a fixed-width type from the start of `bytes`. Returns `None` if the input is
+/// too short or invalid, or if `kind` is not such a type.
 fn read_fixed_width(bytes: &mut &[u8], kind: &PgType) -> Option<PgValue<'static>> {
     Some(match kind {
         PgType::Bool => (bytes.try_get_u8().ok()? != 0).into(),
@@ -136,21 +155,33 @@ fn read_fixed_width(bytes: &mut &[u8], kind: &PgType) -> Option<PgValue<'static>
         PgType::Int4 => bytes.try_get_i32().ok()?.into(),
         PgType::Oid => bytes.try_get_u32().ok()?.into(),
         PgType::Int8 => bytes.try_get_i64().ok()?.into(),
-        PgType::Time => {
-            bytes.try_get_i64().ok().filter(|micros| (0..=DAY).contains(micros))?.into()
-        }
         PgType::Float4 => f64::from(bytes.try_get_f32().ok()?).into(),
         PgType::Float8 => bytes.try_get_f64().ok()?.into(),
-        PgType::Date => (i64::from(bytes.try_get_i32().ok()?) + POSTGRES_EPOCH_DAYS).into(),
+        PgType::Time => {
+            // The range includes its end, because `24:00:00` is a valid time.
+            let micros = bytes.try_get_i64().ok()?;
+            if !(0..=DAY).contains(&micros) {
+                return None;
+            }
+            micros.into()
+        }
+
+        // The wire format counts from 2000-01-01, but values count from the Unix epoch.
+        PgType::Date => {
+            let days = bytes.try_get_i32().ok()?;
+            (i64::from(days) + POSTGRES_EPOCH_DAYS).into()
+        }
         PgType::Timestamp | PgType::Timestamptz => {
-            bytes.try_get_i64().ok()?.saturating_add(POSTGRES_EPOCH_DAYS * DAY).into()
+            let micros = bytes.try_get_i64().ok()?;
+            micros.saturating_add(POSTGRES_EPOCH_DAYS * DAY).into()
         }
-        PgType::Interval => PgInterval {
-            micros: bytes.try_get_i64().ok()?,
-            days: bytes.try_get_i32().ok()?,
-            months: bytes.try_get_i32().ok()?,
+
+        PgType::Interval => {
+            let micros = bytes.try_get_i64().ok()?;
+            let days = bytes.try_get_i32().ok()?;
+            let months = bytes.try_get_i32().ok()?;
+            PgInterval { months, days, micros }.into()
         }
-        .into(),
         _ => return None,
     })
 }

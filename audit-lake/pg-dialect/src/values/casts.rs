@@ -34,53 +34,73 @@ pub(crate) fn cast<'v>(
     zone: PgTimeZone,
     now: Option<i64>,
 ) -> Result<PgValue<'v>> {
-    use PgType as K;
     let too_large = || pg_error(OUT_OF_RANGE, format!("{to} out of range"));
 
     Ok(match (value, from, to) {
         (PgValue::Null, ..) => PgValue::Null,
-        (PgValue::List(items), K::List(from), K::List(to)) => {
-            items.iter().map(|item| cast(item, from, to, zone, now)).collect::<Result<_>>()?
+        // An array is cast element by element.
+        (PgValue::List(items), PgType::List(from_item), PgType::List(to_item)) => {
+            let cast_items = items.iter().map(|item| cast(item, from_item, to_item, zone, now));
+            cast_items.collect::<Result<_>>()?
         }
         _ if from.eq_ignoring_scale(to) => value.clone(),
-        (PgValue::Bool(truth), _, K::Text) => truth.to_string().into(),
-        (_, _, K::Text) => text::format(value, from, zone)?.into(),
-        (PgValue::Text(json), K::Jsonb, _) if to.is_integer() => {
-            cast(&Decimal::parse(json)?.into(), &K::NUMERIC, to, zone, now)?.into_owned()
+
+        // Casts to text. A boolean becomes `true` or `false`, although it is output as `t` or `f`.
+        (PgValue::Bool(truth), _, PgType::Text) => truth.to_string().into(),
+        (_, _, PgType::Text) => text::format(value, from, zone)?.into(),
+
+        // Casts from text. A JSON number may have a fraction, so it is read as `numeric` first.
+        (PgValue::Text(json), PgType::Jsonb, _) if to.is_integer() => {
+            cast(&Decimal::parse(json)?.into(), &PgType::NUMERIC, to, zone, now)?.into_owned()
         }
         (PgValue::Text(input), ..) => text::parse(input, to, zone, now)?,
-        (_, _, K::Bool) => (value.int() != 0).into(),
-        (_, _, K::Float4 | K::Float8) => value.float().into(),
-        (PgValue::Float(number), K::Float4, K::Numeric(_)) => {
+
+        // Casts to booleans, floats and `numeric`.
+        (_, _, PgType::Bool) => (value.int() != 0).into(),
+        (_, _, PgType::Float4 | PgType::Float8) => value.float().into(),
+        (PgValue::Float(number), PgType::Float4, PgType::Numeric(_)) => {
             Decimal::from_float(*number, f32::DIGITS)?.into()
         }
-        (PgValue::Float(number), _, K::Numeric(_)) => {
+        (PgValue::Float(number), _, PgType::Numeric(_)) => {
             Decimal::from_float(*number, f64::DIGITS)?.into()
         }
-        (_, _, K::Numeric(_)) => value.numeric().into(),
+        (_, _, PgType::Numeric(_)) => value.numeric().into(),
+
+        // Casts to integers, which round any fraction.
         (PgValue::Float(number), ..) => {
-            let whole = Some(number.round_ties_even())
-                .filter(|whole| (i64::MIN as f64..i64::MAX as f64).contains(whole));
-            (whole.ok_or_else(too_large)? as i64).into()
+            let rounded = number.round_ties_even();
+            if !(i64::MIN as f64..i64::MAX as f64).contains(&rounded) {
+                return Err(too_large());
+            }
+            (rounded as i64).into()
         }
         (PgValue::Numeric(number), ..) => {
-            i64::try_from(number.rescale(0)?.digits).map_err(|_| too_large())?.into()
+            let rounded = number.rescale(0)?;
+            i64::try_from(rounded.digits).map_err(|_| too_large())?.into()
         }
         _ if to.is_integer() => value.int().into(),
-        (_, _, K::Interval) => PgInterval { micros: value.int(), ..PgInterval::default() }.into(),
-        _ => {
-            let local = match from {
-                K::Date => value.int().saturating_mul(DAY),
-                K::Timestamptz => zone.to_local(value.int()),
-                K::Interval => value.interval().micros,
-                _ => value.int(),
-            };
-            PgValue::Int(match to {
-                K::Date => local.div_euclid(DAY),
-                K::Time => local.rem_euclid(DAY),
-                K::Timestamptz => zone.to_utc(local),
-                _ => local,
-            })
+
+        // Casts among dates, times and intervals.
+        (_, _, PgType::Interval) => {
+            PgInterval { micros: value.int(), ..PgInterval::default() }.into()
         }
+        _ => PgValue::Int(cast_to_date_or_time(value, from, to, zone)),
     })
+}
+
+/// Casts to a date, time or timestamp type, by way of the local time in `zone`.
+fn cast_to_date_or_time(value: &PgValue<'_>, from: &PgType, to: &PgType, zone: PgTimeZone) -> i64 {
+    let local_micros = match from {
+        PgType::Date => value.int().saturating_mul(DAY),
+        PgType::Timestamptz => zone.to_local(value.int()),
+        PgType::Interval => value.interval().micros,
+        _ => value.int(),
+    };
+
+    match to {
+        PgType::Date => local_micros.div_euclid(DAY),
+        PgType::Time => local_micros.rem_euclid(DAY),
+        PgType::Timestamptz => zone.to_utc(local_micros),
+        _ => local_micros,
+    }
 }

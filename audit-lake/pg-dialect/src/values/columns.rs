@@ -47,44 +47,50 @@ impl ValueReader {
     /// Creates a reader. Records are read as text, and `zone` is the time zone for the timestamps
     /// in them.
     pub fn from_array(array: &ArrayRef, zone: PgTimeZone) -> Result<Self> {
+        // Several Arrow types map to one PostgreSQL type, so the array is cast to a single one.
         let kind = PgType::from_arrow(array.data_type());
-        let own = || cast_arrow_array(array, &kind.to_arrow());
+        let canonical = || cast_arrow_array(array, &kind.to_arrow());
+
         let values = match &kind {
-            PgType::Bool => TypedColumn::Bool(own()?.as_boolean().clone()),
-            PgType::Numeric(scale) => TypedColumn::Numeric(own()?.as_primitive().clone(), *scale),
-            PgType::Float4 | PgType::Float8 => TypedColumn::Float(
-                cast_arrow_array(array, &DataType::Float64)?.as_primitive().clone(),
-            ),
-            PgType::Unknown | PgType::Text | PgType::Json | PgType::Jsonb => {
-                TypedColumn::Text(cast_arrow_array(array, &DataType::Utf8)?.as_string().clone())
+            PgType::Bool => TypedColumn::Bool(canonical()?.as_boolean().clone()),
+            PgType::Numeric(scale) => {
+                TypedColumn::Numeric(canonical()?.as_primitive().clone(), *scale)
             }
-            PgType::Bytea => TypedColumn::Bytes(own()?.as_binary().clone()),
-            PgType::Interval => TypedColumn::Interval(own()?.as_primitive().clone()),
+            PgType::Float4 | PgType::Float8 => {
+                let floats = cast_arrow_array(array, &DataType::Float64)?;
+                TypedColumn::Float(floats.as_primitive().clone())
+            }
+            PgType::Unknown | PgType::Text | PgType::Json | PgType::Jsonb => {
+                let strings = cast_arrow_array(array, &DataType::Utf8)?;
+                TypedColumn::Text(strings.as_string().clone())
+            }
+            PgType::Bytea => TypedColumn::Bytes(canonical()?.as_binary().clone()),
+            PgType::Interval => TypedColumn::Interval(canonical()?.as_primitive().clone()),
             PgType::List(_) => {
-                let list = match array.data_type() {
+                // Every kind of list is read as a plain list, which has 32-bit offsets.
+                let plain_list = match array.data_type() {
                     DataType::LargeList(item) | DataType::FixedSizeList(item, _) => {
                         cast_arrow_array(array, &DataType::List(Arc::clone(item)))?
                     }
                     _ => Arc::clone(array),
                 };
-                let list = list.as_list::<i32>();
-                TypedColumn::List(
-                    list.offsets().clone(),
-                    Box::new(Self::from_array(list.values(), zone)?),
-                )
+                let list = plain_list.as_list::<i32>();
+                let item_reader = Self::from_array(list.values(), zone)?;
+                TypedColumn::List(list.offsets().clone(), Box::new(item_reader))
             }
             PgType::Record => {
-                let field = |field: &ArrayRef| {
-                    Ok((PgType::from_arrow(field.data_type()), Self::from_array(field, zone)?))
-                };
-                TypedColumn::Record(
-                    array.as_struct().columns().iter().map(field).collect::<Result<_>>()?,
-                    zone,
-                )
+                let mut fields = Vec::new();
+                for column in array.as_struct().columns() {
+                    let field_type = PgType::from_arrow(column.data_type());
+                    fields.push((field_type, Self::from_array(column, zone)?));
+                }
+                TypedColumn::Record(fields, zone)
             }
-            _ => TypedColumn::Int(
-                cast_arrow_array(&own()?, &DataType::Int64)?.as_primitive().clone(),
-            ),
+            // Integers, dates, times and timestamps are all read as 64-bit integers.
+            _ => {
+                let integers = cast_arrow_array(&canonical()?, &DataType::Int64)?;
+                TypedColumn::Int(integers.as_primitive().clone())
+            }
         };
 
         Ok(Self { nulls: array.logical_nulls(), values })
@@ -97,32 +103,37 @@ impl ValueReader {
         }
 
         Ok(match &self.values {
-            TypedColumn::Bool(all) => all.value(row).into(),
-            TypedColumn::Int(all) => all.value(row).into(),
-            TypedColumn::Numeric(all, scale) => {
-                Decimal { digits: all.value(row), scale: *scale }.into()
+            TypedColumn::Bool(array) => array.value(row).into(),
+            TypedColumn::Int(array) => array.value(row).into(),
+            TypedColumn::Numeric(array, scale) => {
+                Decimal { digits: array.value(row), scale: *scale }.into()
             }
-            TypedColumn::Float(all) => all.value(row).into(),
-            TypedColumn::Text(all) => all.value(row).into(),
-            TypedColumn::Bytes(all) => all.value(row).into(),
-            TypedColumn::Interval(all) => {
-                let IntervalMonthDayNano { months, days, nanoseconds } = all.value(row);
+            TypedColumn::Float(array) => array.value(row).into(),
+            TypedColumn::Text(array) => array.value(row).into(),
+            TypedColumn::Bytes(array) => array.value(row).into(),
+            TypedColumn::Interval(array) => {
+                let IntervalMonthDayNano { months, days, nanoseconds } = array.value(row);
                 PgInterval { months, days, micros: nanoseconds / NANOS_PER_MICRO }.into()
             }
             TypedColumn::List(offsets, items) => {
-                let rows = offsets[row] as usize..offsets[row + 1] as usize;
-                if rows.len() > ARRAY_ELEMENTS_MAX {
-                    let text = format!(
+                // `items` holds the elements of all rows. The offsets delimit those of each row.
+                let item_indexes = offsets[row] as usize..offsets[row + 1] as usize;
+                if item_indexes.len() > ARRAY_ELEMENTS_MAX {
+                    let message = format!(
                         "an array has {} elements, but the maximum is {ARRAY_ELEMENTS_MAX}; return them as rows instead",
-                        rows.len()
+                        item_indexes.len()
                     );
-                    return Err(pg_error(OUT_OF_MEMORY, text));
+                    return Err(pg_error(OUT_OF_MEMORY, message));
                 }
-                rows.map(|row| items.get(row)).collect::<Result<_>>()?
+                item_indexes.map(|index| items.get(index)).collect::<Result<_>>()?
             }
             TypedColumn::Record(fields, zone) => {
-                let fields = fields.iter().map(|(kind, field)| Ok((kind, field.get(row)?)));
-                text::format_record(&fields.collect::<Result<Vec<_>>>()?, *zone)?.into()
+                // A record is returned in its text format.
+                let mut field_values = Vec::new();
+                for (kind, reader) in fields {
+                    field_values.push((kind, reader.get(row)?));
+                }
+                text::format_record(&field_values, *zone)?.into()
             }
         })
     }
@@ -148,28 +159,35 @@ enum TypedBuilder {
 }
 
 impl ValueWriter {
+    /// Creates a writer for a column of type `kind`, with capacity for `rows` values.
     pub(crate) fn new(kind: &PgType, rows: usize) -> Self {
+        // The total size of variable-length values is not known in advance.
+        let data_capacity = 0;
+
         let values = match kind {
             PgType::Unknown => TypedBuilder::Null(0),
             PgType::Bool => TypedBuilder::Bool(BooleanBuilder::with_capacity(rows)),
-            PgType::Numeric(_) => TypedBuilder::Numeric(
-                Decimal128Builder::with_capacity(rows).with_data_type(kind.to_arrow()),
-            ),
+            PgType::Numeric(_) => {
+                let builder = Decimal128Builder::with_capacity(rows);
+                TypedBuilder::Numeric(builder.with_data_type(kind.to_arrow()))
+            }
             PgType::Float4 | PgType::Float8 => {
                 TypedBuilder::Float(Float64Builder::with_capacity(rows))
             }
             PgType::Text | PgType::Record => {
-                TypedBuilder::Text(StringBuilder::with_capacity(rows, 0))
+                TypedBuilder::Text(StringBuilder::with_capacity(rows, data_capacity))
             }
             PgType::Bytea | PgType::Json | PgType::Jsonb => {
-                TypedBuilder::Bytes(BinaryBuilder::with_capacity(rows, 0))
+                TypedBuilder::Bytes(BinaryBuilder::with_capacity(rows, data_capacity))
             }
             PgType::Interval => {
                 TypedBuilder::Interval(IntervalMonthDayNanoBuilder::with_capacity(rows))
             }
-            PgType::List(item) => {
-                TypedBuilder::List(Vec::with_capacity(rows), Box::new(Self::new(item, rows)))
+            PgType::List(item_type) => {
+                let item_writer = Self::new(item_type, rows);
+                TypedBuilder::List(Vec::with_capacity(rows), Box::new(item_writer))
             }
+            // Integers, dates, times and timestamps are all collected as 64-bit integers.
             _ => TypedBuilder::Int(Int64Builder::with_capacity(rows)),
         };
 
@@ -183,7 +201,7 @@ impl ValueWriter {
         let non_null = if value.is_null() { None } else { Some(value) };
 
         match &mut self.values {
-            TypedBuilder::Null(rows) => *rows += 1,
+            TypedBuilder::Null(row_count) => *row_count += 1,
             TypedBuilder::Bool(builder) => {
                 builder.append_option(non_null.map(|value| value.int() != 0))
             }
@@ -192,6 +210,7 @@ impl ValueWriter {
                 None => builder.append_null(),
             },
             TypedBuilder::Numeric(builder) => match non_null {
+                // Arrow stores only the digits, so every value must have the column's scale.
                 Some(value) => builder.append_value(value.numeric().rescale(kind.scale())?.digits),
                 None => builder.append_null(),
             },
@@ -201,24 +220,28 @@ impl ValueWriter {
             },
             TypedBuilder::Text(builder) => builder.append_option(non_null.map(PgValue::text)),
             TypedBuilder::Bytes(builder) => builder.append_option(non_null.map(PgValue::bytes)),
-            TypedBuilder::Interval(builder) => {
-                let PgInterval { months, days, micros } = value.interval();
-                let nanoseconds = micros
-                    .checked_mul(NANOS_PER_MICRO)
-                    .ok_or_else(PgInterval::out_of_range_error)?;
-                let interval = IntervalMonthDayNano { months, days, nanoseconds };
-                builder.append_option(non_null.map(|_| interval));
-            }
-            TypedBuilder::List(lengths, item_writer) => {
-                lengths.push(non_null.map(|list| list.items().len()));
-                let mut bytes = 0;
-                for item in value.items() {
-                    bytes += item_writer.push(item)?;
+            TypedBuilder::Interval(builder) => match non_null {
+                Some(value) => {
+                    let PgInterval { months, days, micros } = value.interval();
+                    let nanoseconds = micros
+                        .checked_mul(NANOS_PER_MICRO)
+                        .ok_or_else(PgInterval::out_of_range_error)?;
+                    builder.append_value(IntervalMonthDayNano { months, days, nanoseconds });
                 }
-                return Ok(bytes);
+                None => builder.append_null(),
+            },
+            TypedBuilder::List(lengths, item_writer) => {
+                // One writer holds the elements of all rows, and `lengths` delimits the rows.
+                lengths.push(non_null.map(|list| list.items().len()));
+                let mut total_size = 0;
+                for item in value.items() {
+                    total_size += item_writer.push(item)?;
+                }
+                return Ok(total_size);
             }
         }
 
+        // A scalar counts as one 64-bit word plus any variable-length data.
         Ok(size_of::<i64>() + value.bytes().len())
     }
 

@@ -203,6 +203,8 @@ impl Decimal {
         Self::parse_with_max_scale(text, None)
     }
 
+    /// Parses a number such as `-1.50` or `2e-3`. If it has more than `scale_max` decimal places,
+    /// it is rounded to that many.
     fn parse_with_max_scale(text: &str, scale_max: Option<u8>) -> Result<Self> {
         let invalid = || {
             let message =
@@ -210,6 +212,7 @@ impl Decimal {
             pg_error(INVALID_TEXT, message)
         };
 
+        // The only floats that are written without a digit are NaN and the infinities.
         let trimmed = text.trim_ascii();
         let is_nan_or_infinity = trimmed.parse::<f64>().is_ok()
             && !trimmed.contains(|letter: char| letter.is_ascii_digit());
@@ -217,14 +220,16 @@ impl Decimal {
             return Err(unsupported(format!("{trimmed} as numeric; cast it to double precision")));
         }
 
-        let (mantissa, exponent) = trimmed.split_once(['e', 'E']).unwrap_or((trimmed, "0"));
-        let exponent: i32 = exponent.parse().map_err(|_| invalid())?;
+        // The syntax is `[sign] whole [. decimals] [e exponent]`.
+        let (mantissa, exponent_text) = trimmed.split_once(['e', 'E']).unwrap_or((trimmed, "0"));
+        let exponent: i32 = exponent_text.parse().map_err(|_| invalid())?;
         let unsigned = mantissa.strip_prefix(['-', '+']).unwrap_or(mantissa);
         let (whole, decimals) = unsigned.split_once('.').unwrap_or((unsigned, ""));
         if whole.is_empty() && decimals.is_empty() {
             return Err(invalid());
         }
 
+        // The digits on both sides of the point form one integer.
         let mut digits = i256::ZERO;
         for letter in whole.chars().chain(decimals.chars()) {
             let digit = letter.to_digit(10).ok_or_else(invalid)?;
@@ -233,8 +238,10 @@ impl Decimal {
                 shifted.checked_add(i256::from_i128(digit.into())).ok_or_else(overflow_error)?;
         }
 
+        // The exponent can make the written scale negative, but a stored scale never is.
         let written_scale = decimals.len() as i64 - i64::from(exponent);
-        let clamped_scale = written_scale.clamp(0, scale_max.map_or(i64::MAX, i64::from));
+        let scale_limit = scale_max.map_or(i64::MAX, i64::from);
+        let clamped_scale = written_scale.clamp(0, scale_limit);
         let scale = match u8::try_from(clamped_scale) {
             Ok(scale) if scale <= DIGITS_MAX => scale,
             _ => return Err(overflow_error()),

@@ -171,31 +171,35 @@ impl PgInterval {
 
     /// Parses an interval in PostgreSQL's format, with or without spaces, or in ISO 8601 format.
     pub(crate) fn parse(text: &str) -> Result<Self> {
-        let lower = text.trim_ascii().to_ascii_lowercase();
-        let parts = match lower.strip_prefix('p') {
-            Some(rest) => parse_iso8601(rest),
-            None => parse_postgres_format(lower.trim_start_matches('@')),
-        };
-
         let invalid = || {
             pg_error(
                 INVALID_DATETIME_FORMAT,
                 format!("invalid input syntax for type interval: {}", quote_for_error(text)),
             )
         };
-        let parts = parts.filter(|parts| !parts.is_empty()).ok_or_else(invalid)?;
 
-        let mut all = Self::default();
-        for (at, (count, unit)) in parts.iter().enumerate() {
-            if *unit == DateTimeUnit::Quarter
-                || parts[..at].iter().any(|(_, before)| before == unit)
-            {
-                return Err(invalid());
-            }
-            all = all.try_add(unit.to_interval(*count)?)?;
+        // The ISO 8601 format begins with `P`. PostgreSQL's format may begin with `@`.
+        let lower = text.trim_ascii().to_ascii_lowercase();
+        let parsed = match lower.strip_prefix('p') {
+            Some(iso_text) => parse_iso8601(iso_text),
+            None => parse_postgres_format(lower.trim_start_matches('@')),
+        };
+        let parts = parsed.ok_or_else(invalid)?;
+        if parts.is_empty() {
+            return Err(invalid());
         }
 
-        if lower.ends_with("ago") { all.negate() } else { Ok(all) }
+        let mut total = Self::default();
+        for (index, (count, unit)) in parts.iter().enumerate() {
+            // Each unit may appear once. A quarter is a field of a date, not a unit of an interval.
+            let is_repeated = parts[..index].iter().any(|(_, earlier)| earlier == unit);
+            if is_repeated || *unit == DateTimeUnit::Quarter {
+                return Err(invalid());
+            }
+            total = total.try_add(unit.to_interval(*count)?)?;
+        }
+
+        if lower.ends_with("ago") { total.negate() } else { Ok(total) }
     }
 }
 
@@ -207,49 +211,59 @@ fn split_leading_number(text: &str) -> (&str, &str) {
     (&text[..text.len() - rest.len()], rest)
 }
 
+/// Splits an interval such as `1 day 02:30` into amounts and their units. Returns `None` if it is
+/// malformed. A trailing `ago` is skipped; the caller negates the result.
 fn parse_postgres_format(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
-    let mut rest = text.trim_end_matches("ago").trim_ascii();
+    let mut unparsed = text.trim_end_matches("ago").trim_ascii();
     let mut parts = Vec::new();
-    while !rest.is_empty() {
-        let (count, after_count) = split_leading_number(rest);
-        let count = count.replace(' ', "");
-        let sign = if count.starts_with('-') { -1.0 } else { 1.0 };
-        let from_unit = after_count.trim_ascii_start();
-        rest = from_unit.trim_start_matches(|letter: char| letter.is_ascii_alphabetic());
-        let unit_name = &from_unit[..from_unit.len() - rest.len()];
+    while !unparsed.is_empty() {
+        // Each field begins with a number. Spaces may separate its sign from its digits.
+        let (spaced_number, after_number) = split_leading_number(unparsed);
+        let number = spaced_number.replace(' ', "");
+        let sign = if number.starts_with('-') { -1.0 } else { 1.0 };
 
-        if count.contains(':') {
+        // The letters after the number, if there are any, name its unit.
+        let from_unit = after_number.trim_ascii_start();
+        unparsed = from_unit.trim_start_matches(|letter: char| letter.is_ascii_alphabetic());
+        let unit_name = &from_unit[..from_unit.len() - unparsed.len()];
+
+        if number.contains(':') {
+            // A clock time, as in `02:30`, takes no unit.
             if !unit_name.is_empty() {
                 return None;
             }
-            parts.extend(parse_clock_fields(&count, sign)?);
-        } else if let Some(after_dash) = after_count.strip_prefix('-') {
-            // Years and months, as in `1-6`.
-            let (months, after_months) = split_leading_number(after_dash);
-            let months = months.parse::<u8>().ok().filter(|months| *months < 12)?;
-            let years: f64 = count.parse().ok()?;
+            parts.extend(parse_clock_fields(&number, sign)?);
+        } else if let Some(after_dash) = after_number.strip_prefix('-') {
+            // Years and months, as in `1-6`. The sign applies to both.
+            let (month_digits, after_months) = split_leading_number(after_dash);
+            let months = month_digits.parse::<u8>().ok().filter(|months| *months < 12)?;
+            let years: f64 = number.parse().ok()?;
             parts.push((years, DateTimeUnit::Year));
             parts.push((f64::from(months) * sign, DateTimeUnit::Month));
-            rest = after_months;
+            unparsed = after_months;
         } else {
-            // A bare number means seconds at the end, and days before a clock time.
-            let unit = if !unit_name.is_empty() {
-                DateTimeUnit::from_name(unit_name)?
-            } else if rest.is_empty() {
-                DateTimeUnit::Second
-            } else if split_leading_number(rest).0.contains(':') {
-                DateTimeUnit::Day
-            } else {
-                return None;
+            let unit = match unit_name {
+                "" => unit_of_bare_number(unparsed)?,
+                name => DateTimeUnit::from_name(name)?,
             };
-            let amount: f64 = count.parse().ok()?;
+            let amount: f64 = number.parse().ok()?;
             parts.push((amount, unit));
         }
 
-        rest = rest.trim_start_matches([' ', ',']);
+        unparsed = unparsed.trim_start_matches([' ', ',']);
     }
 
     Some(parts)
+}
+
+/// Returns the unit of a number that is written without one, given the text that follows it. Such a
+/// number means seconds at the end, and days before a clock time.
+fn unit_of_bare_number(following: &str) -> Option<DateTimeUnit> {
+    if following.is_empty() {
+        return Some(DateTimeUnit::Second);
+    }
+    let (next_number, _) = split_leading_number(following);
+    next_number.contains(':').then_some(DateTimeUnit::Day)
 }
 
 fn parse_iso8601(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
@@ -269,22 +283,24 @@ fn parse_iso8601(text: &str) -> Option<Vec<(f64, DateTimeUnit)>> {
 
 impl fmt::Display for PgInterval {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The output has PostgreSQL's default style, as in `1 year 2 mons -3 days +04:05:06`.
         let date_fields =
             [(self.months / 12, "year"), (self.months % 12, "mon"), (self.days, "day")];
 
-        // A positive field that follows a negative one gets an explicit `+`.
         let mut parts = Vec::new();
         let mut follows_negative = false;
         for (count, unit) in date_fields {
             if count == 0 {
                 continue;
             }
+            // A positive field that follows a negative one gets an explicit `+`.
             let plus = if count > 0 && follows_negative { "+" } else { "" };
             let plural = if count == 1 { "" } else { "s" };
             parts.push(format!("{plus}{count} {unit}{plural}"));
             follows_negative = count < 0;
         }
 
+        // A zero time is omitted, unless the output would be empty without it.
         if self.micros != 0 || parts.is_empty() {
             let plus = if follows_negative { "+" } else { "" };
             let sign = if self.micros < 0 { "-" } else { plus };

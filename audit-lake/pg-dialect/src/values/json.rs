@@ -111,33 +111,42 @@ pub(crate) fn normalize_as_jsonb(text: &str) -> Result<String> {
     normalize_at_depth(validate(text)?, DEPTH_MAX)
 }
 
-fn normalize_at_depth(text: &str, depth: usize) -> Result<String> {
+/// Rewrites valid JSON in the canonical form of `jsonb`. Fails if more than `levels_left` levels
+/// are nested inside it.
+fn normalize_at_depth(text: &str, levels_left: usize) -> Result<String> {
     let normalize_child = |child: &str| {
-        if depth == 0 {
+        if levels_left == 0 {
             let message = format!("jsonb may have at most {DEPTH_MAX} levels; read it as json");
             return Err(pg_error(TOO_LARGE, message));
         }
-        normalize_at_depth(child, depth - 1)
+        normalize_at_depth(child, levels_left - 1)
     };
 
     match ShallowJson::parse(text)? {
         ShallowJson::Object(members) => {
             // Shorter keys come first, and the last of duplicate keys wins.
-            let sorted: BTreeMap<_, _> =
-                members.iter().map(|(name, value)| ((name.len(), name), *value)).collect();
+            let mut sorted = BTreeMap::new();
+            for (name, value) in &members {
+                sorted.insert((name.len(), name), *value);
+            }
+
             let mut pairs = Vec::new();
             for ((_, name), value) in sorted {
-                let value = normalize_child(value)?;
-                pairs.push(format!("{}: {value}", quote_string(name)));
+                let normalized = normalize_child(value)?;
+                pairs.push(format!("{}: {normalized}", quote_string(name)));
             }
             Ok(format!("{{{}}}", pairs.join(", ")))
         }
         ShallowJson::Array(elements) => {
-            let elements = elements.into_iter().map(normalize_child).collect::<Result<Vec<_>>>()?;
-            Ok(format!("[{}]", elements.join(", ")))
+            let mut normalized = Vec::new();
+            for element in elements {
+                normalized.push(normalize_child(element)?);
+            }
+            Ok(format!("[{}]", normalized.join(", ")))
         }
         ShallowJson::Scalar(word @ ("true" | "false" | "null")) => Ok(word.to_owned()),
         ShallowJson::Scalar(string) if string.starts_with('"') => {
+            // Decoding and quoting again gives every character a single spelling.
             let unquoted = to_unquoted_text(string)?.unwrap_or_default();
             Ok(quote_string(&unquoted))
         }
@@ -164,11 +173,13 @@ pub(crate) fn from_pg_value(
             format!("[{}]", elements.join(","))
         }
         (_, PgType::Json | PgType::Jsonb) => value.text().to_owned(),
+        // JSON has no NaN or infinity, so the last arm writes those as strings.
         _ if kind.is_number() && value.float().is_finite() => as_text()?.into_owned(),
         (_, PgType::Timestamp | PgType::Timestamptz) => {
+            // JSON uses ISO 8601, with a `T` before the time and `+02:00` in place of `+02`.
             let timestamp = as_text()?.replace(' ', "T");
-            let has_bare_hour_offset = timestamp[timestamp.len() - 3..].starts_with(['+', '-']);
-            let offset_minutes = if has_bare_hour_offset { ":00" } else { "" };
+            let ending = &timestamp[timestamp.len() - "+02".len()..];
+            let offset_minutes = if ending.starts_with(['+', '-']) { ":00" } else { "" };
             format!("\"{timestamp}{offset_minutes}\"")
         }
         _ => quote_string(&as_text()?),

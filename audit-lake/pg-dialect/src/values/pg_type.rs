@@ -193,30 +193,41 @@ impl PgType {
 
     /// Returns true if this type converts implicitly to `to`.
     pub(crate) fn can_implicitly_cast_to(&self, to: &Self) -> bool {
-        let ladders = [
-            &[
-                Self::Int2,
-                Self::Int4,
-                Self::Oid,
-                Self::Int8,
-                Self::NUMERIC,
-                Self::Float4,
-                Self::Float8,
-            ][..],
-            &[Self::Date, Self::Timestamp, Self::Timestamptz],
-            &[Self::Time, Self::Interval],
+        // Within each family, a type converts to every type that is listed after it.
+        let numbers = [
+            Self::Int2,
+            Self::Int4,
+            Self::Oid,
+            Self::Int8,
+            Self::NUMERIC,
+            Self::Float4,
+            Self::Float8,
         ];
-
-        let climbs = |ladder: &&[Self]| {
-            let step = |kind: &Self| ladder.iter().position(|step| step.eq_ignoring_scale(kind));
-            step(self).zip(step(to)).is_some_and(|(from, to)| from < to)
-        };
+        let dates = [Self::Date, Self::Timestamp, Self::Timestamptz];
+        let times = [Self::Time, Self::Interval];
 
         match (self, to) {
-            (Self::List(from), Self::List(to)) => from.can_implicitly_cast_to(to),
+            (Self::List(from_item), Self::List(to_item)) => {
+                from_item.can_implicitly_cast_to(to_item)
+            }
+            (Self::Unknown, _) => true,
             // The lake's tables store JSON as text.
-            (Self::Unknown, _) | (Self::Text, Self::Json | Self::Jsonb) => true,
-            _ => self.eq_ignoring_scale(to) || ladders.iter().any(climbs),
+            (Self::Text, Self::Json | Self::Jsonb) => true,
+            _ => {
+                self.eq_ignoring_scale(to)
+                    || self.is_listed_before(to, &numbers)
+                    || self.is_listed_before(to, &dates)
+                    || self.is_listed_before(to, &times)
+            }
+        }
+    }
+
+    /// Returns true if `family` contains both types, and this one comes before `other`.
+    fn is_listed_before(&self, other: &Self, family: &[Self]) -> bool {
+        let rank = |kind: &Self| family.iter().position(|member| member.eq_ignoring_scale(kind));
+        match (rank(self), rank(other)) {
+            (Some(self_rank), Some(other_rank)) => self_rank < other_rank,
+            _ => false,
         }
     }
 
@@ -262,32 +273,37 @@ impl PgType {
 
     /// Returns the type that an Arrow type is presented as.
     pub(crate) fn from_arrow(arrow: &DataType) -> Self {
-        use DataType as D;
+        use DataType as Arrow;
         match arrow {
-            D::Null => Self::Unknown,
-            D::Boolean => Self::Bool,
-            D::Int8 | D::UInt8 | D::Int16 => Self::Int2,
-            D::UInt16 | D::Int32 => Self::Int4,
-            D::UInt32 => Self::Oid,
-            D::Int64 | D::UInt64 => Self::Int8,
-            D::Decimal128(_, scale) | D::Decimal256(_, scale) => {
+            Arrow::Null => Self::Unknown,
+            Arrow::Boolean => Self::Bool,
+            Arrow::Int8 | Arrow::UInt8 | Arrow::Int16 => Self::Int2,
+            Arrow::UInt16 | Arrow::Int32 => Self::Int4,
+            Arrow::UInt32 => Self::Oid,
+            Arrow::Int64 | Arrow::UInt64 => Self::Int8,
+            // Arrow allows a negative scale, which is presented as a scale of zero.
+            Arrow::Decimal128(_, scale) | Arrow::Decimal256(_, scale) => {
                 Self::Numeric((*scale).max(0).unsigned_abs())
             }
-            D::Float16 | D::Float32 => Self::Float4,
-            D::Float64 => Self::Float8,
-            D::LargeBinary => Self::Json,
-            D::BinaryView => Self::Jsonb,
-            D::Binary | D::FixedSizeBinary(_) => Self::Bytea,
-            D::Date32 | D::Date64 => Self::Date,
-            D::Time32(_) | D::Time64(_) => Self::Time,
-            D::Timestamp(_, None) => Self::Timestamp,
-            D::Timestamp(_, Some(_)) => Self::Timestamptz,
-            D::Interval(_) | D::Duration(_) => Self::Interval,
-            D::Struct(_) => Self::Record,
-            D::List(item) | D::LargeList(item) | D::FixedSizeList(item, _) => {
+            Arrow::Float16 | Arrow::Float32 => Self::Float4,
+            Arrow::Float64 => Self::Float8,
+
+            // Arrow has no JSON types, so two of its binary types are reserved for them.
+            Arrow::LargeBinary => Self::Json,
+            Arrow::BinaryView => Self::Jsonb,
+            Arrow::Binary | Arrow::FixedSizeBinary(_) => Self::Bytea,
+
+            Arrow::Date32 | Arrow::Date64 => Self::Date,
+            Arrow::Time32(_) | Arrow::Time64(_) => Self::Time,
+            Arrow::Timestamp(_, None) => Self::Timestamp,
+            Arrow::Timestamp(_, Some(_)) => Self::Timestamptz,
+            Arrow::Interval(_) | Arrow::Duration(_) => Self::Interval,
+
+            Arrow::Struct(_) => Self::Record,
+            Arrow::List(item) | Arrow::LargeList(item) | Arrow::FixedSizeList(item, _) => {
                 Self::from_arrow(item.data_type()).array_type()
             }
-            D::Dictionary(_, values) => Self::from_arrow(values),
+            Arrow::Dictionary(_, values) => Self::from_arrow(values),
             _ => Self::Text,
         }
     }

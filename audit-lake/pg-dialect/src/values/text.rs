@@ -27,20 +27,29 @@ pub fn format<'v>(value: &'v PgValue<'_>, kind: &PgType, zone: PgTimeZone) -> Re
         (PgValue::Bytes(bytes), _) => format!("\\x{}", hex::encode(bytes)),
         (PgValue::Interval(interval), _) => interval.to_string(),
         (PgValue::List(items), _) => {
-            let item = |item: &PgValue<'_>| {
-                let text = format(item, kind.element_type().unwrap_or(kind), zone)?;
-                Ok(match item {
-                    PgValue::Null => "NULL".to_owned(),
-                    PgValue::List(_) => text.into_owned(),
-                    _ if text.eq_ignore_ascii_case("null") => format!("\"{text}\""),
-                    _ => quote_element_if_needed(&text, "{}", |text| {
-                        text.replace('\\', "\\\\").replace('"', "\\\"")
-                    }),
-                })
-            };
-            format!("{{{}}}", items.iter().map(item).collect::<Result<Vec<_>>>()?.join(","))
+            let item_type = kind.element_type().unwrap_or(kind);
+            format_array(items, item_type, zone)?
         }
     }))
+}
+
+/// Formats an array as a literal such as `{a,"b, c",NULL}`.
+fn format_array(items: &[PgValue<'_>], item_type: &PgType, zone: PgTimeZone) -> Result<String> {
+    let mut elements = Vec::new();
+    for item in items {
+        let text = format(item, item_type, zone)?;
+        let element = match item {
+            PgValue::Null => "NULL".to_owned(),
+            PgValue::List(_) => text.into_owned(),
+            // Without quotes, this string would be read back as NULL.
+            _ if text.eq_ignore_ascii_case("null") => format!("\"{text}\""),
+            _ => quote_element_if_needed(&text, "{}", |text| {
+                text.replace('\\', "\\\\").replace('"', "\\\"")
+            }),
+        };
+        elements.push(element);
+    }
+    Ok(format!("{{{}}}", elements.join(",")))
 }
 
 /// Removes the trailing zeros that only pad a quotient to its fixed scale.
@@ -103,61 +112,74 @@ pub fn parse<'t>(
     now: Option<i64>,
 ) -> Result<PgValue<'t>> {
     let trimmed = text.trim_matches(is_pg_whitespace);
-    let too_large = || {
-        pg_error(
-            OUT_OF_RANGE,
-            format!("value {} is out of range for type {kind}", quote_for_error(text)),
-        )
-    };
+    let invalid = || invalid_input_error(text, kind);
 
     Ok(match kind {
         PgType::Unknown | PgType::Text => text.into(),
-        PgType::Bool => parse_bool(trimmed).ok_or_else(|| invalid_input_error(text, kind))?.into(),
-        PgType::Int2 | PgType::Int4 | PgType::Oid | PgType::Int8 => match trimmed.parse::<i64>() {
-            Ok(whole) => whole.into(),
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    IntErrorKind::PosOverflow | IntErrorKind::NegOverflow
-                ) =>
-            {
-                return Err(too_large());
-            }
-            Err(_) => return Err(invalid_input_error(text, kind)),
-        },
-        PgType::Numeric(_) => Decimal::parse(text)?.into(),
-        PgType::Float4 | PgType::Float8 => {
-            let number: f64 = trimmed.parse().map_err(|_| invalid_input_error(text, kind))?;
-            let has_digits = trimmed
-                .split(['e', 'E'])
-                .next()
-                .is_some_and(|digits| digits.contains(|digit| ('1'..='9').contains(&digit)));
-            if has_digits && (number.is_infinite() || number == 0.0) {
-                return Err(too_large());
-            }
-            number.into()
+        PgType::Bool => parse_bool(trimmed).ok_or_else(invalid)?.into(),
+        PgType::Int2 | PgType::Int4 | PgType::Oid | PgType::Int8 => {
+            parse_integer(text, kind)?.into()
         }
+        PgType::Numeric(_) => Decimal::parse(text)?.into(),
+        PgType::Float4 | PgType::Float8 => parse_float(text, kind)?.into(),
         PgType::Json => json::validate(text)?.into(),
         PgType::Jsonb => json::normalize_as_jsonb(text)?.into(),
-        PgType::Bytea => match text.strip_prefix("\\x") {
-            Some(digits) => hex::decode(digits.replace(is_pg_whitespace, "")).ok(),
-            None => unescape_bytea(text),
+        PgType::Bytea => {
+            // The hex format begins with `\x`. Any other input has the escape format.
+            let bytes = match text.strip_prefix("\\x") {
+                Some(digits) => hex::decode(digits.replace(is_pg_whitespace, "")).ok(),
+                None => unescape_bytea(text),
+            };
+            bytes.ok_or_else(invalid)?.into()
         }
-        .ok_or_else(|| invalid_input_error(text, kind))?
-        .into(),
+        // A date is held in days, and the other times in microseconds.
         PgType::Date => (time::parse(text, kind, zone, now)? / DAY).into(),
         PgType::Time | PgType::Timestamp | PgType::Timestamptz => {
             time::parse(text, kind, zone, now)?.into()
         }
         PgType::Interval => PgInterval::parse(text)?.into(),
         PgType::Record => return Err(unsupported("record values in text format as input")),
-        PgType::List(of) => {
-            let item = |item: Option<String>| {
-                item.map_or(Ok(PgValue::Null), |item| Ok(parse(&item, of, zone, now)?.into_owned()))
-            };
-            split_array_literal(trimmed)?.into_iter().map(item).collect::<Result<_>>()?
+        PgType::List(item_type) => {
+            let mut items = Vec::new();
+            for element in split_array_literal(trimmed)? {
+                let item = match element {
+                    Some(item_text) => parse(&item_text, item_type, zone, now)?.into_owned(),
+                    None => PgValue::Null,
+                };
+                items.push(item);
+            }
+            PgValue::List(items)
         }
     })
+}
+
+/// Parses a 64-bit integer. `kind` is the type that error messages name.
+fn parse_integer(text: &str, kind: &PgType) -> Result<i64> {
+    let trimmed = text.trim_matches(is_pg_whitespace);
+    trimmed.parse::<i64>().map_err(|error| match error.kind() {
+        IntErrorKind::PosOverflow | IntErrorKind::NegOverflow => input_range_error(text, kind),
+        _ => invalid_input_error(text, kind),
+    })
+}
+
+/// Parses a 64-bit float. `kind` is the type that error messages name.
+fn parse_float(text: &str, kind: &PgType) -> Result<f64> {
+    let trimmed = text.trim_matches(is_pg_whitespace);
+    let number: f64 = trimmed.parse().map_err(|_| invalid_input_error(text, kind))?;
+
+    // Rust turns an overflow into infinity and an underflow into zero. PostgreSQL refuses both.
+    let mantissa = trimmed.split(['e', 'E']).next().unwrap_or_default();
+    let has_nonzero_digit = mantissa.contains(|digit| ('1'..='9').contains(&digit));
+    if has_nonzero_digit && (number.is_infinite() || number == 0.0) {
+        return Err(input_range_error(text, kind));
+    }
+    Ok(number)
+}
+
+/// Returns the error for a number that does not fit the type `kind`.
+fn input_range_error(text: &str, kind: &PgType) -> DataFusionError {
+    let message = format!("value {} is out of range for type {kind}", quote_for_error(text));
+    pg_error(OUT_OF_RANGE, message)
 }
 
 /// Parses a boolean: an unambiguous prefix of `true`, `yes`, `on`, `1` or their opposites.
@@ -185,28 +207,30 @@ pub(crate) fn unescape_bytea(mut text: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Splits an array literal such as `{a,"b, c",NULL}` into its elements.
+/// Splits an array literal such as `{a,"b, c",NULL}` into its elements. NULL becomes `None`.
 fn split_array_literal(text: &str) -> Result<Vec<Option<String>>> {
     let malformed =
         || pg_error(INVALID_TEXT, format!("malformed array literal: {}", quote_for_error(text)));
-    let inside =
-        text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).ok_or_else(malformed)?;
-    let mut rest = inside.trim_start_matches(is_pg_whitespace);
-    if rest.starts_with('{') {
+
+    let after_brace = text.strip_prefix('{').ok_or_else(malformed)?;
+    let between_braces = after_brace.strip_suffix('}').ok_or_else(malformed)?;
+    let mut unparsed = between_braces.trim_start_matches(is_pg_whitespace);
+    if unparsed.starts_with('{') {
         return Err(unsupported("arrays of several dimensions"));
     }
 
     let mut items = Vec::new();
-    while !rest.is_empty() {
-        let (item, after_item) = split_first_array_element(rest).ok_or_else(malformed)?;
+    while !unparsed.is_empty() {
+        let (item, after_item) = split_first_array_element(unparsed).ok_or_else(malformed)?;
         items.push(item);
         if after_item.is_empty() {
             break;
         }
 
+        // Any further text must be a comma and another element. A trailing comma is not allowed.
         let after_comma = after_item.strip_prefix(',').ok_or_else(malformed)?;
-        rest = after_comma.trim_start_matches(is_pg_whitespace);
-        if rest.is_empty() {
+        unparsed = after_comma.trim_start_matches(is_pg_whitespace);
+        if unparsed.is_empty() {
             return Err(malformed());
         }
     }
@@ -219,25 +243,31 @@ fn split_first_array_element(text: &str) -> Option<(Option<String>, &str)> {
     let is_quoted = text.starts_with('"');
     let mut letters = text.strip_prefix('"').unwrap_or(text).chars();
     let mut item = String::new();
-    // Trailing whitespace is significant only inside quotes.
+    // The length of `item` without trailing whitespace, which is significant only inside quotes.
     let mut trimmed_len = 0;
     let mut has_escape = false;
 
     loop {
-        let rest = letters.as_str();
+        let unread = letters.as_str();
         match letters.next() {
+            // A quoted element ends at its closing quote.
             Some('"') if is_quoted => {
-                return Some((Some(item), letters.as_str().trim_start_matches(is_pg_whitespace)));
+                let after_item = letters.as_str().trim_start_matches(is_pg_whitespace);
+                return Some((Some(item), after_item));
             }
+            // An unquoted element ends at a comma or with the text, and must not be empty.
             None | Some(',') if !is_quoted && trimmed_len > 0 => {
                 item.truncate(trimmed_len);
                 let is_null = !has_escape && item.eq_ignore_ascii_case("null");
                 let element = if is_null { None } else { Some(item) };
-                return Some((element, rest));
+                return Some((element, unread));
             }
+            // The closing quote is missing, or the element is empty.
             None => return None,
+            // These characters must be quoted or escaped.
             Some('"' | '{' | '}' | ',') if !is_quoted => return None,
             Some(blank) if is_pg_whitespace(blank) => item.push(blank),
+            // A backslash makes the next character literal.
             Some('\\') => {
                 has_escape = true;
                 item.push(letters.next()?);

@@ -138,50 +138,63 @@ pub(crate) fn parse(text: &str, kind: &PgType, zone: PgTimeZone, now: Option<i64
             format!("invalid input syntax for type {kind}: {}", quote_for_error(text)),
         )
     };
-    let lower = text.trim_ascii().to_ascii_lowercase();
-    let now = || {
-        now.ok_or_else(|| {
-            unsupported(format!("{} as a time that is not a constant", quote_for_error(text)))
-        })
-    };
+    let not_constant =
+        || unsupported(format!("{} as a time that is not a constant", quote_for_error(text)));
 
+    // A keyword gives the whole date at once. Other words are collected in `parts`.
     let mut parts = DateTimeParts::default();
-    let mut date = None;
+    let mut keyword_date = None;
+    let lower = text.trim_ascii().to_ascii_lowercase();
     for word in lower.split([' ', ',', '\t', '\n']).filter(|word| !word.is_empty()) {
         match word {
             "infinity" | "-infinity" | "bc" => {
                 return Err(unsupported(format!("the time {}", quote_for_error(text))));
             }
             "epoch" => {
-                date = Some(0);
+                keyword_date = Some(0);
                 parts.zone = Some(PgTimeZone::UTC);
             }
             "now" => {
-                let local = zone.to_local(now()?);
-                let ahead = zone.utc_offset_at(now()?);
-                date = Some(local.div_euclid(DAY) * DAY);
-                parts.time_of_day = Some(local.rem_euclid(DAY));
-                parts.zone = Some(PgTimeZone::Fixed(ahead));
+                let utc_now = now.ok_or_else(not_constant)?;
+                let local_now = zone.to_local(utc_now);
+                keyword_date = Some(local_now.div_euclid(DAY) * DAY);
+                parts.time_of_day = Some(local_now.rem_euclid(DAY));
+                parts.zone = Some(PgTimeZone::Fixed(zone.utc_offset_at(utc_now)));
             }
             "yesterday" | "today" | "tomorrow" => {
-                let days = i64::from(word == "tomorrow") - i64::from(word == "yesterday");
-                date = Some((zone.to_local(now()?).div_euclid(DAY) + days) * DAY);
+                let utc_now = now.ok_or_else(not_constant)?;
+                let today = zone.to_local(utc_now).div_euclid(DAY);
+                let day = match word {
+                    "yesterday" => today - 1,
+                    "tomorrow" => today + 1,
+                    _ => today,
+                };
+                keyword_date = Some(day * DAY);
             }
-            word => parts.parse_word(word).ok_or_else(invalid)??,
+            _ => {
+                // `None` is a syntax error. An inner error is a field that is out of range.
+                let range_check = parts.parse_word(word).ok_or_else(invalid)?;
+                range_check?;
+            }
         }
     }
 
-    let date = date.map(Ok).or_else(|| parts.to_date_micros()).transpose()?;
+    let date = match keyword_date {
+        Some(date) => Some(date),
+        None => parts.to_date_micros().transpose()?,
+    };
     match kind {
         PgType::Time => parts.time_of_day.ok_or_else(invalid),
         PgType::Date => date.ok_or_else(invalid),
         _ => {
             let local = date.ok_or_else(invalid)? + parts.time_of_day.unwrap_or(0);
-            check_timestamp_range(if *kind == PgType::Timestamp {
-                local
-            } else {
-                parts.zone.unwrap_or(zone).to_utc(local)
-            })
+            if *kind == PgType::Timestamp {
+                return check_timestamp_range(local);
+            }
+
+            // A time zone in the text takes precedence over the session's.
+            let input_zone = parts.zone.unwrap_or(zone);
+            check_timestamp_range(input_zone.to_utc(local))
         }
     }
 }
@@ -203,11 +216,13 @@ pub(crate) fn find_month_or_weekday_number(names: &[&str], word: &str) -> Option
 }
 
 impl DateTimeParts {
-    /// Parses one word. Returns `None` if it is not part of a date or time.
+    /// Parses one word. Returns `None` if it is not part of a date or time, and an error if a field
+    /// is out of range.
     fn parse_word(&mut self, word: &str) -> Option<Result<()>> {
         let begins_with_digit = word.starts_with(|letter: char| letter.is_ascii_digit());
 
-        // ISO 8601 joins the date and the time with a `T`.
+        // ISO 8601 joins the date and the time with a `T`, as in `2024-01-31T12:00`. The checks
+        // exclude a `t` in the name of a month or zone, as in `1-oct-2024` or `12:00utc`.
         if begins_with_digit
             && let Some((date, clock)) = word.split_once('t')
             && !date.contains(':')
@@ -218,15 +233,20 @@ impl DateTimeParts {
             return self.parse_time_of_day(clock);
         }
 
+        // After a year, month and day, a time may be written without colons.
+        let has_full_date = self.numbers.len() == 3;
         let is_compact_time =
-            self.numbers.len() == 3 && self.time_of_day.is_none() && word.len() == 6;
+            has_full_date && self.time_of_day.is_none() && word.len() == "hhmmss".len();
         let is_month = |part: &str| find_month_or_weekday_number(&MONTHS, part).is_some();
+
         match word {
             "am" | "pm" => {
+                // The time before this word must be on a 12-hour clock, where 12 counts as 0.
                 let clock = self.time_of_day.filter(|clock| *clock < 13 * HOUR)?;
                 let half_day_start = if word == "pm" { 12 * HOUR } else { 0 };
                 self.time_of_day = Some(half_day_start + clock % (12 * HOUR));
             }
+            // Filler words and the names of weekdays are ignored.
             "ad" | "at" | "on" | "t" => {}
             _ if find_month_or_weekday_number(&WEEKDAYS, word).is_some() => {}
             _ if begins_with_digit && (word.contains(':') || is_compact_time) => {
@@ -239,6 +259,7 @@ impl DateTimeParts {
             _ if begins_with_digit || word.split(['-', '/', '.']).any(is_month) => {
                 self.parse_date(word)?
             }
+            // Any other word must name the time zone, which can be given only once.
             _ if self.zone.is_none() => self.zone = Some(PgTimeZone::parse(word).ok()?),
             _ => return None,
         }
@@ -267,33 +288,36 @@ impl DateTimeParts {
         Some(())
     }
 
-    /// Parses a time of day and any time zone attached to it.
+    /// Parses a time of day and any time zone attached to it. Returns `None` if the word is
+    /// malformed, and an error if a field is out of range.
     fn parse_time_of_day(&mut self, word: &str) -> Option<Result<()>> {
-        let end = word.find(|letter: char| !letter.is_ascii_digit() && !":.".contains(letter));
-        let (time, rest) = word.split_at(end.unwrap_or(word.len()));
-        let parts: Vec<&str> = if time.contains(':') {
-            time.split(':').collect()
-        } else {
-            vec![time.get(..2)?, time.get(2..4)?, &time[4..]]
-        };
+        let clock_end =
+            word.find(|letter: char| !letter.is_ascii_digit() && !":.".contains(letter));
+        let (clock, suffix) = word.split_at(clock_end.unwrap_or(word.len()));
 
-        let (hour, minute, seconds) = match parts[..] {
+        // The clock is either `hh:mm[:ss]` or `hhmm[ss]`.
+        let fields: Vec<&str> = if clock.contains(':') {
+            clock.split(':').collect()
+        } else {
+            vec![clock.get(..2)?, clock.get(2..4)?, &clock[4..]]
+        };
+        let (hour_digits, minute_digits, seconds) = match fields[..] {
             [hour, minute] | [hour, minute, ""] => (hour, minute, 0.0),
             [hour, minute, seconds] => (hour, minute, seconds.parse().ok()?),
             _ => return None,
         };
+        let (hour, _) = parse_number_and_digit_count(hour_digits)?;
+        let (minute, _) = parse_number_and_digit_count(minute_digits)?;
 
-        match micros_from_hms(
-            parse_number_and_digit_count(hour)?.0,
-            parse_number_and_digit_count(minute)?.0,
-            seconds,
-        ) {
+        match micros_from_hms(hour, minute, seconds) {
             Ok(micros) if self.time_of_day.is_none() => self.time_of_day = Some(micros),
+            // The input may contain only one time of day.
             Ok(_) => return None,
             Err(error) => return Some(Err(error)),
         }
 
-        if rest.is_empty() { Some(Ok(())) } else { self.parse_word(rest) }
+        // A suffix such as `+02` or `pm` is parsed as a word of its own.
+        if suffix.is_empty() { Some(Ok(())) } else { self.parse_word(suffix) }
     }
 
     /// Assembles the date. Numeric dates are month-day-year, unless the year comes first.

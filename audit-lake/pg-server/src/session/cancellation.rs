@@ -17,14 +17,15 @@ pub const STATEMENT_TIME_MAX: Duration = Duration::from_secs(480);
 // The files that a statement reads must outlive it, even if they are compacted in the meantime.
 const _: () = assert!(STATEMENT_TIME_MAX.as_millis() < REPLACED_FILE_TTL.0 as u128);
 
-/// Starts a statement with the client's timeout `given`. The returned future completes with the
-/// error for the client when the statement must end.
+/// Starts watching a statement. The returned future completes with the error for the client when
+/// the statement is cancelled, times out, or loses its client.
 pub(super) async fn watch_for_cancel_or_timeout(
     cancel: &ConnectionHandle,
-    given: Option<Duration>,
-    gone: CancellationToken,
+    statement_timeout: Option<Duration>,
+    disconnected: CancellationToken,
 ) -> impl Future<Output = DataFusionError> + Send + use<> {
-    let client_timeout = given.filter(|given| *given < STATEMENT_TIME_MAX);
+    // The client's timeout applies only if it is shorter than the lake's own limit.
+    let client_timeout = statement_timeout.filter(|timeout| *timeout < STATEMENT_TIME_MAX);
     let cancel_request = cancel.start_query().await;
 
     async move {
@@ -37,7 +38,9 @@ pub(super) async fn watch_for_cancel_or_timeout(
         let time_limit = client_timeout.unwrap_or(STATEMENT_TIME_MAX);
 
         let message = tokio::select! {
-            () = gone.cancelled() => "canceling statement: the client has disconnected".to_owned(),
+            () = disconnected.cancelled() => {
+                "canceling statement: the client has disconnected".to_owned()
+            }
             () = cancelled => "canceling statement due to user request".to_owned(),
             () = tokio::time::sleep(time_limit) => timeout_message(client_timeout.is_some()),
         };

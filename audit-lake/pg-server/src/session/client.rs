@@ -67,13 +67,13 @@ impl ClientConnection {
     /// Reads the next message, flushing all pending output before it waits. Returns `None` if the
     /// client disconnects.
     ///
-    /// A long message must obtain memory and arrive before `end` completes. If `is_skipping` is
-    /// set, all messages but Sync, Flush and Terminate are discarded.
+    /// A long message must obtain memory and arrive before `interrupted` completes. If
+    /// `is_skipping` is set, all messages but Sync, Flush and Terminate are discarded.
     pub(super) async fn next_message(
         &mut self,
-        turns: &PersonQuota,
+        quota: &PersonQuota,
         is_skipping: bool,
-        end: impl Future<Output = DataFusionError>,
+        interrupted: impl Future<Output = DataFusionError>,
     ) -> io::Result<Option<ClientInput>> {
         // Release the last query, which may be large, because the client may stay idle for a long
         // time.
@@ -82,9 +82,10 @@ impl ClientConnection {
         self.permit = None;
         self.stream.flush_if_full().await?;
 
-        let Ok((kind, bytes)) = self.stream.peek_header().await else { return Ok(None) };
+        // The header decides how the message is read. Sync, Flush and Terminate have no body.
+        let Ok((kind, message_bytes)) = self.stream.peek_header().await else { return Ok(None) };
         let is_bodyless = BODYLESS_MESSAGE_TYPES.contains(&kind);
-        let memory_needed = MESSAGE_MEMORY_FACTOR * bytes;
+        let memory_needed = MESSAGE_MEMORY_FACTOR * message_bytes;
         let is_long = memory_needed > LONG_MESSAGE_BYTES;
         if is_bodyless && is_long {
             return self.reject_malformed_message().await;
@@ -94,10 +95,11 @@ impl ClientConnection {
             return Ok(Some(ClientInput::Skipped));
         }
 
+        // A long message waits for memory from the person's quota before it is read.
         let mut message = if is_long {
             self.flush().await?;
             let reserve_and_read = async {
-                let permit = turns.received.reserve(memory_needed).await;
+                let permit = quota.received.reserve(memory_needed).await;
                 let message = self.stream.read_raw_message().await;
                 (permit, message)
             };
@@ -107,8 +109,10 @@ impl ClientConnection {
                     self.permit = permit;
                     message?
                 }
-                error = end => {
-                    let is_unnamed = self.stream.skip_message().await? == Some(0);
+                error = interrupted => {
+                    // A body that begins with a NUL byte begins with an empty name.
+                    let first_body_byte = self.stream.skip_message().await?;
+                    let is_unnamed = first_body_byte == Some(0);
                     return Ok(Some(ClientInput::Ended { kind, is_unnamed, error }));
                 }
             }

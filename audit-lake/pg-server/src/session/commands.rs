@@ -268,19 +268,20 @@ impl CommandParser<'_> {
         Ok(SessionCommand::Query(purpose))
     }
 
+    /// Parses one statement, choosing its grammar by the leading keyword. A statement without one
+    /// of the [`COMMAND_KEYWORDS`] is parsed as a query.
     fn parse_command(&mut self) -> Result<SessionCommand> {
-        let name_or_all = |words: &mut Self| {
-            if words.eat_keywords("all") { Ok(None) } else { words.parse_name().map(Some) }
-        };
-
         let keyword = self.eat_one_of(&COMMAND_KEYWORDS);
         Ok(match keyword {
+            // Queries and cursors.
             None => self.parse_rest_as_query(QueryPurpose::Answer)?,
             Some("explain") => self.parse_explain()?,
             Some("copy") => self.parse_copy()?,
             Some("declare") => self.parse_declare()?,
-            Some(word @ ("fetch" | "move")) => self.parse_fetch(word == "move")?,
-            Some("close") => SessionCommand::Close(name_or_all(self)?),
+            Some(verb @ ("fetch" | "move")) => self.parse_fetch(verb == "move")?,
+            Some("close") => SessionCommand::Close(self.parse_name_or_all()?),
+
+            // Settings and other session state.
             Some("set") => SessionCommand::Set(self.parse_set()?, "SET".into()),
             Some("reset") if self.eat_keywords("all") => SessionCommand::ResetAll,
             Some("reset") => {
@@ -289,51 +290,66 @@ impl CommandParser<'_> {
                 SessionCommand::Set(vec![change], "RESET".into())
             }
             Some("show") => self.parse_show()?,
-            Some(word @ ("begin" | "start transaction")) => {
-                self.eat_one_of(&["work", "transaction"]);
-                let modes = self.parse_transaction_modes("", true)?;
-                let tag = if word == "begin" { "BEGIN" } else { "START TRANSACTION" };
-                SessionCommand::Begin(modes, tag.into())
-            }
-            Some("savepoint") => SessionCommand::Savepoint(self.parse_name()?),
-            Some("release") => {
-                SessionCommand::Release(self.parse_name_after_optional_keyword("savepoint")?)
-            }
-            Some("discard") => {
-                let target = self.eat_one_of(&["all", "plans", "sequences", "temporary", "temp"]);
-                match target {
-                    Some("all") => SessionCommand::DiscardAll,
-                    Some("plans") => SessionCommand::Set(Vec::new(), "DISCARD PLANS".into()),
-                    Some("sequences") => {
-                        SessionCommand::Set(Vec::new(), "DISCARD SEQUENCES".into())
-                    }
-                    Some(_) => SessionCommand::Set(Vec::new(), "DISCARD TEMP".into()),
-                    None => return Err(self.unexpected_token_error()),
-                }
-            }
+            Some("discard") => self.parse_discard()?,
             Some("deallocate") => {
                 self.eat_keywords("prepare");
-                SessionCommand::Deallocate(name_or_all(self)?)
+                SessionCommand::Deallocate(self.parse_name_or_all()?)
             }
-            // Connection poolers send this before they reuse a connection.
+            // Connection poolers send this before they reuse a connection. It changes nothing.
             Some("unlisten") if self.eat_token(&Token::Mul) || self.parse_name().is_ok() => {
                 SessionCommand::Set(Vec::new(), "UNLISTEN".into())
             }
             Some("prepare" | "unlisten") => {
                 return Err(unsupported("PREPARE; drivers' own prepared statements work"));
             }
-            Some(word) => {
-                self.eat_one_of(&["work", "transaction"]);
-                if word == "rollback" && self.eat_keywords("to") {
-                    let savepoint = self.parse_name_after_optional_keyword("savepoint")?;
-                    return Ok(SessionCommand::RollbackTo(savepoint));
-                }
 
-                let commits = ["commit", "end"].contains(&word);
-                let chains = self.eat_one_of(&["and chain", "and no chain"]) == Some("and chain");
-                SessionCommand::End { commits, chains }
+            // Transaction control.
+            Some(verb @ ("begin" | "start transaction")) => self.parse_begin(verb)?,
+            Some("savepoint") => SessionCommand::Savepoint(self.parse_name()?),
+            Some("release") => {
+                SessionCommand::Release(self.parse_name_after_optional_keyword("savepoint")?)
             }
+            Some(verb) => self.parse_commit_or_rollback(verb)?,
         })
+    }
+
+    /// Parses a name, or the keyword `ALL`, which gives `None`.
+    fn parse_name_or_all(&mut self) -> Result<Option<String>> {
+        if self.eat_keywords("all") { Ok(None) } else { self.parse_name().map(Some) }
+    }
+
+    /// Parses the rest of `DISCARD`. Only `DISCARD ALL` has an effect.
+    fn parse_discard(&mut self) -> Result<SessionCommand> {
+        let tag = match self.eat_one_of(&["all", "plans", "sequences", "temporary", "temp"]) {
+            Some("all") => return Ok(SessionCommand::DiscardAll),
+            Some("plans") => "DISCARD PLANS",
+            Some("sequences") => "DISCARD SEQUENCES",
+            Some(_) => "DISCARD TEMP",
+            None => return Err(self.unexpected_token_error()),
+        };
+        Ok(SessionCommand::Set(Vec::new(), tag.into()))
+    }
+
+    /// Parses the rest of a statement whose `verb` is `begin` or `start transaction`.
+    fn parse_begin(&mut self, verb: &str) -> Result<SessionCommand> {
+        self.eat_one_of(&["work", "transaction"]);
+        let is_local = true;
+        let modes = self.parse_transaction_modes("", is_local)?;
+        let tag = if verb == "begin" { "BEGIN" } else { "START TRANSACTION" };
+        Ok(SessionCommand::Begin(modes, tag.into()))
+    }
+
+    /// Parses the rest of a statement whose `verb` is `commit`, `end`, `rollback` or `abort`.
+    fn parse_commit_or_rollback(&mut self, verb: &str) -> Result<SessionCommand> {
+        self.eat_one_of(&["work", "transaction"]);
+        if verb == "rollback" && self.eat_keywords("to") {
+            let savepoint = self.parse_name_after_optional_keyword("savepoint")?;
+            return Ok(SessionCommand::RollbackTo(savepoint));
+        }
+
+        let commits = ["commit", "end"].contains(&verb);
+        let chains = self.eat_one_of(&["and chain", "and no chain"]) == Some("and chain");
+        Ok(SessionCommand::End { commits, chains })
     }
 
     /// Parses a name, optionally preceded by the keyword `word`.
@@ -363,34 +379,44 @@ impl CommandParser<'_> {
         self.parse_rest_as_query(QueryPurpose::Explain { verbose, analyze })
     }
 
+    /// Parses the rest of `COPY (query) TO STDOUT` or `COPY table TO STDOUT`, with its options.
     fn parse_copy(&mut self) -> Result<SessionCommand> {
         let query = if self.eat_token(&Token::LParen) {
             let query = self.parse_query()?;
             self.0.expect_token(&Token::RParen).map_err(syntax_error)?;
             query
         } else {
-            let mut table = vec![quote_ident(&self.parse_name()?)];
-            while self.eat_token(&Token::Period) {
-                table.push(quote_ident(&self.parse_name()?));
-            }
-            let columns = if self.eat_token(&Token::LParen) {
-                self.parse_list_and_closing_paren(|words| Ok(quote_ident(&words.parse_name()?)))?
-                    .join(", ")
-            } else {
-                "*".to_owned()
-            };
-            let text = format!("SELECT {columns} FROM {}", table.join("."));
-            super::limits::check_query_size_and_complexity(&text)?;
-            Box::new(tokens::parse_query(&text)?)
+            self.parse_copy_table_as_query()?
         };
 
+        // Every other form of `COPY` writes to a table, a file or a program.
         if !self.eat_keywords("to stdout") {
             return Err(read_only_error());
         }
 
         self.eat_keywords("with");
         self.1 = Some(query);
-        Ok(SessionCommand::Query(QueryPurpose::Copy(CopyOutOptions::parse(self)?)))
+        let options = CopyOutOptions::parse(self)?;
+        Ok(SessionCommand::Query(QueryPurpose::Copy(options)))
+    }
+
+    /// Parses `table [(column, ...)]`, and returns the `SELECT` that reads those columns.
+    fn parse_copy_table_as_query(&mut self) -> Result<Box<Query>> {
+        let mut name_parts = vec![quote_ident(&self.parse_name()?)];
+        while self.eat_token(&Token::Period) {
+            name_parts.push(quote_ident(&self.parse_name()?));
+        }
+
+        let columns = if self.eat_token(&Token::LParen) {
+            self.parse_list_and_closing_paren(|parser| Ok(quote_ident(&parser.parse_name()?)))?
+                .join(", ")
+        } else {
+            "*".to_owned()
+        };
+
+        let text = format!("SELECT {columns} FROM {}", name_parts.join("."));
+        super::limits::check_query_size_and_complexity(&text)?;
+        Ok(Box::new(tokens::parse_query(&text)?))
     }
 
     fn parse_declare(&mut self) -> Result<SessionCommand> {
@@ -484,12 +510,15 @@ impl CommandParser<'_> {
         Ok(vec![SettingChange { name, value, is_local }])
     }
 
-    /// Parses transaction modes. Every transaction is read-only, whichever mode it requests.
+    /// Parses transaction modes into changes of settings. `prefix` goes before the name of the
+    /// setting, and `is_local` limits the change to the current transaction.
     fn parse_transaction_modes(
         &mut self,
         prefix: &str,
         is_local: bool,
     ) -> Result<Vec<SettingChange>> {
+        // Only the isolation level has an effect. Every transaction is read-only, whichever mode it
+        // requests.
         let ignored_modes = ["read only", "read write", "deferrable", "not deferrable"];
 
         let mut changes = Vec::new();
@@ -506,6 +535,7 @@ impl CommandParser<'_> {
                 continue;
             }
 
+            // Commas between modes are optional.
             let is_ignored =
                 self.eat_one_of(&ignored_modes).is_some() || self.eat_token(&Token::Comma);
             if !is_ignored {

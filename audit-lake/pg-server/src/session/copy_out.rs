@@ -78,16 +78,11 @@ impl CopyOutOptions {
         Ok(())
     }
 
+    /// Sets one `COPY` option. `value` is `None` if the option was given without one.
     fn set_option(&mut self, name: &str, value: Option<&str>) -> Result<()> {
-        let letter = || match value.map(str::as_bytes) {
-            Some([letter]) => Ok(Some(char::from(*letter))),
-            _ => Err(unsupported(format!("a COPY {name} that is not a single one-byte character"))),
-        };
         let invalid = || {
-            pg_error(
-                INVALID_VALUE,
-                format!("COPY {name} cannot be {}", quote_for_error(value.unwrap_or_default())),
-            )
+            let quoted = quote_for_error(value.unwrap_or_default());
+            pg_error(INVALID_VALUE, format!("COPY {name} cannot be {quoted}"))
         };
 
         match (name, value) {
@@ -95,49 +90,60 @@ impl CopyOutOptions {
             ("format", Some("csv")) => self.format = CopyOutFormat::Csv,
             ("format", Some("binary")) => self.format = CopyOutFormat::Binary,
             ("format", _) => return Err(invalid()),
-            ("delimiter", _) => self.delimiter = letter()?,
-            ("quote", _) => self.quote = letter()?,
-            ("escape", _) => self.escape = letter()?,
+            ("delimiter", _) => self.delimiter = Some(Self::one_byte_character(name, value)?),
+            ("quote", _) => self.quote = Some(Self::one_byte_character(name, value)?),
+            ("escape", _) => self.escape = Some(Self::one_byte_character(name, value)?),
             ("null", Some(null)) => self.null = Some(null.to_owned()),
-            ("header", _) => {
-                self.header = value.map_or(Some(true), parse_bool).ok_or_else(invalid)?
-            }
-            ("encoding", Some(name))
-                if ["utf8", "utf-8"].contains(&name.to_lowercase().as_str()) => {}
+            ("header", None) => self.header = true,
+            ("header", Some(word)) => self.header = parse_bool(word).ok_or_else(invalid)?,
+            // The output is always UTF-8, so asking for it changes nothing.
+            ("encoding", Some(encoding))
+                if ["utf8", "utf-8"].contains(&encoding.to_lowercase().as_str()) => {}
             ("encoding", _) => return Err(unsupported("encodings other than UTF8")),
             _ => {
-                return Err(pg_error(
-                    SYNTAX_ERROR,
-                    format!("COPY option {} not recognized", quote_for_error(name)),
-                ));
+                let message = format!("COPY option {} not recognized", quote_for_error(name));
+                return Err(pg_error(SYNTAX_ERROR, message));
             }
         }
 
         Ok(())
     }
 
+    /// Returns the value of the option `name`, which must be a single one-byte character.
+    fn one_byte_character(name: &str, value: Option<&str>) -> Result<char> {
+        match value.map(str::as_bytes) {
+            Some([byte]) => Ok(char::from(*byte)),
+            _ => Err(unsupported(format!("a COPY {name} that is not a single one-byte character"))),
+        }
+    }
+
     /// Refuses options whose output could not be read back.
     fn validate(self) -> Result<Self> {
-        let (delimiter, null) = self.delimiter_and_null();
         let is_csv = self.format == CopyOutFormat::Csv;
-        if !is_csv && (self.quote.or(self.escape).is_some() || self.forced.is_some()) {
+        let has_csv_options =
+            self.quote.is_some() || self.escape.is_some() || self.forced.is_some();
+        if has_csv_options && !is_csv {
             return Err(unsupported("QUOTE, ESCAPE and FORCE_QUOTE in formats other than CSV"));
         }
-        if self.format == CopyOutFormat::Binary
-            && (self.header || self.delimiter.is_some() || self.null.is_some())
-        {
+
+        let has_text_options = self.header || self.delimiter.is_some() || self.null.is_some();
+        if has_text_options && self.format == CopyOutFormat::Binary {
             return Err(unsupported("HEADER, DELIMITER and NULL in the binary format"));
         }
 
-        let is_escape = delimiter.is_ascii_lowercase()
-            || delimiter.is_ascii_digit()
-            || "\\.".contains(delimiter);
-        let is_taken = if is_csv {
+        // A reader must be able to tell the delimiter and the NULL string from all other syntax.
+        let (delimiter, null) = self.delimiter_and_null();
+        let conflicts_with_escaping = if is_csv {
             delimiter == self.quote_char() || null.contains(self.quote_char())
         } else {
-            is_escape
+            // In the text format, these characters are reserved for escape sequences.
+            delimiter.is_ascii_lowercase()
+                || delimiter.is_ascii_digit()
+                || "\\.".contains(delimiter)
         };
-        if is_taken || "\r\n".contains(delimiter) || null.contains(['\r', '\n', delimiter]) {
+        let delimiter_ends_line = "\r\n".contains(delimiter);
+        let null_contains_separator = null.contains(['\r', '\n', delimiter]);
+        if conflicts_with_escaping || delimiter_ends_line || null_contains_separator {
             return Err(pg_error(
                 INVALID_VALUE,
                 "the COPY delimiter, quote and NULL string must not conflict with each other, with escape sequences or with line endings",
@@ -218,35 +224,25 @@ fn write_escaped_field(value: &str, delimiter: char, line: &mut String) {
     }
 }
 
-/// Sends all rows and returns their number.
+/// Sends all rows as the output of `COPY`, and returns their number.
 pub(super) async fn send_rows(
     rows: &mut ResultRows,
-    style: &CopyOutOptions,
+    options: &CopyOutOptions,
     zone: PgTimeZone,
     caller: &mut SessionConnection,
 ) -> Result<u64> {
     let names: Vec<Option<String>> =
         rows.columns.iter().map(|(name, _)| Some(name.clone())).collect();
-    for forced_name in style.forced.iter().flatten() {
-        if !names.iter().flatten().any(|name| name == forced_name) {
-            let message = format!("column {} does not exist", quote_for_error(forced_name));
-            return Err(pg_error(UNDEFINED_COLUMN, message));
-        }
-    }
+    let force_quote = force_quote_flags(options, &names)?;
 
-    // An empty list stands for all columns.
-    let is_forced = |name: &String| {
-        style.forced.as_ref().is_some_and(|forced| forced.is_empty() || forced.contains(name))
-    };
-    let forced: Vec<bool> = names.iter().flatten().map(is_forced).collect();
-
-    let is_binary = style.format == CopyOutFormat::Binary;
+    // Announce the format, and send the column names if the client asked for them.
+    let is_binary = options.format == CopyOutFormat::Binary;
     let column_formats = vec![is_binary.into(); names.len()];
     let response = CopyOutResponse::new(is_binary.into(), names.len() as i16, column_formats);
     let begin = PgWireBackendMessage::CopyOutResponse(response);
     caller.queue_report_and_get_stream().queue_message(&begin);
-    if style.header {
-        let line = style.format_line(&names, &[]);
+    if options.header {
+        let line = options.format_line(&names, &[]);
         caller.queue_report_and_get_stream().queue_raw_message(COPY_DATA_TYPE, line.as_bytes());
     }
 
@@ -257,14 +253,17 @@ pub(super) async fn send_rows(
         body.extend_from_slice(binary_header);
     }
 
+    // Each row is one `CopyData` message.
     let mut count = 0;
-    let binary_formats = FormatCodes(vec![1]);
+    let binary_format_code = 1;
+    let binary_formats = FormatCodes(vec![binary_format_code]);
     while let Some(row) = rows.advance_to_next_row(zone, caller).await? {
         if is_binary {
             rows.write_data_row(row, &binary_formats, &mut body)?;
         } else {
             let fields = rows.row_as_text(row)?;
-            body.extend_from_slice(style.format_line(&fields, &forced).as_bytes());
+            let line = options.format_line(&fields, &force_quote);
+            body.extend_from_slice(line.as_bytes());
         }
         caller.queue_report_and_get_stream().queue_raw_message(COPY_DATA_TYPE, &body);
         caller.queue_report_and_get_stream().flush_if_full().await?;
@@ -272,6 +271,7 @@ pub(super) async fn send_rows(
         count += 1;
     }
 
+    // If there were no rows, the binary header is still in `body` and goes out with the trailer.
     if is_binary {
         body.extend_from_slice(binary_trailer);
         caller.queue_report_and_get_stream().queue_raw_message(COPY_DATA_TYPE, &body);
@@ -279,6 +279,22 @@ pub(super) async fn send_rows(
     let done = PgWireBackendMessage::CopyDone(CopyDone::new());
     caller.queue_report_and_get_stream().queue_message(&done);
     Ok(count)
+}
+
+/// Returns whether `FORCE_QUOTE` applies to each column. Fails if it names an unknown column.
+fn force_quote_flags(options: &CopyOutOptions, names: &[Option<String>]) -> Result<Vec<bool>> {
+    for forced_name in options.forced.iter().flatten() {
+        if !names.iter().flatten().any(|name| name == forced_name) {
+            let message = format!("column {} does not exist", quote_for_error(forced_name));
+            return Err(pg_error(UNDEFINED_COLUMN, message));
+        }
+    }
+
+    // An empty list stands for all columns.
+    let is_forced = |name: &String| {
+        options.forced.as_ref().is_some_and(|forced| forced.is_empty() || forced.contains(name))
+    };
+    Ok(names.iter().flatten().map(is_forced).collect())
 }
 
 #[cfg(test)]

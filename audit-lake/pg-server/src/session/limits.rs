@@ -44,10 +44,11 @@ pub(super) fn check_query_byte_length(text: &str) -> Result<()> {
 /// Refuses a query string that is too large to plan.
 pub(super) fn check_query_size_and_complexity(text: &str) -> Result<()> {
     check_query_byte_length(text)?;
-    let tokens = Tokenizer::new(&PostgreSqlDialect {}, text).tokenize();
-    // Leave it to the parser to report invalid SQL.
-    let tokens = tokens.unwrap_or_default();
 
+    // Leave it to the parser to report invalid SQL.
+    let tokens = Tokenizer::new(&PostgreSqlDialect {}, text).tokenize().unwrap_or_default();
+
+    // A `WITH` query is planned again at every reference to it.
     let expanded = count_tokens_with_ctes_inlined(&tokens);
     if expanded > EXPANDED_TOKENS_MAX {
         return Err(too_large_error(format!(
@@ -55,23 +56,27 @@ pub(super) fn check_query_size_and_complexity(text: &str) -> Result<()> {
         )));
     }
 
-    let words = || {
-        tokens
-            .iter()
-            .filter_map(|token| if let Token::Word(word) = token { Some(word) } else { None })
-    };
-    if words().any(|word| word.value.contains(SUFFIX_MARKER)) {
-        return Err(unsupported("the control character U+001F in a name"));
+    let set_operators = [Keyword::UNION, Keyword::INTERSECT, Keyword::EXCEPT, Keyword::MINUS];
+    let mut set_operation_count = 0;
+    for token in &tokens {
+        let Token::Word(word) = token else { continue };
+        // The planner reserves this character for the names that it generates.
+        if word.value.contains(SUFFIX_MARKER) {
+            return Err(unsupported("the control character U+001F in a name"));
+        }
+        if set_operators.contains(&word.keyword) {
+            set_operation_count += 1;
+        }
     }
 
     // Each set operation deepens the tree, even if commas come between them.
-    let joining = [Keyword::UNION, Keyword::INTERSECT, Keyword::EXCEPT, Keyword::MINUS];
-    if words().filter(|word| joining.contains(&word.keyword)).count() > SET_OPERATIONS_MAX {
+    if set_operation_count > SET_OPERATIONS_MAX {
         return Err(too_large_error(format!(
             "a query may have at most {SET_OPERATIONS_MAX} UNION, INTERSECT and EXCEPT operations; write VALUES, or split it into smaller statements"
         )));
     }
 
+    // Planning is recursive, and the longest run of tokens without a comma bounds its depth.
     let run = syntax_depth_upper_bound(&tokens);
     if run > TOKENS_WITHOUT_COMMA_MAX {
         return Err(too_large_error(format!(
@@ -169,20 +174,23 @@ struct QueryTokenCount<'t> {
 
 /// Returns the number of tokens after every reference to a `WITH` query is replaced by that query.
 fn count_tokens_with_ctes_inlined(tokens: &[Token]) -> u64 {
+    // Each level of parentheses has its own count.
     let mut enclosing = Vec::new();
     let mut current = QueryTokenCount::default();
     let mut cte_sizes: HashMap<String, u64> = HashMap::new();
-    let mut after_as = false;
+    let mut follows_as = false;
 
     for token in tokens.iter().filter(|token| !matches!(token, Token::Whitespace(_))) {
-        let mut is_as = false;
+        let mut is_part_of_as = false;
         match token {
             Token::LParen => {
-                let name = if after_as { current.candidate_name } else { None };
+                // In `name AS (`, the parenthesis opens the body of a `WITH` query.
+                let name = if follows_as { current.candidate_name } else { None };
                 enclosing.push(current);
                 current = QueryTokenCount { name, ..QueryTokenCount::default() };
             }
             Token::RParen => {
+                // The closed level adds to its parent, and a `WITH` query's size is remembered.
                 let Some(parent) = enclosing.pop() else { continue };
                 let closed = std::mem::replace(&mut current, parent);
                 current.tokens = current.tokens.saturating_add(closed.tokens);
@@ -192,18 +200,20 @@ fn count_tokens_with_ctes_inlined(tokens: &[Token]) -> u64 {
             }
             Token::Word(word) => {
                 let is_word = |keyword: &str| word.value.eq_ignore_ascii_case(keyword);
-                // `name AS NOT MATERIALIZED (`
-                is_as = is_word("as") || after_as && (is_word("not") || is_word("materialized"));
-                if !is_as {
+                // The keywords in `name AS NOT MATERIALIZED (` must not be taken for the name.
+                let is_as_modifier = follows_as && (is_word("not") || is_word("materialized"));
+                is_part_of_as = is_word("as") || is_as_modifier;
+                if !is_part_of_as {
                     current.candidate_name = Some(&word.value);
                 }
 
-                let size = cte_sizes.get(&word.value.to_lowercase()).copied().unwrap_or_default();
-                current.tokens = current.tokens.saturating_add(size.max(1));
+                // A reference counts as the whole `WITH` query, and any other word as one token.
+                let cte_size = cte_sizes.get(&word.value.to_lowercase()).copied().unwrap_or(0);
+                current.tokens = current.tokens.saturating_add(cte_size.max(1));
             }
             _ => current.tokens = current.tokens.saturating_add(1),
         }
-        after_as = is_as;
+        follows_as = is_part_of_as;
     }
 
     // Add the levels around parentheses that were never closed.

@@ -113,26 +113,29 @@ impl SqlSessions {
         self.run_session(MessageStream::new(stream), auditor, gone).await
     }
 
+    /// Completes the startup exchange for an authenticated `auditor`, and then serves the session
+    /// until it ends. `disconnected` is cancelled when the client goes away.
     async fn run_session(
         &self,
-        link: MessageStream,
+        stream: MessageStream,
         auditor: AuditorHeader,
-        gone: CancellationToken,
+        disconnected: CancellationToken,
     ) -> io::Result<()> {
         let dispatcher = QueryDispatcher {
             runners: self.runners.clone(),
             quota: self.quotas.quota_for(&auditor.responsible),
             read_flag: Default::default(),
             ended_queries: Default::default(),
-            disconnected: gone.clone(),
+            disconnected: disconnected.clone(),
         };
 
         let reporter = QueryReporter::new(Arc::clone(&dispatcher.read_flag));
-        let mut client = ClientConnection::new(link, reporter);
+        let mut client = ClientConnection::new(stream, reporter);
         let Some(startup) = client.read_startup().await? else {
             return Ok(());
         };
 
+        // An invalid startup parameter ends the connection.
         let settings = match SessionSettings::new(&startup.parameters) {
             Ok(settings) => settings,
             Err(error) => {
@@ -141,23 +144,28 @@ impl SqlSessions {
             }
         };
 
+        // A cancel request must present the session's number and this random key.
+        let (short_key_len, long_key_len) = CANCEL_KEY_BYTES;
         let is_protocol_3_0 = startup.protocol_number_minor == 0;
-        let key_len = if is_protocol_3_0 { CANCEL_KEY_BYTES.0 } else { CANCEL_KEY_BYTES.1 };
+        let key_len = if is_protocol_3_0 { short_key_len } else { long_key_len };
         let mut key_bytes = vec![0; key_len];
         rand::fill(&mut key_bytes[..]);
         let key = SecretKey::Bytes(key_bytes.into());
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let (cancel, _registration) = self.running.register(number, key.clone());
 
+        // Confirm the login, and give the client its cancel key.
         let key_data = BackendKeyData::new(number, key);
         client.queue_message(&PgWireBackendMessage::Authentication(Authentication::Ok));
         client.queue_message(&PgWireBackendMessage::BackendKeyData(key_data));
 
-        let database =
-            startup.parameters.get("database").map_or(DATABASE, String::as_str).to_owned();
-        let user = auditor.principal.clone();
-        let scope = auditor.scope.describe();
-        let identity = SessionIdentity { user, scope, database, session: number };
+        let database = startup.parameters.get("database").map_or(DATABASE, String::as_str);
+        let identity = SessionIdentity {
+            user: auditor.principal.clone(),
+            scope: auditor.scope.describe(),
+            database: database.to_owned(),
+            session: number,
+        };
 
         let session = Session {
             client,

@@ -110,7 +110,8 @@ pub(super) fn unknown_portal_error(name: &str) -> DataFusionError {
 }
 
 impl Session {
-    /// Plans a statement. Returns `None` if it is not a query.
+    /// Plans a statement in a runner, with the parameter `values` in the given `formats`. Returns
+    /// `None` if it is not a query.
     async fn plan_statement(
         &mut self,
         statement: &PreparedStatement,
@@ -118,17 +119,23 @@ impl Session {
         formats: &FormatCodes,
         snapshot: SnapshotChoice,
     ) -> Result<Option<(RemoteQuery, PlanSummary)>> {
-        let bytes = limits::check_parameter_sizes(values)? + statement.text.len();
+        let query_bytes = limits::check_parameter_sizes(values)? + statement.text.len();
         if !matches!(statement.command, SessionCommand::Query(..)) {
             return Ok(None);
         }
 
-        let given = |(at, kind): (usize, &PgType)| RawParameter {
-            kind: kind.clone(),
-            bytes: values.get(at).and_then(Option::as_ref).map(hex::encode),
-            is_binary: formats.is_binary(at),
-        };
-        let question = PlanRequest {
+        // A parameter without a value is NULL. No values are given while types are inferred.
+        let mut parameters = Vec::new();
+        for (index, kind) in statement.parameters.iter().enumerate() {
+            let value = values.get(index).and_then(Option::as_ref);
+            parameters.push(RawParameter {
+                kind: kind.clone(),
+                bytes: value.map(hex::encode),
+                is_binary: formats.is_binary(index),
+            });
+        }
+
+        let request = PlanRequest {
             auditor: self.auditor.clone(),
             text: statement.text.clone(),
             context: StatementContext {
@@ -137,12 +144,12 @@ impl Session {
                 settings: self.settings.all(),
                 identity: self.identity.clone(),
             },
-            parameters: statement.parameters.iter().enumerate().map(given).collect(),
-            batch_rows: batch_size_for_query_bytes(bytes),
+            parameters,
+            batch_rows: batch_size_for_query_bytes(query_bytes),
             snapshot,
         };
 
-        RemoteQuery::plan(&self.dispatcher, question).await.map(Some)
+        RemoteQuery::plan(&self.dispatcher, request).await.map(Some)
     }
 
     /// Infers the parameter types that the client left unspecified, and the result column types.
@@ -174,14 +181,17 @@ impl Session {
             statement.parameters = inferred;
         };
 
-        statement.oids.resize(statement.parameters.len(), 0);
+        // The OIDs that the client declared are kept. The others come from the inferred types.
+        let unspecified_oid = 0;
+        statement.oids.resize(statement.parameters.len(), unspecified_oid);
         for (oid, kind) in statement.oids.iter_mut().zip(&statement.parameters) {
-            let is_unspecified = *oid == 0 || *oid == Type::UNKNOWN.oid();
+            let is_unspecified = *oid == unspecified_oid || *oid == Type::UNKNOWN.oid();
             if is_unspecified {
                 *oid = kind.to_wire().oid();
             }
         }
 
+        // `COPY` and `DECLARE` contain a query too, but do not return its rows as a result.
         let returns_rows = matches!(
             statement.command,
             SessionCommand::Query(
@@ -199,36 +209,40 @@ impl Session {
         &mut self,
         statement: Arc<PreparedStatement>,
         values: Vec<Option<Bytes>>,
-        of_values: &FormatCodes,
-        formats: FormatCodes,
+        parameter_formats: &FormatCodes,
+        result_formats: FormatCodes,
     ) -> Result<Portal> {
         self.check_transaction_not_failed(&statement.command)?;
 
+        // The audit report names the session's time zone only if it is not UTC.
         let is_utc = self.settings.zone() == PgTimeZone::UTC;
         let zone = if is_utc { "" } else { self.settings.get("TimeZone") };
         let report = QueryReport::new(&statement.text, &values, zone);
         let mut portal = Portal {
             statement: Arc::clone(&statement),
             report,
-            formats,
+            formats: result_formats,
             rows: None,
             changes: Vec::new(),
             lifetime: PortalLifetime::Bound,
             reservation: None,
         };
 
+        // Under repeatable read, all queries of a transaction read the same snapshot.
         let snapshot = if self.settings.is_repeatable_read() {
             SnapshotChoice::Pinned(self.ensure_transaction().snapshot.clone())
         } else {
             SnapshotChoice::Newest
         };
-        let planned = self.plan_statement(&statement, &values, of_values, snapshot).await?;
+        let planned = self.plan_statement(&statement, &values, parameter_formats, snapshot).await?;
         let Some((query, summary)) = planned else { return Ok(portal) };
 
         if summary.parameters.len() > values.len() {
             let message = format!("there is no parameter ${}", summary.parameters.len());
             return Err(pg_error(SqlState("42P02"), message));
         }
+
+        // The client may rely on the column types that were described for the statement.
         if let Some(described) = &statement.columns {
             for ((_, described_kind), (_, kind)) in described.iter().zip(&summary.columns) {
                 if described_kind.to_wire() != kind.to_wire() {
@@ -239,6 +253,7 @@ impl Session {
             }
         }
 
+        // If this query has pinned a snapshot, the rest of the transaction uses it too.
         if summary.snapshot.is_some() {
             self.ensure_transaction().snapshot = summary.snapshot;
         }
@@ -348,11 +363,11 @@ impl Session {
         .await
     }
 
-    /// Executes a portal, returning at most `most` rows.
+    /// Executes a portal, and sends up to `rows_max` rows and then its command tag.
     pub(super) async fn execute_portal(
         &mut self,
         portal: &mut Portal,
-        most: Option<u64>,
+        rows_max: Option<u64>,
     ) -> Result<()> {
         let statement = Arc::clone(&portal.statement);
         let formats = portal.formats.clone();
@@ -364,14 +379,17 @@ impl Session {
                 self.client.queue_message(&response);
                 return Ok(());
             }
+            // `COPY` ignores the row limit, and can run only once.
             SessionCommand::Query(QueryPurpose::Copy(_)) if portal.rows.is_none() => {
                 return Err(pg_error(SqlState("55000"), "this portal has run already"));
             }
-            SessionCommand::Query(QueryPurpose::Copy(style)) => {
-                let count = self.send_rows(portal, None, RowEncoding::Copy(style.clone())).await?;
+            SessionCommand::Query(QueryPurpose::Copy(options)) => {
+                let encoding = RowEncoding::Copy(options.clone());
+                let count = self.send_rows(portal, None, encoding).await?;
                 portal.rows = None;
                 format!("COPY {count}")
             }
+            // The cursor that this creates has the same statement, but executes as a plain query.
             SessionCommand::Query(QueryPurpose::Declare { name, is_held, is_binary })
                 if portal.lifetime == PortalLifetime::Bound =>
             {
@@ -379,8 +397,9 @@ impl Session {
                 "DECLARE CURSOR".to_owned()
             }
             SessionCommand::Query(purpose) => {
-                let count = self.send_rows(portal, most, RowEncoding::Rows(formats)).await?;
-                if Some(count) == most {
+                let count = self.send_rows(portal, rows_max, RowEncoding::Rows(formats)).await?;
+                // At the row limit there may be more rows, so the command is not complete yet.
+                if Some(count) == rows_max {
                     let response = BackendMessage::PortalSuspended(PortalSuspended::new());
                     self.client.queue_message(&response);
                     return Ok(());
@@ -393,6 +412,7 @@ impl Session {
                 }
             }
             SessionCommand::Fetch { cursor: name, count, is_move } => {
+                // The cursor is taken out while it runs, and is not put back after an error.
                 let mut cursor = match self.portals.remove(name) {
                     Some(cursor) if cursor.rows.is_some() => cursor,
                     _ => return Err(unknown_portal_error(name)),
@@ -412,6 +432,8 @@ impl Session {
         Ok(())
     }
 
+    /// Moves the query of a `DECLARE` portal into a new cursor called `name`. `is_held` is true for
+    /// `WITH HOLD`.
     fn declare_cursor(
         &mut self,
         portal: &mut Portal,
@@ -419,6 +441,8 @@ impl Session {
         is_held: bool,
         is_binary: bool,
     ) -> Result<()> {
+        // Without `WITH HOLD`, a cursor ends with its transaction. That transaction must therefore
+        // last longer than this statement.
         if !is_held && !self.ensure_transaction().is_multi_statement {
             self.ensure_transaction().require_explicit_block("DECLARE CURSOR")?;
         }
@@ -427,23 +451,17 @@ impl Session {
         self.client.reporter.begin_statement(portal.report.clone());
         self.client.reporter.mark_statement_reads_lake();
 
-        let statement = Arc::clone(&portal.statement);
-        let report = portal.report.clone();
         let lifetime = if is_held { PortalLifetime::ToBeHeld } else { PortalLifetime::Cursor };
-        let rows = portal.rows.take();
-        let changes = std::mem::take(&mut portal.changes);
-        self.store_portal(
-            name.to_owned(),
-            Portal {
-                statement,
-                report,
-                formats: FormatCodes(vec![is_binary.into()]),
-                rows,
-                changes,
-                lifetime,
-                reservation: None,
-            },
-        )
+        let cursor = Portal {
+            statement: Arc::clone(&portal.statement),
+            report: portal.report.clone(),
+            formats: FormatCodes(vec![is_binary.into()]),
+            rows: portal.rows.take(),
+            changes: std::mem::take(&mut portal.changes),
+            lifetime,
+            reservation: None,
+        };
+        self.store_portal(name.to_owned(), cursor)
     }
 
     /// Executes a command that changes only the session. Returns its command tag.
@@ -451,7 +469,7 @@ impl Session {
         match command {
             SessionCommand::Close(None) => self.portals.clear(),
             SessionCommand::Close(Some(name)) => {
-                drop(self.portals.remove(name).ok_or_else(|| unknown_portal_error(name))?)
+                self.portals.remove(name).ok_or_else(|| unknown_portal_error(name))?;
             }
             SessionCommand::Set(changes, _) => {
                 changes.iter().try_for_each(|change| self.settings.set(change))?
@@ -465,41 +483,44 @@ impl Session {
                 return self.commit_or_roll_back(*commits, *chains);
             }
             SessionCommand::Savepoint(name) => {
-                let kept = self
-                    .dispatcher
-                    .quota
-                    .reserve_session_state_memory(name.len() + self.settings.size_bytes())?;
+                // A savepoint keeps a copy of the settings, which counts against the memory quota.
+                let bytes = name.len() + self.settings.size_bytes();
+                let reservation = self.dispatcher.quota.reserve_session_state_memory(bytes)?;
                 let settings = self.settings.clone();
-                self.ensure_transaction().add_savepoint(name, settings, kept)?;
+                self.ensure_transaction().add_savepoint(name, settings, reservation)?;
             }
             SessionCommand::Release(name) => self.ensure_transaction().release_savepoint(name)?,
             SessionCommand::RollbackTo(name) => {
                 self.settings = self.ensure_transaction().roll_back_to_savepoint(name)?
             }
             SessionCommand::DiscardAll if self.ensure_transaction().is_explicit_block() => {
-                return Err(pg_error(
-                    SqlState("25001"),
-                    "DISCARD ALL cannot run inside a transaction block",
-                ));
+                let message = "DISCARD ALL cannot run inside a transaction block";
+                return Err(pg_error(SqlState("25001"), message));
             }
             SessionCommand::DiscardAll => {
                 self.settings.reset_to_startup_values();
                 self.portals = Default::default();
                 self.statements = Default::default();
             }
+            // `DEALLOCATE ALL` keeps the unnamed statement.
             SessionCommand::Deallocate(None) => self.statements.retain(|name, _| name.is_empty()),
             SessionCommand::Deallocate(Some(name)) => {
                 self.statements.remove(name).ok_or_else(|| {
-                    pg_error(
-                        UNKNOWN_STATEMENT,
-                        format!("prepared statement {} does not exist", quote_for_error(name)),
-                    )
+                    let message =
+                        format!("prepared statement {} does not exist", quote_for_error(name));
+                    pg_error(UNKNOWN_STATEMENT, message)
                 })?;
             }
+            // `execute_portal` handles these commands itself.
             SessionCommand::Empty | SessionCommand::Query(..) | SessionCommand::Fetch { .. } => {}
         }
 
-        Ok(match command {
+        Ok(Self::session_command_tag(command))
+    }
+
+    /// Returns the tag that reports the completion of a command that changes only the session.
+    fn session_command_tag(command: &SessionCommand) -> &str {
+        match command {
             SessionCommand::Set(_, tag) | SessionCommand::Begin(_, tag) => tag,
             SessionCommand::Close(None) => "CLOSE CURSOR ALL",
             SessionCommand::Close(_) => "CLOSE CURSOR",
@@ -510,7 +531,7 @@ impl Session {
             SessionCommand::Deallocate(None) => "DEALLOCATE ALL",
             SessionCommand::Deallocate(_) => "DEALLOCATE",
             _ => "RESET",
-        })
+        }
     }
 
     fn commit_or_roll_back(&mut self, commits: bool, chains: bool) -> Result<&'static str> {

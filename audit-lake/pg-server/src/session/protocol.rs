@@ -39,13 +39,14 @@ use super::{Session, limits};
 const CANCEL_WAIT_MAX: Duration = Duration::from_millis(800);
 
 impl Session {
+    /// Handles the client's messages until it sends `Terminate` or disconnects.
     pub(super) async fn serve(mut self) -> io::Result<()> {
         self.send_ready_for_query();
 
         // After an error in the extended protocol, messages are discarded until `Sync`.
         let mut is_skipping = false;
-        while let Some(next) = self.next_message(is_skipping).await? {
-            match next {
+        while let Some(input) = self.next_message(is_skipping).await? {
+            match input {
                 ClientInput::Message(FrontendMessage::Terminate(_)) => break,
                 ClientInput::Message(FrontendMessage::Sync(_)) => {
                     is_skipping = false;
@@ -54,16 +55,20 @@ impl Session {
                 ClientInput::Message(FrontendMessage::Flush(_)) => self.client.flush().await?,
                 ClientInput::Skipped => {}
                 ClientInput::Message(FrontendMessage::Query(query)) => {
-                    let done = self.handle_simple_query(query.query).await;
-                    self.send_error_and_abort_if_failed(done);
+                    let result = self.handle_simple_query(query.query).await;
+                    self.send_error_and_abort_if_failed(result);
                     self.send_ready_for_query();
                 }
-                ClientInput::Message(other) => {
-                    let done = self
-                        .run_cancellable(|session| session.handle_extended_message(other).boxed())
+                ClientInput::Message(message) => {
+                    let result = self
+                        .run_cancellable(|session| session.handle_extended_message(message).boxed())
                         .await;
-                    is_skipping = !self.send_error_and_abort_if_failed(done);
+                    let succeeded = self.send_error_and_abort_if_failed(result);
+                    is_skipping = !succeeded;
                 }
+
+                // A message that was cancelled or timed out while it was received fails. A `Query`
+                // or an unnamed `Parse` still discards the previous unnamed statement.
                 ClientInput::Ended { kind: MESSAGE_TYPE_BYTE_QUERY, error, .. } => {
                     self.statements.remove("");
                     self.send_error_and_abort_if_failed(Err(error));
@@ -73,7 +78,8 @@ impl Session {
                     if kind == MESSAGE_TYPE_BYTE_PARSE && is_unnamed {
                         self.statements.remove("");
                     }
-                    is_skipping = !self.send_error_and_abort_if_failed(Err(error));
+                    self.send_error_and_abort_if_failed(Err(error));
+                    is_skipping = true;
                 }
             }
         }
@@ -154,30 +160,32 @@ impl Session {
         &mut self,
         work: impl for<'s> FnOnce(&'s mut Self) -> BoxFuture<'s, Result<T>>,
     ) -> Result<T> {
-        let given = self.settings.statement_timeout();
-        let gone = self.dispatcher.disconnected.clone();
-        let end = watch_for_cancel_or_timeout(&self.cancel, given, gone).await;
+        let timeout = self.settings.statement_timeout();
+        let disconnected = self.dispatcher.disconnected.clone();
+        let interrupted = watch_for_cancel_or_timeout(&self.cancel, timeout, disconnected).await;
 
-        let run = async {
-            let done = work(self).await?;
+        // The flush can be interrupted too, because it waits for the client to read.
+        let work_and_flush = async {
+            let output = work(self).await?;
             self.client.queue_report_and_get_stream().flush_if_full().await?;
-            Ok(done)
+            Ok(output)
         };
-        let ended = tokio::select! {
+        let interruption = tokio::select! {
             biased;
-            ended = end => ended,
-            done = catch_panic(run) => return done,
+            error = interrupted => error,
+            result = catch_panic(work_and_flush) => return result,
         };
 
         // Stop the remaining work of all cursors, because nobody will read it.
         self.portals.clear();
+
         // As in PostgreSQL, stop the work before the client is told. Otherwise the next statement
         // would be lost if the runner has to be killed.
-        self.dispatcher.ended_queries.close();
-        let _slow_machine =
-            tokio::time::timeout(CANCEL_WAIT_MAX, self.dispatcher.ended_queries.wait()).await;
-        self.dispatcher.ended_queries.reopen();
-        Err(ended)
+        let ended_queries = &self.dispatcher.ended_queries;
+        ended_queries.close();
+        let _timed_out = tokio::time::timeout(CANCEL_WAIT_MAX, ended_queries.wait()).await;
+        ended_queries.reopen();
+        Err(interruption)
     }
 
     /// Handles a simple `Query` message. All its statements are parsed before the first one runs.
@@ -221,6 +229,7 @@ impl Session {
         self.execute_portal(&mut portal, None).await
     }
 
+    /// Handles one message of the extended query protocol, and refuses any other message.
     async fn handle_extended_message(&mut self, message: FrontendMessage) -> Result<()> {
         match message {
             FrontendMessage::Parse(parse) => self.handle_parse(parse).await?,
@@ -228,17 +237,17 @@ impl Session {
             FrontendMessage::Describe(describe) => self.handle_describe(describe)?,
             FrontendMessage::Execute(execute) => {
                 let name = execute.name.unwrap_or_default();
+                // A limit of zero or less means all rows.
+                let rows_max = u64::try_from(execute.max_rows).ok().filter(|rows| *rows > 0);
+
                 // A portal that fails or is cancelled is not put back.
                 let mut portal =
                     self.portals.remove(&name).ok_or_else(|| unknown_portal_error(&name))?;
-                self.execute_portal(
-                    &mut portal,
-                    u64::try_from(execute.max_rows).ok().filter(|rows| *rows > 0),
-                )
-                .await?;
+                self.execute_portal(&mut portal, rows_max).await?;
                 self.portals.entry(name).or_insert(portal);
             }
             FrontendMessage::Close(close) => {
+                // Closing a name that does not exist is not an error.
                 let name = close.name.unwrap_or_default();
                 match close.target_type {
                     TARGET_TYPE_BYTE_STATEMENT => drop(self.statements.remove(&name)),
@@ -247,16 +256,15 @@ impl Session {
                 self.client.queue_message(&BackendMessage::CloseComplete(CloseComplete::new()));
             }
             _ => {
-                return Err(pg_error(
-                    PROTOCOL_VIOLATION,
-                    "this message type is not allowed in a read-only session",
-                ));
+                let text = "this message type is not allowed in a read-only session";
+                return Err(pg_error(PROTOCOL_VIOLATION, text));
             }
         }
 
         Ok(())
     }
 
+    /// Handles `Parse`: prepares one statement and stores it under its name.
     async fn handle_parse(&mut self, parse: Parse) -> Result<()> {
         let name = parse.name.unwrap_or_default();
         // Even if this Parse fails, the previous unnamed statement must not run in its place.
@@ -277,12 +285,14 @@ impl Session {
         }
         self.check_transaction_not_failed(&statement.command)?;
 
+        // The limits cover the statements that are already stored, and the new name.
         let stored_sizes = self.statements.iter().map(|(stored_name, stored)| {
             stored_name.len() + stored.text.len() + size_of_val(&stored.oids[..])
         });
         let sizes = stored_sizes.chain([name.len()]);
         limits::check_prepared_or_cursor_limits("prepared statements", sizes)?;
 
+        // The client may declare the types of some parameters. Planning infers the others.
         statement.parameters =
             parse.type_oids.iter().copied().map(parameter_type_for_oid).collect::<Result<_>>()?;
         statement.oids = parse.type_oids;
@@ -304,6 +314,7 @@ impl Session {
         })
     }
 
+    /// Handles `Bind`: creates a portal from a prepared statement and its parameter values.
     async fn handle_bind(&mut self, bind: Bind) -> Result<()> {
         let statement_name = bind.statement_name.as_deref().unwrap_or_default();
         let statement = self.prepared_statement(statement_name)?;
@@ -311,6 +322,7 @@ impl Session {
         let result_formats = FormatCodes(bind.result_column_format_codes);
         let portal_name = bind.portal_name.unwrap_or_default();
 
+        // The number of values, and of their formats, must fit the statement.
         let supplied = bind.parameters.len();
         let required = statement.parameters.len();
         if supplied != required || !parameter_formats.is_valid_for_count(required) {
@@ -321,6 +333,7 @@ impl Session {
         }
         limits::check_parameter_sizes(&bind.parameters)?;
 
+        // A new unnamed portal replaces the previous one, even if binding then fails.
         if portal_name.is_empty() {
             self.portals.remove("");
         }
@@ -328,6 +341,7 @@ impl Session {
             .bind_portal(statement, bind.parameters, &parameter_formats, result_formats)
             .await?;
 
+        // The result formats can be checked only now that the portal's columns are known.
         if let Some(columns) = self.portal_columns(&portal)?
             && !portal.formats.is_valid_for_count(columns.len())
         {
@@ -342,20 +356,22 @@ impl Session {
         Ok(())
     }
 
+    /// Handles `Describe`: sends the result columns of a prepared statement or a portal. For a
+    /// statement, the parameter types are sent first.
     fn handle_describe(&mut self, describe: Describe) -> Result<()> {
         let name = describe.name.unwrap_or_default();
         let (columns, formats) = if describe.target_type == TARGET_TYPE_BYTE_STATEMENT {
             let statement = self.prepared_statement(&name)?;
-            self.client.queue_message(&BackendMessage::ParameterDescription(
-                ParameterDescription::new(statement.oids.clone()),
-            ));
-            (
-                self.columns_for_fetch(&statement.command)
-                    .ok()
-                    .flatten()
-                    .or_else(|| statement.columns.clone()),
-                FormatCodes::default(),
-            )
+            let parameters = ParameterDescription::new(statement.oids.clone());
+            self.client.queue_message(&BackendMessage::ParameterDescription(parameters));
+
+            // A `FETCH` has the columns of its cursor, which need not exist yet.
+            let columns = match self.columns_for_fetch(&statement.command) {
+                Ok(Some(cursor_columns)) => Some(cursor_columns),
+                Ok(None) | Err(_) => statement.columns.clone(),
+            };
+            // The result formats are not known until the statement is bound.
+            (columns, FormatCodes::default())
         } else {
             let portal = self.portals.get(&name).ok_or_else(|| unknown_portal_error(&name))?;
             (self.portal_columns(portal)?, portal.formats.clone())

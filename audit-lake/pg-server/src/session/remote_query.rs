@@ -178,41 +178,44 @@ impl RunnerConnection {
     }
 
     /// Sends a request once the person has a free statement slot, and returns the reply. Rows that
-    /// precede the reply go to the client in `to`, whose flag is then set.
+    /// precede the reply go to the client in `destination`, and its flag is then set to true.
     async fn send_request_and_await_reply(
         &mut self,
         request: &(impl serde::Serialize + Sync),
-        mut to: Option<(&mut ClientConnection, &mut bool)>,
+        mut destination: Option<(&mut ClientConnection, &mut bool)>,
     ) -> Result<RunnerReply, RunnerFailure> {
-        let (link, lease) = self.inner.as_mut().ok_or(RunnerFailure::Lost)?;
+        let (stream, lease) = self.inner.as_mut().ok_or(RunnerFailure::Lost)?;
         let lease = lease.as_ref();
 
-        let _turn = self.dispatcher.quota.acquire_statement_slot().await;
+        let _statement_slot = self.dispatcher.quota.acquire_statement_slot().await;
         self.is_busy = true;
-        runner_protocol::queue_message(link, request);
+        runner_protocol::queue_message(stream, request);
 
         let forward_until_reply = async {
             loop {
-                let permit = match link.peek_header().await {
-                    Ok((_, bytes)) if bytes > LONG_MESSAGE_BYTES && to.is_some() => {
+                // A long message for the client waits for memory from the person's quota.
+                let permit = match stream.peek_header().await {
+                    Ok((_, bytes)) if bytes > LONG_MESSAGE_BYTES && destination.is_some() => {
                         self.dispatcher.quota.sent.reserve(bytes).await
                     }
                     _ => None,
                 };
-                let Ok((kind, body)) = link.next_message().await else {
+                let Ok((kind, body)) = stream.next_message().await else {
                     return Err(diagnose_lost_runner(lease).await);
                 };
 
                 if kind == RUNNER_MESSAGE_TYPE {
+                    // Every reply is final except `Reads`, a notice that the query reads the lake.
                     let reply: RunnerReply =
                         serde_json::from_slice(&body).map_err(runner_unavailable_failure)?;
                     if !matches!(reply, RunnerReply::Reads) {
                         return Ok(reply);
                     }
-                    if let Some((client, _)) = &mut to {
+                    if let Some((client, _)) = &mut destination {
                         client.send_lake_read_report().await.map_err(DataFusionError::from)?;
                     }
-                } else if let Some((client, has_sent_rows)) = &mut to {
+                } else if let Some((client, has_sent_rows)) = &mut destination {
+                    // Any other message is result data, which is forwarded unchanged.
                     **has_sent_rows = true;
                     client.queue_report_and_get_stream().queue_raw_message(kind, &body);
                     drop(body);
@@ -222,15 +225,16 @@ impl RunnerConnection {
                 }
             }
         };
+
+        // Abort the statement if its runner uses too much memory.
         let memory_sizes =
             || lease.map_or_else(ResidentSizes::default, RunnerLease::resident_memory_sizes);
-
         let reply = tokio::select! {
             reply = forward_until_reply => reply?,
             () = wait_until_over_limit(memory_sizes) => return Err(out_of_memory_failure()),
         };
 
-        link.free_empty_buffers();
+        stream.free_empty_buffers();
         self.is_busy = false;
         Ok(reply)
     }
@@ -321,33 +325,32 @@ impl Drop for LakeReadGuard<'_> {
 }
 
 impl RemoteQuery {
+    /// Plans a query in a runner. Returns a handle for fetching its rows, and the plan's summary.
     pub(super) async fn plan(
         dispatcher: &QueryDispatcher,
         mut request: PlanRequest,
     ) -> Result<(Self, PlanSummary)> {
-        let (call, outline) =
+        let (connection, summary) =
             RunnerConnection::connect_and_plan_query(dispatcher, &request).await?;
-        if let Some(moment) = &outline.snapshot {
-            request.snapshot = SnapshotChoice::Pinned(Some(moment.clone()));
+
+        // The request is sent again if the runner is lost, and must then read the same snapshot.
+        if let Some(snapshot) = &summary.snapshot {
+            request.snapshot = SnapshotChoice::Pinned(Some(snapshot.clone()));
         }
 
-        let _reservation = dispatcher.quota.reserve_session_state_memory(
-            OPEN_QUERY_OVERHEAD_BYTES + request.size_bytes() + outline.size_bytes(),
-        )?;
+        // The query counts against the person's memory quota for as long as it is open.
+        let bytes = OPEN_QUERY_OVERHEAD_BYTES + request.size_bytes() + summary.size_bytes();
+        let reservation = dispatcher.quota.reserve_session_state_memory(bytes)?;
 
-        let columns = outline.columns.clone();
-        let dispatcher = dispatcher.clone();
-        Ok((
-            Self {
-                columns,
-                request,
-                dispatcher,
-                connection: Some(call),
-                has_sent_rows: false,
-                _reservation,
-            },
-            outline,
-        ))
+        let query = Self {
+            columns: summary.columns.clone(),
+            request,
+            dispatcher: dispatcher.clone(),
+            connection: Some(connection),
+            has_sent_rows: false,
+            _reservation: reservation,
+        };
+        Ok((query, summary))
     }
 
     /// Forwards rows to the client and returns their number. After an error, the query has no more
@@ -357,7 +360,10 @@ impl RemoteQuery {
         fetch: FetchRequest,
         client: &mut ClientConnection,
     ) -> Result<u64> {
+        // There is no connection once all rows have been returned.
         let Some(mut connection) = self.connection.take() else { return Ok(0) };
+
+        // If no reply arrives, the guard marks the query as having read the lake, so it is audited.
         let mut read_guard = LakeReadGuard(Some(&self.dispatcher.read_flag));
         let mut retries_left = LOST_RUNNER_RETRIES_MAX;
 
@@ -376,10 +382,13 @@ impl RemoteQuery {
             }
         };
 
+        // The runner has replied, so it has already reported any read. Disarm the guard.
         read_guard.0 = None;
+
         let RunnerReply::Sent(count) = reply else { return Err(failure_from_reply(reply).into()) };
         self.has_sent_rows |= count > 0;
 
+        // Keep the connection for the next fetch only if this one stopped at its row limit.
         let may_have_more_rows = fetch.rows_max == Some(count);
         if may_have_more_rows {
             self.connection = Some(connection);

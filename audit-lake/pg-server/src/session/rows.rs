@@ -95,30 +95,32 @@ struct StartedResult {
     rest: SendableRecordBatchStream,
 }
 
-/// Runs a plan up to its first batch. If `planned` is `None`, DataFusion creates the physical plan.
+/// Runs a plan up to its first batch. If `physical_plan` is `None`, DataFusion creates one.
 fn run_to_first_batch<'p>(
     plan: &'p LogicalPlan,
-    planned: Option<Arc<dyn ExecutionPlan>>,
+    physical_plan: Option<Arc<dyn ExecutionPlan>>,
     state: &'p SessionState,
     caller: &'p mut SessionConnection,
 ) -> BoxFuture<'p, Result<StartedResult>> {
     let run = async move {
-        let planned = match planned {
-            Some(planned) => planned,
+        let physical_plan = match physical_plan {
+            Some(given) => given,
             None => state.create_physical_plan(plan).await?,
         };
 
         // If the query reads the lake, send that notice now.
         caller.queue_report_and_get_stream().flush().await?;
-        let mut rest = execute_stream(planned, state.task_ctx())?;
+        let mut batches = execute_stream(physical_plan, state.task_ctx())?;
+
+        // `EXPLAIN` must not show the internal suffixes of names.
         if matches!(plan, LogicalPlan::Explain(_) | LogicalPlan::Analyze(_)) {
-            rest = Box::pin(RecordBatchStreamAdapter::new(
-                rest.schema(),
-                rest.map(|it| strip_name_suffixes_from_explain(&it?)),
-            ));
+            let schema = batches.schema();
+            let stripped = batches.map(|batch| strip_name_suffixes_from_explain(&batch?));
+            batches = Box::pin(RecordBatchStreamAdapter::new(schema, stripped));
         }
-        let first_batch = rest.try_next().await?;
-        Ok(StartedResult { first_batch, rest })
+
+        let first_batch = batches.try_next().await?;
+        Ok(StartedResult { first_batch, rest: batches })
     };
     catch_panic(run).boxed()
 }
@@ -146,34 +148,37 @@ impl ResultRows {
     ) -> Result<Option<usize>> {
         self.zone = zone;
         loop {
-            if let Some(row) = self.batch.1.next() {
+            let (readers, unread_rows) = &mut self.batch;
+            if let Some(row) = unread_rows.next() {
                 return Ok(Some(row));
             }
 
-            self.batch.0.clear();
-            self.idle_reservation.0.free();
-            self.idle_reservation.1 = 0;
+            // The batch is exhausted. Release its memory before the next one is computed.
+            let (reservation, batch_bytes) = &mut self.idle_reservation;
+            readers.clear();
+            reservation.free();
+            *batch_bytes = 0;
 
-            let (batch, rest) = match std::mem::replace(&mut self.source, ResultSource::Ended) {
+            // The source stays `Ended` unless another batch arrives, so an error ends the result.
+            let source = std::mem::replace(&mut self.source, ResultSource::Ended);
+            let (next_batch, stream) = match source {
                 ResultSource::Waiting(query) => {
                     let started = start_plan_retrying_join_oom(query.0, query.1, caller).await?;
                     (started.first_batch, started.rest)
                 }
-                ResultSource::Running(mut rest) => (rest.try_next().await?, rest),
+                ResultSource::Running(mut stream) => (stream.try_next().await?, stream),
                 ResultSource::Ended => return Ok(None),
             };
-            let Some(batch) = batch else { return Ok(None) };
+            let Some(batch) = next_batch else { return Ok(None) };
 
-            self.batch = (
-                batch
-                    .columns()
-                    .iter()
-                    .map(|column| ValueReader::from_array(column, zone))
-                    .collect::<Result<_>>()?,
-                0..batch.num_rows(),
-            );
-            self.source = ResultSource::Running(rest);
-            self.idle_reservation.1 = get_record_batch_memory_size(&batch);
+            let mut new_readers = Vec::new();
+            for column in batch.columns() {
+                new_readers.push(ValueReader::from_array(column, zone)?);
+            }
+            *readers = new_readers;
+            *unread_rows = 0..batch.num_rows();
+            *batch_bytes = get_record_batch_memory_size(&batch);
+            self.source = ResultSource::Running(stream);
 
             // Yield, or a result that is always ready could never be cancelled.
             tokio::task::yield_now().await;
@@ -246,17 +251,18 @@ async fn start_plan_retrying_join_oom(
     mut state: SessionState,
     caller: &mut SessionConnection,
 ) -> Result<StartedResult> {
-    let mut answer = run_to_first_batch(&plan, None, &state, caller).await;
-    if !is_out_of_memory(&answer, JOIN_OOM_MARKER) {
-        return answer;
+    let mut result = run_to_first_batch(&plan, None, &state, caller).await;
+    if !is_out_of_memory(&result, JOIN_OOM_MARKER) {
+        return result;
     }
-    let mut has_hash_join_failed = is_out_of_memory(&answer, HASH_JOIN_OOM_MARKER);
+    let mut has_hash_join_failed = is_out_of_memory(&result, HASH_JOIN_OOM_MARKER);
 
+    // Measuring gives a new plan only if one side of every join fits in memory.
     let measuring = join_sides::measure_join_input_sizes(&plan, &state);
     let JoinMeasurement { plan: measured_plan, row_bytes } = catch_panic(measuring).boxed().await?;
     if measured_plan.is_some() {
-        answer = run_to_first_batch(&plan, measured_plan, &state, caller).await;
-        has_hash_join_failed |= is_out_of_memory(&answer, HASH_JOIN_OOM_MARKER);
+        result = run_to_first_batch(&plan, measured_plan, &state, caller).await;
+        has_hash_join_failed |= is_out_of_memory(&result, HASH_JOIN_OOM_MARKER);
     }
 
     // Fall back to small batches, because rows that were not measured may be longer.
@@ -267,14 +273,17 @@ async fn start_plan_retrying_join_oom(
     }
     batch_sizes.push(MERGE_JOIN_BATCH_ROWS);
 
-    for rows in batch_sizes {
-        if has_hash_join_failed && is_out_of_memory(&answer, "") {
+    // Only a hash join can be replaced by a sort-merge join. Retry after any memory error.
+    let any_operator = "";
+    for batch_rows in batch_sizes {
+        if has_hash_join_failed && is_out_of_memory(&result, any_operator) {
             let config = state.config_mut();
-            *config = config.clone().with_batch_size(config.batch_size().min(rows));
+            let batch_size = config.batch_size().min(batch_rows);
+            *config = config.clone().with_batch_size(batch_size);
             config.options_mut().optimizer.prefer_hash_join = false;
-            answer = run_to_first_batch(&plan, None, &state, caller).await;
+            result = run_to_first_batch(&plan, None, &state, caller).await;
         }
     }
 
-    answer
+    result
 }

@@ -101,43 +101,53 @@ impl QueryExecutor {
         same.close().await
     }
 
+    /// Serves the requests on one connection from a session. The first request parses or plans a
+    /// query, and each later one fetches rows. Returns only when the connection fails or closes.
     async fn handle_requests(
         self,
         mut caller: SessionConnection,
         stop: CancelFlag,
-        work: QueryTasks,
+        tasks: QueryTasks,
     ) -> io::Result<()> {
         let request: RunnerRequest<String, PlanRequest> =
             runner_protocol::read_message(&mut caller.stream).await?;
 
-        let mut rows = None;
-        let first = async {
+        let mut planned_rows = None;
+        let parse_or_plan = async {
             match request {
                 RunnerRequest::Read(text) => {
                     parsing::parse_statements(&text).map(RunnerReply::Statements)
                 }
-                RunnerRequest::Plan(question) => {
-                    let (outline, planned) = self.plan_query(question, &mut caller, &stop).await?;
-                    rows = Some(planned);
-                    Ok(RunnerReply::Planned(outline))
+                RunnerRequest::Plan(query) => {
+                    let (summary, rows) = self.plan_query(query, &mut caller, &stop).await?;
+                    planned_rows = Some(rows);
+                    Ok(RunnerReply::Planned(summary))
                 }
             }
         };
-        let mut reply =
-            catch_panic(first).await.unwrap_or_else(|error| RunnerReply::from_error(&error));
+        let mut reply = match catch_panic(parse_or_plan).await {
+            Ok(reply) => reply,
+            Err(error) => RunnerReply::from_error(&error),
+        };
 
         loop {
             reply.queue_reply(caller.queue_report_and_get_stream());
-            if tokio::time::timeout(READ_AHEAD_TIME_MAX, caller.stream.peek_header()).await.is_err()
-            {
-                work.pause();
-            }
 
+            // No timeout applies between fetches, so the query may work ahead only briefly.
+            let next_request = caller.stream.peek_header();
+            let is_idle = tokio::time::timeout(READ_AHEAD_TIME_MAX, next_request).await.is_err();
+            if is_idle {
+                tasks.pause();
+            }
             let fetch = runner_protocol::read_message(&mut caller.stream).await?;
-            work.resume();
-            let rows = rows.as_mut().ok_or(io::ErrorKind::InvalidInput)?;
-            let sent = catch_panic(send_rows(rows, fetch, &mut caller)).await;
-            reply = sent.map_or_else(|error| RunnerReply::from_error(&error), RunnerReply::Sent);
+            tasks.resume();
+
+            // A fetch is valid only after a query has been planned.
+            let rows = planned_rows.as_mut().ok_or(io::ErrorKind::InvalidInput)?;
+            reply = match catch_panic(send_rows(rows, fetch, &mut caller)).await {
+                Ok(count) => RunnerReply::Sent(count),
+                Err(error) => RunnerReply::from_error(&error),
+            };
         }
     }
 
@@ -158,9 +168,11 @@ impl QueryExecutor {
         Ok(state)
     }
 
+    /// Plans a query without executing it. Returns the summary for the session, and the result from
+    /// which rows can be fetched.
     async fn plan_query(
         &self,
-        question: PlanRequest,
+        request: PlanRequest,
         caller: &mut SessionConnection,
         stop: &CancelFlag,
     ) -> Result<(PlanSummary, ResultRows)> {
@@ -171,29 +183,32 @@ impl QueryExecutor {
             parameters,
             batch_rows,
             snapshot: snapshot_choice,
-        } = question;
+        } = request;
         let Some((SessionCommand::Query(purpose), query)) = parsing::reparse_query(&text)? else {
-            return Err(pg_error(
-                INTERNAL_ERROR,
-                "a runner received a statement that is not a query",
-            ));
+            let message = "a runner received a statement that is not a query";
+            return Err(pg_error(INTERNAL_ERROR, message));
         };
 
+        // The audit report notes the position of a query that only polls for new records.
         let tail_position = match purpose {
             QueryPurpose::Answer => query_report::detect_log_tailing_query(&query),
             _ => None,
         };
 
+        // Adapt a copy of the auditor's state to this query: its batch size, the flag that detects
+        // reads of the lake, and the flag that cancels it.
         let mut state = self.session_state_for(auditor).await?;
         let config = state.config_mut();
         *config = std::mem::take(config).with_batch_size(batch_rows);
         caller.read_flag = LakeReadFlag::install(config);
         stop.install(&mut state);
 
-        let parameters = parameters.into_iter().map(|raw| decode_parameter(raw, &context));
-        let parameters = parameters.collect::<Result<_>>()?;
+        let mut decoded = Vec::new();
+        for raw in parameters {
+            decoded.push(decode_parameter(raw, &context)?);
+        }
         let mut planned =
-            writ_lake_pg_dialect::plan_read_only_query(*query, state.clone(), context, parameters)
+            writ_lake_pg_dialect::plan_read_only_query(*query, state.clone(), context, decoded)
                 .await?;
         if planned.plan.schema().fields().len() > COLUMNS_MAX {
             let message = format!("a result may have at most {COLUMNS_MAX} columns");
@@ -207,12 +222,14 @@ impl QueryExecutor {
         let columns = planned.result_columns();
         let PlannedQuery { mut plan, parameters, changes, settings } = planned;
 
-        // The summary carries a snapshot only if this query is the one that pinned it.
+        // Scans read the transaction's snapshot. If there is none yet, this query pins the current
+        // one and returns it in the summary.
         let mut new_snapshot = None;
-        if let SnapshotChoice::Pinned(earlier) = snapshot_choice {
-            let mut snapshot = earlier.as_ref().map(deserialize_snapshot).transpose()?;
+        if let SnapshotChoice::Pinned(transaction_snapshot) = snapshot_choice {
+            let mut snapshot =
+                transaction_snapshot.as_ref().map(deserialize_snapshot).transpose()?;
             plan = pin_scans_to_snapshot(plan, &mut snapshot)?.data;
-            if earlier.is_none()
+            if transaction_snapshot.is_none()
                 && let Some(pinned) = snapshot
             {
                 new_snapshot = Some(serialize_snapshot(&pinned)?);
@@ -264,8 +281,10 @@ async fn send_rows(
     caller: &mut SessionConnection,
 ) -> Result<u64> {
     let FetchRequest { rows_max, encoding, zone } = fetch;
-    if let RowEncoding::Copy(style) = &encoding {
-        return copy_out::send_rows(rows, style, zone, caller).await;
+
+    // `COPY` has its own messages, and always sends all rows.
+    if let RowEncoding::Copy(options) = &encoding {
+        return copy_out::send_rows(rows, options, zone, caller).await;
     }
 
     let mut count = 0;
@@ -274,6 +293,7 @@ async fn send_rows(
         && let Some(row) = rows.advance_to_next_row(zone, caller).await?
     {
         count += 1;
+        // `MOVE` only counts the rows.
         if let RowEncoding::Rows(formats) = &encoding {
             body.clear();
             rows.write_data_row(row, formats, &mut body)?;
@@ -282,5 +302,7 @@ async fn send_rows(
         }
     }
 
-    rows.reserve_memory_for_held_batch().map(|()| count)
+    // A cursor keeps its current batch until the next fetch, so that memory must be accounted for.
+    rows.reserve_memory_for_held_batch()?;
+    Ok(count)
 }

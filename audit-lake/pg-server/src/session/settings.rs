@@ -115,15 +115,22 @@ impl SessionSettings {
     pub(super) fn new(parameters: &BTreeMap<String, String>) -> Result<Self> {
         // `options` holds settings as `-c name=value` or `--name=value`.
         let options = parameters.get("options").map_or("", String::as_str).replace("-c ", "-c");
-        let from_options = options.split_whitespace().filter_map(|option| {
-            let assignment = option.strip_prefix("-c").or(option.strip_prefix("--"))?;
-            assignment.split_once('=')
-        });
-        let from_parameters =
-            parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let mut assignments = Vec::new();
+        for option in options.split_whitespace() {
+            if let Some(assignment) = option.strip_prefix("-c").or(option.strip_prefix("--"))
+                && let Some((name, value)) = assignment.split_once('=')
+            {
+                assignments.push((name, value));
+            }
+        }
+
+        // Other parameters are applied later, and so take precedence over `options`.
+        for (name, value) in parameters {
+            assignments.push((name.as_str(), value.as_str()));
+        }
 
         let mut settings = Self::default();
-        for (name, value) in from_options.chain(from_parameters) {
+        for (name, value) in assignments {
             let must_be_valid = matches!(
                 find_setting_definition(name),
                 Some((_, _, SettingRule::Zone | SettingRule::Time, _))
@@ -138,6 +145,8 @@ impl SessionSettings {
             if must_be_valid {
                 outcome?;
             }
+
+            // `RESET` returns to the startup values.
             settings.startup = settings.session.clone();
         }
 
@@ -199,51 +208,52 @@ impl SessionSettings {
         ISOLATION_LEVELS[2..].contains(&self.get("transaction_isolation"))
     }
 
+    /// Applies `SET` or `RESET` to one setting. Fails if the name or the value is not allowed.
     pub(super) fn set(&mut self, change: &SettingChange) -> Result<()> {
         let name = canonical_name(&change.name.to_lowercase()).to_owned();
-        let (default, rule) = match find_setting_definition(&name) {
+        let definition = find_setting_definition(&name);
+        let (default, rule) = match definition {
             Some((_, default, rule, _)) => (default, rule),
             None if name.starts_with("datafusion.") => {
-                return Err(pg_error(
-                    REFUSED,
-                    "DataFusion settings apply to all sessions and cannot be changed",
-                ));
+                let message = "DataFusion settings apply to all sessions and cannot be changed";
+                return Err(pg_error(REFUSED, message));
             }
+            // Any other name with a dot is a custom setting, which accepts every value.
             None if name.contains('.') => ("", SettingRule::Any),
             None => {
-                return Err(pg_error(
-                    UNDEFINED_OBJECT,
-                    format!(
-                        "unrecognized configuration parameter {}; SHOW ALL lists the lake's parameters",
-                        quote_for_error(&name)
-                    ),
-                ));
+                let message = format!(
+                    "unrecognized configuration parameter {}; SHOW ALL lists the lake's parameters",
+                    quote_for_error(&name)
+                );
+                return Err(pg_error(UNDEFINED_OBJECT, message));
             }
         };
 
-        let value = change
-            .value
-            .as_deref()
-            .or(self.startup.get(&name).map(String::as_str))
-            .unwrap_or(default);
-        let is_one_more = find_setting_definition(&name).is_none()
-            && self.session.len().max(self.local.len())
-                > SETTING_DEFINITIONS.len() + CUSTOM_SETTINGS_MAX;
-        if name.len().max(value.len()) > VALUE_BYTES_MAX || is_one_more {
-            return Err(pg_error(
-                TOO_LARGE,
-                format!(
-                    "a session may have at most {CUSTOM_SETTINGS_MAX} custom settings, and a name or value at most {VALUE_BYTES_MAX} bytes"
-                ),
-            ));
+        // A change without a value restores the startup value, or else the default.
+        let value = match &change.value {
+            Some(value) => value.as_str(),
+            None => self.startup.get(&name).map_or(default, String::as_str),
+        };
+
+        // Bound the memory that a session's settings can take.
+        let is_custom = definition.is_none();
+        let setting_count = self.session.len().max(self.local.len());
+        let is_full = setting_count > SETTING_DEFINITIONS.len() + CUSTOM_SETTINGS_MAX;
+        let is_too_long = name.len() > VALUE_BYTES_MAX || value.len() > VALUE_BYTES_MAX;
+        if is_too_long || (is_custom && is_full) {
+            let message = format!(
+                "a session may have at most {CUSTOM_SETTINGS_MAX} custom settings, and a name or value at most {VALUE_BYTES_MAX} bytes"
+            );
+            return Err(pg_error(TOO_LARGE, message));
         }
 
-        let value = validate_and_normalize_value(&name, value, default, rule)?;
+        // The isolation level lasts only for the current transaction, even without `LOCAL`.
+        let normalized = validate_and_normalize_value(&name, value, default, rule)?;
         if change.is_local || name == "transaction_isolation" {
-            self.local.insert(name, value);
+            self.local.insert(name, normalized);
         } else {
             self.local.remove(&name);
-            self.session.insert(name, value);
+            self.session.insert(name, normalized);
         }
         Ok(())
     }
@@ -279,6 +289,7 @@ fn validate_and_normalize_value(
             Err(pg_error(SqlState("55P02"), format!("parameter \"{name}\" cannot be changed")))
         }
         SettingRule::Only(synonyms) => {
+            // The value must be the default, or a spelling that is treated as the default.
             let is_same_bool =
                 parse_bool(value).is_some_and(|truth| Some(truth) == parse_bool(default));
             if equals_value(&default) || synonyms.iter().any(equals_value) || is_same_bool {
@@ -297,14 +308,19 @@ fn validate_and_normalize_value(
         }
         SettingRule::Time => {
             let ms = parse_duration_ms(value).ok_or_else(|| invalid("'30s' or '2min'"))?;
-            let exact_unit = TIME_UNITS_MS
-                .iter()
-                .find(|(_, unit_ms)| ms > 0 && ms % (*unit_ms as u64).max(1) == 0);
-            match exact_unit {
-                Some((unit, unit_ms)) => Ok(format!("{}{unit}", ms / *unit_ms as u64)),
-                None => Ok("0".to_owned()),
-            }
+            Ok(format_duration_ms(ms))
         }
+    }
+}
+
+/// Formats a duration in the largest unit that expresses it exactly. Zero has no unit.
+fn format_duration_ms(ms: u64) -> String {
+    let exact_unit = TIME_UNITS_MS
+        .iter()
+        .find(|(_, unit_ms)| ms > 0 && ms.is_multiple_of((*unit_ms as u64).max(1)));
+    match exact_unit {
+        Some((unit, unit_ms)) => format!("{}{unit}", ms / *unit_ms as u64),
+        None => "0".to_owned(),
     }
 }
 

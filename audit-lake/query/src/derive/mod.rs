@@ -52,6 +52,8 @@ pub fn derive_tables(
     done.map_err(|error| StoreError::Derived(error.into()))
 }
 
+/// Computes the rows that the records in `range` add to each derived table. `open` holds the
+/// earlier records of the sessions and statements that had not ended before `range`.
 async fn derive_rows(
     lake: &Path,
     files: &Arc<Vec<DataFile>>,
@@ -77,13 +79,16 @@ async fn derive_rows(
     still_open_sql.push_str(" ORDER BY lake_index");
     let open_records = Arc::new(MemTable::try_new(columns::schema(), vec![open.records])?);
 
-    // Their texts may be long.
+    // Records may be long, so use the smallest batch size that any file in the range needs.
     let overlaps = |file: &&DataFile| file.first < range.end && file.end_index() > range.start;
-    let batch_rows = files.iter().filter(overlaps).map(records_per_read_batch).min().unwrap_or(1);
+    let files_in_range = files.iter().filter(overlaps);
+    let batch_rows = files_in_range.map(records_per_read_batch).min().unwrap_or(1);
     let new_and_open =
         session_with_records_union(&runtime, batch_rows, vec![new_records(), open_records])?;
     let new_only = session_with_records_union(&runtime, batch_rows, vec![new_records()])?;
 
+    // A session or statement gets its row when it ends. Its start may precede `range`, so those two
+    // queries read the open records too.
     let queries = [
         (DerivedTable::Access, &new_only, format!("{ACCESS}{ACCESS_ORDER}")),
         (DerivedTable::Events, &new_only, format!("{EVENTS} ORDER BY lake_index")),
@@ -98,10 +103,12 @@ async fn derive_rows(
         parts.insert(table, rows);
     }
 
+    // Records that are still open carry over to the next step, unless they are too large.
     let still_open_query = new_and_open.sql(&still_open_sql).await?;
     let still_open = collect_into_batch(still_open_query).await?;
     let is_set_aside = total_record_bytes(&still_open) > OPEN_RECORD_BYTES_MAX;
 
+    // This query returns a single value: the receive time of the newest record.
     let newest_query = new_only.sql(LATEST_RECEIVE_TIME_SQL).await?;
     let newest_batch = collect_into_batch(newest_query).await?;
     let times = as_timestamp_microsecond_array(newest_batch.column(0))?;

@@ -138,6 +138,8 @@ impl MemoryPool for MemoryShare {
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
         // Hold the lock, so that two concurrent requests cannot both get the remaining memory.
         let mut pool_used = self.pool.used_bytes.lock();
+
+        // These sizes are those that would result from granting the request.
         let person_bytes = self.person.used_bytes.load(Ordering::Relaxed) + additional;
         let process_bytes = *pool_used + additional;
         let other_process_bytes = match &self.pool.ledger_slot {
@@ -152,11 +154,14 @@ impl MemoryPool for MemoryShare {
         let spilling_count = self.person.spilling.load(Ordering::Relaxed).max(1);
         let fair_share =
             self.pool.bytes_max.saturating_sub(other_people_bytes) / 2 / spilling_count;
-        // A consumer that holds nothing yet has nothing to spill.
+
+        // A consumer that holds nothing yet is exempt, because it has nothing to spill.
         let is_unfair = takes_all_available_memory(reservation.consumer())
             && reservation.size() > 0
             && reservation.size() + additional > fair_share;
 
+        // One person may hold only a multiple of what stays free, so nobody can take the whole
+        // pool.
         let is_over_limit = match self.pool.bytes_max.checked_sub(total_bytes) {
             Some(free_bytes) => {
                 person_bytes > free_bytes.saturating_mul(SHARE_TO_FREE_MEMORY_RATIO)

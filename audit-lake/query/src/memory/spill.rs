@@ -108,26 +108,31 @@ impl SpillManager {
         bytes: usize,
         write: impl FnOnce(&mut UnsyncedFiles) -> io::Result<T>,
     ) -> io::Result<T> {
-        let is_reserved = || !has_free_bytes(path, RESERVE_BYTES + bytes as u64);
-        let is_full = || {
-            self.disk.used_disk_space() + bytes as u64 > self.disk.max_temp_directory_size()
-                || is_reserved()
+        // A write must stay within the spill limit, and must leave the disk's reserve free.
+        let is_disk_nearly_full = || !has_free_bytes(path, RESERVE_BYTES + bytes as u64);
+        let lacks_space = || {
+            let spill_bytes = self.disk.used_disk_space() + bytes as u64;
+            spill_bytes > self.disk.max_temp_directory_size() || is_disk_nearly_full()
         };
 
-        if let Some(mut dirty) = self
-            .dirty
-            .try_lock_for(INLINE_LOCK_WAIT_MAX)
-            .filter(|it| it.is_within_unsynced_limit(bytes) && !is_full())
+        // Write on this thread if there is no need to wait for the lock, a sync or a deletion.
+        if let Some(mut dirty) = self.dirty.try_lock_for(INLINE_LOCK_WAIT_MAX)
+            && dirty.is_within_unsynced_limit(bytes)
+            && !lacks_space()
         {
             return write(&mut dirty);
         }
 
         run_blocking(|| {
             let mut dirty = self.dirty.lock();
-            while self.remover.has_pending_removals() && is_full() {
-                MutexGuard::unlocked(&mut dirty, || self.remover.wait_for_removals_while(is_full));
+            // The remover needs the lock to delete files, so release it during the wait.
+            while self.remover.has_pending_removals() && lacks_space() {
+                MutexGuard::unlocked(&mut dirty, || {
+                    self.remover.wait_for_removals_while(lacks_space)
+                });
             }
-            if is_reserved() {
+
+            if is_disk_nearly_full() {
                 Err(io::Error::other(DISK_NEARLY_FULL_MESSAGE))
             } else {
                 write(&mut dirty)

@@ -109,6 +109,7 @@ pub(crate) struct ReadExec {
 }
 
 impl ReadExec {
+    /// Creates the plan node that reads the requested columns of `files` and applies the filter.
     pub(crate) fn new(
         scan: &ScanRequest<'_>,
         state: &dyn Session,
@@ -117,29 +118,33 @@ impl ReadExec {
         let table = Arc::clone(scan.schema);
         let columns = scan.columns.to_vec();
 
-        let named = DFSchema::try_from(Arc::clone(&table))?;
+        // Compile the filter, and split it at `AND` into conditions that are applied separately.
+        let logical_schema = DFSchema::try_from(Arc::clone(&table))?;
         let planning = PhysicalPlanningContext::default();
-        let physical =
-            |expr| create_physical_expr(expr, &named, state.execution_props(), &planning);
-        let filter = scan.filter.map(physical).transpose()?;
-        let parts = filter.iter().flat_map(split_conjunction);
-        let conditions =
-            parts.map(|part| ScanPredicate::new(part, &table)).collect::<Result<_>>()?;
+        let compile =
+            |expr| create_physical_expr(expr, &logical_schema, state.execution_props(), &planning);
+        let filter = scan.filter.map(compile).transpose()?;
+        let mut conditions = Vec::new();
+        for conjunct in filter.iter().flat_map(split_conjunction) {
+            conditions.push(ScanPredicate::new(conjunct, &table)?);
+        }
 
         let schema = Arc::new(table.project(&columns)?);
-        let one_of = if filter.is_some() { FILTER_REDUCTION_FACTOR } else { 1 };
-        let statistics = crate::scan::estimate_statistics(&schema, &schema, files, one_of);
+        // The estimate assumes that a filter keeps a fixed fraction of the rows.
+        let reduction = if filter.is_some() { FILTER_REDUCTION_FACTOR } else { 1 };
+        let statistics = crate::scan::estimate_statistics(&schema, &schema, files, reduction);
 
-        let cores = state.config().target_partitions().min(files.len()).max(1);
+        // Each partition reads whole files, so more partitions than files would be idle.
+        let partition_count = state.config().target_partitions().min(files.len()).max(1);
         let properties = PlanProperties::new(
             EquivalenceProperties::new(schema),
-            Partitioning::UnknownPartitioning(cores),
+            Partitioning::UnknownPartitioning(partition_count),
             EmissionType::Incremental,
             Boundedness::Bounded,
         );
         let properties = Arc::new(properties.with_scheduling_type(SchedulingType::Cooperative));
 
-        let read = ScanDefinition {
+        let definition = ScanDefinition {
             url: scan.url,
             table,
             files: files.to_vec(),
@@ -150,7 +155,7 @@ impl ReadExec {
             pruning: OnceLock::new(),
             statistics,
         };
-        Ok(Self { definition: Arc::new(read), hints: Vec::new(), properties })
+        Ok(Self { definition: Arc::new(definition), hints: Vec::new(), properties })
     }
 
     /// Returns the total size of the files, in bytes.
@@ -158,9 +163,9 @@ impl ReadExec {
         self.definition.files.iter().map(|file| file.size_bytes).sum()
     }
 
-    /// Returns the current dynamic filters, rewritten over the table's columns. They keep all
-    /// NULLs, because only the join knows how to treat those.
+    /// Returns the current dynamic filters, rewritten over the table's columns.
     fn current_dynamic_filters(&self) -> Result<Vec<Arc<dyn PhysicalExpr>>> {
+        // A hint refers to a column by its index in the projection, not in the table.
         let to_table_column = |expr: Arc<dyn PhysicalExpr>| {
             let Some(column) = expr.downcast_ref::<Column>() else {
                 return Ok(Transformed::no(expr));
@@ -175,13 +180,17 @@ impl ReadExec {
 
         let mut filters = Vec::new();
         for hint in &self.hints {
+            // A dynamic filter changes while the query runs, so take its present value.
             let current = snapshot_physical_expr(Arc::clone(hint))?;
             let mut filter = current.transform_up(to_table_column)?.data;
+
+            // A filter without columns is a constant, such as the initial `true`, and is left out.
             let columns = collect_columns(&filter);
             if columns.is_empty() {
                 continue;
             }
 
+            // Rows with a NULL are always kept, because only the join knows how to treat them.
             for column in columns {
                 let is_null = Arc::new(IsNullExpr::new(Arc::new(column)));
                 filter = Arc::new(BinaryExpr::new(filter, Operator::Or, is_null));

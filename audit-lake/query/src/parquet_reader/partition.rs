@@ -78,34 +78,40 @@ impl PartitionReader {
         }
     }
 
+    /// Reads a file's footer, and returns its row groups in the order in which they are scanned.
     async fn load_row_groups(
         &mut self,
         file: ScanFile,
     ) -> Result<VecDeque<(ObjectMeta, ScanRowGroup)>> {
-        let ScanFile { path, size_bytes: size, .. } = file;
-        let location = path.into();
-        let last_modified = Default::default();
-        let object = ObjectMeta { location, last_modified, size, e_tag: None, version: None };
+        let ScanFile { path, size_bytes, .. } = file;
+        let object = ObjectMeta {
+            location: path.into(),
+            last_modified: Default::default(),
+            size: size_bytes,
+            e_tag: None,
+            version: None,
+        };
 
         // Files are immutable, so their footers are cached across queries.
-        let known = self.context.runtime_env().cache_manager.get_file_metadata_cache();
-        let footer = DFParquetMetadata::new(&*self.store, &object)
-            .with_file_metadata_cache(Some(known))
+        let footer_cache = self.context.runtime_env().cache_manager.get_file_metadata_cache();
+        let footer_reader = DFParquetMetadata::new(&*self.store, &object)
+            .with_file_metadata_cache(Some(footer_cache))
             .with_page_index_policy(Some(PageIndexPolicy::Skip));
-        let footer = footer.fetch_metadata().await?;
+        let footer = footer_reader.fetch_metadata().await?;
 
-        let read = &self.scan.definition;
-        let mut numbers: Vec<usize> = (0..footer.num_row_groups()).collect();
-        if read.is_newest_first {
-            numbers.reverse();
+        let definition = &self.scan.definition;
+        let mut group_numbers: Vec<usize> = (0..footer.num_row_groups()).collect();
+        if definition.is_newest_first {
+            group_numbers.reverse();
         }
 
-        let group = |number| {
-            let table = Arc::clone(&read.table);
-            let footer = Arc::clone(&footer);
-            (object.clone(), ScanRowGroup { table, footer, number })
-        };
-        Ok(numbers.into_iter().map(group).collect())
+        let mut groups = VecDeque::new();
+        for number in group_numbers {
+            let table = Arc::clone(&definition.table);
+            let group = ScanRowGroup { table, footer: Arc::clone(&footer), number };
+            groups.push_back((object.clone(), group));
+        }
+        Ok(groups)
     }
 
     fn pruning_predicate(&self, by: &Arc<dyn PhysicalExpr>) -> Option<PruningPredicate> {
@@ -120,6 +126,7 @@ impl PartitionReader {
         object: &ObjectMeta,
         group: &ScanRowGroup,
     ) -> Result<()> {
+        // Skip the group if its statistics prove that no row passes the scan's filter.
         let definition = Arc::clone(&self.scan.definition);
         let filter_pruning =
             definition.pruning.get_or_init(|| self.pruning_predicate(definition.filter.as_ref()?));
@@ -127,6 +134,7 @@ impl PartitionReader {
             return Ok(());
         }
 
+        // The dynamic filters of sorts and joins can rule the group out in the same way.
         let hints = self.scan.current_dynamic_filters()?;
         for hint in &hints {
             let hint_pruning = self.pruning_predicate(hint);
@@ -140,6 +148,7 @@ impl PartitionReader {
             return exec_err!("{} is not a local file", object.location);
         };
 
+        // Decode only the filters' columns first, to find the rows that match.
         let mut hint_predicates = Vec::new();
         for hint in &hints {
             hint_predicates.push(ScanPredicate::new(hint, &definition.table)?);
@@ -147,11 +156,12 @@ impl PartitionReader {
         let opened = OpenRowGroup { group, file: &file };
         let wanted = self.apply_predicates(opened, &hint_predicates).await?;
 
+        // The output columns are then decoded for those rows, batch by batch.
         if wanted.count() > 0 {
             let batch_rows = self.time_slice.rows;
-            let rows =
+            let batches =
                 group.decode_columns(&file, &definition.columns, &[], &wanted, batch_rows)?;
-            self.rows = Box::new(rows);
+            self.rows = Box::new(batches);
         }
         Ok(())
     }
@@ -163,11 +173,13 @@ impl PartitionReader {
         opened: OpenRowGroup<'_>,
         hints: &[ScanPredicate],
     ) -> Result<WantedRows> {
+        // Conditions are numbered before hints, so a condition's number is its index in the list.
         let conditions = &self.scan.definition.conditions;
         let mut by_cost: Vec<(usize, &ScanPredicate)> =
             conditions.iter().chain(hints).enumerate().collect();
         by_cost.sort_by_cached_key(|(_, predicate)| predicate.cost_per_rejected_row(opened.group));
 
+        // Each predicate narrows the wanted rows. An error here may come from an unwanted row.
         let mut wanted = WantedRows::all(opened.group.row_count());
         let mut failed_indexes = Vec::new();
         for (index, predicate) in by_cost {

@@ -87,32 +87,41 @@ impl PredicateTerm {
         self.schema.fields().iter().map(|field| rows.column(field)).collect()
     }
 
-    /// Like `evaluate`, but evaluates once per dictionary value if the column has a dictionary of at
-    /// most `at_once` values.
+    /// Like `evaluate`, but evaluates once per dictionary value if the column has a dictionary of
+    /// at most `values_max` values. `cache` keeps the results for later batches.
     fn evaluate_per_dictionary_value(
         &self,
         rows: &DecodedBatch,
-        known: &mut Option<DictionaryResults>,
-        at_once: usize,
+        cache: &mut Option<DictionaryResults>,
+        values_max: usize,
     ) -> Result<BooleanBuffer> {
+        // A dictionary helps only if the term depends on nothing but that one column.
         let columns = self.input_columns(rows);
-        let keys = self.sole_referenced_column().and_then(|_| columns.first()?.as_dictionary_opt());
-        let Some(keys) = keys.filter(|keys| keys.values().len() <= at_once) else {
-            return self.evaluate(columns, rows.selection.len(), None);
+        let encoded_column: Option<&Int32DictionaryArray> = match columns.first() {
+            Some(column) if self.sole_referenced_column().is_some() => column.as_dictionary_opt(),
+            _ => None,
+        };
+        let dictionary = match encoded_column {
+            Some(dictionary) if dictionary.values().len() <= values_max => dictionary,
+            _ => return self.evaluate(columns, rows.selection.len(), None),
         };
 
-        let values = keys.values().to_data();
-        let verdicts = match known.take().filter(|known| known.values.ptr_eq(&values)) {
-            Some(verdicts) => verdicts,
-            None => {
-                let all = concat(&[keys.values(), &new_null_array(&DataType::Utf8, 1)])?;
-                DictionaryResults {
-                    matches: self.evaluate([all], values.len() + 1, None)?.iter().collect(),
-                    values,
-                }
+        // Cached results are valid for as long as the batches share the same dictionary.
+        let values = dictionary.values().to_data();
+        let results = match cache.take() {
+            Some(cached) if cached.values.ptr_eq(&values) => cached,
+            _ => {
+                // One extra value gives the result for rows that are NULL.
+                let null = new_null_array(&DataType::Utf8, 1);
+                let values_and_null = concat(&[dictionary.values(), &null])?;
+                let matches = self.evaluate([values_and_null], values.len() + 1, None)?;
+                DictionaryResults { matches: matches.iter().collect(), values }
             }
         };
-        Ok(known.insert(verdicts).row_mask(keys))
+
+        let mask = results.row_mask(dictionary);
+        *cache = Some(results);
+        Ok(mask)
     }
 
     /// Returns `Some(true)` if the statistics prove the term for all rows: it is a comparison that
@@ -210,17 +219,21 @@ impl ScanPredicate {
         Ok(left)
     }
 
+    /// Returns the `wanted` rows for which at least one of the predicate's `OR` terms is true.
     async fn filter_by_terms(
         &self,
         opened: OpenRowGroup<'_>,
         wanted: &WantedRows,
-        turn: &mut TimeSlice,
+        time_slice: &mut TimeSlice,
     ) -> Result<WantedRows> {
         let OpenRowGroup { group, file } = opened;
+
+        // Nothing needs decoding if the statistics prove one term for the whole row group.
         if self.terms.iter().any(|term| term.evaluate_on_statistics(group) == Some(true)) {
             return Ok(wanted.clone());
         }
 
+        // A term over one dictionary-encoded column is evaluated once per distinct value.
         let sole_columns = self.terms.iter().filter_map(PredicateTerm::sole_referenced_column);
         let dictionary_columns: Vec<usize> =
             sole_columns.filter(|column| group.is_dictionary_encoded_string(*column)).collect();
@@ -229,7 +242,7 @@ impl ScanPredicate {
             &self.combined.columns,
             &dictionary_columns,
             wanted,
-            turn.rows,
+            time_slice.rows,
         )?;
 
         let mut caches: Vec<Option<DictionaryResults>> = self.terms.iter().map(|_| None).collect();
@@ -240,7 +253,8 @@ impl ScanPredicate {
             let mut may_match = false;
             let mut matches = BooleanBuffer::new_unset(batch.selection.len());
             for (term, cache) in self.terms.iter().zip(&mut caches) {
-                let term_matches = term.evaluate_per_dictionary_value(&batch, cache, turn.rows)?;
+                let term_matches =
+                    term.evaluate_per_dictionary_value(&batch, cache, time_slice.rows)?;
                 matches = &matches | &term_matches;
 
                 // The dictionary alone may decide the term for the whole row group.
@@ -252,12 +266,14 @@ impl ScanPredicate {
                 };
                 match group_result {
                     Some(true) => return Ok(wanted.clone()),
+                    // The term is false for every row of the group.
                     Some(false) => {}
                     None => may_match = true,
                 }
-                turn.yield_if_due().await;
+                time_slice.yield_if_due().await;
             }
 
+            // If every term is false for the whole group, the remaining batches need no decoding.
             if !may_match {
                 return Ok(WantedRows::none());
             }

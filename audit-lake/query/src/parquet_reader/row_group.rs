@@ -82,27 +82,18 @@ impl ScanRowGroup {
             && encodings.is_some_and(|all| all.is_only(Encoding::RLE_DICTIONARY))
     }
 
-    /// Decodes `columns` for the wanted rows, in batches of `at_once`. The columns in `as_keys`
-    /// stay dictionary-encoded.
+    /// Decodes `columns` for the wanted rows, in batches of `batch_rows`. The columns in
+    /// `dictionary_columns` stay dictionary-encoded.
     pub(super) fn decode_columns(
         &self,
         file: &File,
         columns: &[usize],
-        as_keys: &[usize],
+        dictionary_columns: &[usize],
         wanted: &WantedRows,
-        at_once: usize,
+        batch_rows: usize,
     ) -> Result<impl Iterator<Item = Result<DecodedBatch>> + use<>> {
-        let mut fields: Vec<Arc<Field>> = Vec::new();
-        for (index, field) in self.table.fields().iter().enumerate() {
-            if as_keys.contains(&index) {
-                let encoded =
-                    Field::new_dictionary(field.name(), DataType::Int32, DataType::Utf8, true);
-                fields.push(Arc::new(encoded));
-            } else {
-                fields.push(Arc::clone(field));
-            }
-        }
-        let options = ArrowReaderOptions::new().with_schema(Arc::new(Schema::new(fields)));
+        let schema = self.schema_with_dictionaries(dictionary_columns);
+        let options = ArrowReaderOptions::new().with_schema(Arc::new(schema));
         let footer = ArrowReaderMetadata::try_new(Arc::clone(&self.footer), options)?;
 
         let input = PositionedReader::from_file(file)?;
@@ -111,12 +102,13 @@ impl ScanRowGroup {
             .with_row_groups(vec![self.number])
             .with_projection(ProjectionMask::roots(file_schema, columns.iter().copied()))
             .with_row_selection(wanted.to_row_selection())
-            // The mask policy decodes skipped rows beyond the batch size, however long they
-            // are.
+            // The alternative policy, a mask, decodes skipped rows beyond the batch size, however
+            // long they are.
             .with_row_selection_policy(RowSelectionPolicy::Selectors)
-            .with_batch_size(at_once)
+            .with_batch_size(batch_rows)
             .build()?;
 
+        // Pair each batch with the part of the mask that tells which of its rows are wanted.
         let mask = wanted.decoded_row_mask().clone();
         let mut offset = 0;
         Ok(std::iter::from_fn(move || {
@@ -125,6 +117,7 @@ impl ScanRowGroup {
                 return None;
             }
 
+            // While rows are left, the reader must return at least one, and no more than are left.
             let batch: Result<RecordBatch> = match reader.next() {
                 Some(Ok(batch)) if (1..=rows_left).contains(&batch.num_rows()) => Ok(batch),
                 Some(Err(error)) => Err(error.into()),
@@ -137,6 +130,26 @@ impl ScanRowGroup {
             offset += row_count;
             Some(batch.map(|batch| DecodedBatch { batch, selection }))
         }))
+    }
+
+    /// Returns the table's schema, with `dictionary_columns` as dictionary-encoded strings.
+    fn schema_with_dictionaries(&self, dictionary_columns: &[usize]) -> Schema {
+        let is_nullable = true;
+        let mut fields: Vec<Arc<Field>> = Vec::new();
+        for (index, field) in self.table.fields().iter().enumerate() {
+            if dictionary_columns.contains(&index) {
+                let encoded = Field::new_dictionary(
+                    field.name(),
+                    DataType::Int32,
+                    DataType::Utf8,
+                    is_nullable,
+                );
+                fields.push(Arc::new(encoded));
+            } else {
+                fields.push(Arc::clone(field));
+            }
+        }
+        Schema::new(fields)
     }
 
     fn column_statistics_converter(&self, column: &Column) -> Option<StatisticsConverter<'_>> {

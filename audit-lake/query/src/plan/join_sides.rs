@@ -39,21 +39,27 @@ pub async fn measure_join_input_sizes(
 ) -> Result<JoinMeasurement> {
     let mut plan = state.optimize(plan)?;
     let mut measurer = JoinMeasurer { state: state.clone(), row_bytes: 1 };
+    // DataFusion must not change the sides that are chosen here.
     measurer.state.config_mut().options_mut().optimizer.join_reordering = false;
 
     for join_index in 0.. {
         // Replace the join with itself, only to get a copy of it.
-        let mut found = None;
+        let mut nth_join = None;
         plan = replace_nth_join(plan, join_index, |join| {
-            found = Some(join.clone());
+            nth_join = Some(join.clone());
             Ok(LogicalPlan::Join(join))
         })?;
-        let Some(join) = found else { break };
+        let Some(join) = nth_join else { break };
 
-        let Ok(smaller_side) = measurer.smaller_side_if_fits_memory(&join).await else { continue };
-        let Some(smaller_side) = smaller_side else {
-            return Ok(JoinMeasurement { plan: None, row_bytes: measurer.row_bytes });
+        let smaller_side = match measurer.smaller_side_if_fits_memory(&join).await {
+            Ok(Some(side)) => side,
+            // Neither side fits in memory, so no choice of sides helps.
+            Ok(None) => return Ok(JoinMeasurement { plan: None, row_bytes: measurer.row_bytes }),
+            // The sides cannot run on their own.
+            Err(_) => continue,
         };
+
+        // DataFusion builds on the left side. A null-aware join must keep its sides.
         if matches!(smaller_side, BuildSide::Right) && !join.null_aware {
             plan = replace_nth_join(plan, join_index, swap_sides)?;
         }

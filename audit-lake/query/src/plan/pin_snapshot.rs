@@ -41,16 +41,19 @@ pub fn pin_scans_to_snapshot(
     })
 }
 
+/// Makes a scan of one of the lake's tables read the snapshot in `pinned`. If that is `None`, it is
+/// first set to the current snapshot. Other scans are left unchanged.
 fn pin_table_scan(
     mut scan: TableScan,
-    now: &mut Option<Arc<LakeSnapshot>>,
+    pinned: &mut Option<Arc<LakeSnapshot>>,
 ) -> Result<Transformed<LogicalPlan>> {
     let Ok(provider) = source_as_provider(&scan.source) else {
         return Ok(Transformed::no(LogicalPlan::TableScan(scan)));
     };
 
+    // A security barrier hides its plan from the traversal, so its scans are pinned separately.
     if let Some(barrier) = provider.downcast_ref::<SecurityBarrier>() {
-        let inner = pin_scans_to_snapshot(barrier.inner_plan().clone(), now)?;
+        let inner = pin_scans_to_snapshot(barrier.inner_plan().clone(), pinned)?;
         if inner.transformed {
             scan.source = provider_as_source(Arc::new(SecurityBarrier::new(inner.data)));
         }
@@ -66,11 +69,12 @@ fn pin_table_scan(
         return Ok(Transformed::no(LogicalPlan::TableScan(scan)));
     };
 
-    let snapshot = match now {
+    // The first scan takes the snapshot, and all later scans share it.
+    let snapshot = match pinned {
         Some(snapshot) => Arc::clone(snapshot),
         None => Arc::new(lake.snapshot().map_err(from_store_error)?),
     };
-    *now = Some(Arc::clone(&snapshot));
+    *pinned = Some(Arc::clone(&snapshot));
     scan.source = provider_as_source(Arc::new(table.pinned_to(snapshot)));
     Ok(Transformed::yes(LogicalPlan::TableScan(scan)))
 }

@@ -288,8 +288,12 @@ impl ScalarUDFImpl for SizeLimitedUdf {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        // A growing function can return far more bytes than it receives.
         let is_growing = self.call.name() == functions::GROWING_UDF_NAME;
-        let rows = if is_growing
+
+        // A constant is charged once for each row of a full batch. A series is the exception,
+        // because it is usually built for a single row.
+        let charged_rows = if is_growing
             && let Some(ColumnarValue::Scalar(descriptor)) = args.args.first()
             && functions::is_generate_series_call(descriptor)
         {
@@ -300,18 +304,19 @@ impl ScalarUDFImpl for SizeLimitedUdf {
         };
 
         let result = if is_growing {
-            // These enforce the limit while they build the result.
+            // Growing functions enforce the limit while they build the result.
             functions::evaluate_call_on_batch(&args, self.bytes_max)?
         } else {
             // The DataFusion functions that auditors can call return about as many bytes as they
-            // receive.
-            let argument_sizes = args.args.iter().map(|arg| columnar_value_size_bytes(arg, rows));
+            // receive, so the arguments are checked before the call.
+            let argument_sizes =
+                args.args.iter().map(|arg| columnar_value_size_bytes(arg, charged_rows));
             let input_bytes = argument_sizes.fold(0, usize::saturating_add);
             self.check_size(input_bytes)?;
             self.call.invoke_with_args(args)?
         };
 
-        self.check_size(columnar_value_size_bytes(&result, rows))?;
+        self.check_size(columnar_value_size_bytes(&result, charged_rows))?;
         Ok(result)
     }
 }

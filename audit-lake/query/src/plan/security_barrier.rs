@@ -90,6 +90,7 @@ impl TableProvider for SecurityBarrier {
 }
 
 impl SecurityBarrier {
+    /// Plans the query behind the barrier separately, and wraps it in a node that hides it.
     fn plan_scan<'a>(
         &'a self,
         state: &'a dyn Session,
@@ -98,20 +99,21 @@ impl SecurityBarrier {
         limit: Option<usize>,
     ) -> BoxFuture<'a, Result<Arc<dyn ExecutionPlan>>> {
         Box::pin(async move {
-            let filters = pushable_filters(filters, &self.schema());
-            let state = state.as_any().downcast_ref::<SessionState>();
-            let mut state = state.cloned().ok_or_else(|| {
-                DataFusionError::Internal(
-                    "unexpected session type in a scan of the lake".to_owned(),
-                )
-            })?;
+            // Only filters that cannot leak a hidden row are applied behind the barrier.
+            let safe_filters = pushable_filters(filters, &self.schema());
+
+            let Some(outer_state) = state.as_any().downcast_ref::<SessionState>() else {
+                let message = "unexpected session type in a scan of the lake".to_owned();
+                return Err(DataFusionError::Internal(message));
+            };
+            let mut inner_state = outer_state.clone();
 
             // Timestamps are converted to the session's time zone outside the barrier.
-            state.config_mut().options_mut().execution.time_zone = None;
+            inner_state.config_mut().options_mut().execution.time_zone = None;
             // The outer optimizer has not chosen build sides for these joins.
-            state.config_mut().options_mut().optimizer.join_reordering = true;
+            inner_state.config_mut().options_mut().optimizer.join_reordering = true;
 
-            let input = self.0.scan(&state, projection, &filters, limit).await?;
+            let input = self.0.scan(&inner_state, projection, &safe_filters, limit).await?;
             Ok(Arc::new(BarrierExec { input, hints: Vec::new() }) as Arc<dyn ExecutionPlan>)
         })
     }
@@ -134,40 +136,59 @@ fn pushable_filters(filters: &[Expr], schema: &SchemaRef) -> Vec<Expr> {
 /// which could leak a row.
 fn filter_cost_if_leakproof(filter: &Expr, schema: &SchemaRef) -> Option<usize> {
     use Operator::{RegexMatch, RegexNotMatch};
-    let all = |parts: &[&Expr]| {
-        parts.iter().try_fold(1, |sum, part| Some(sum + filter_cost_if_leakproof(part, schema)?))
-    };
 
     match filter {
         Expr::Column(_) | Expr::Literal(..) => Some(0),
-        // The pattern was already validated during parsing.
+
+        // Searches. The last argument lists the punctuation that is safe in each kind of pattern.
+        // A regular expression was already validated during parsing.
         Expr::BinaryExpr(BinaryExpr { left, op: RegexMatch | RegexNotMatch, right }) => {
             pattern_search_cost_if_leakproof(left, right, "_,|()^$")
         }
         Expr::Like(Like { expr, pattern, escape_char: None, case_insensitive: false, .. }) => {
-            let name = pattern.as_literal()?.try_as_str()??.strip_prefix('%')?.strip_suffix('%')?;
+            // Only the form `LIKE '%name%'` is accepted.
+            let pattern_text = pattern.as_literal()?.try_as_str()??;
+            let name = pattern_text.strip_prefix('%')?.strip_suffix('%')?;
             pattern_search_cost_if_leakproof(expr, &lit(name), ",.:@-")
         }
         Expr::ScalarFunction(call) if call.name() == "strpos" => {
-            pattern_search_cost_if_leakproof(call.args.first()?, call.args.last()?, "_,.:@- ")
+            let list = call.args.first()?;
+            let name = call.args.last()?;
+            pattern_search_cost_if_leakproof(list, name, "_,.:@- ")
         }
+
+        // Comparisons and logical operators are leakproof if their operands are.
         Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => {
-            all(&[left, right])
+            operator_cost(&[left, right], schema)
         }
-        Expr::Not(part) | Expr::IsNull(part) | Expr::IsNotNull(part) => all(&[part]),
+        Expr::Not(operand) | Expr::IsNull(operand) | Expr::IsNotNull(operand) => {
+            operator_cost(&[operand], schema)
+        }
         Expr::InList(InList { expr, list, .. })
             if list.iter().all(|item| item.as_literal().is_some()) =>
         {
-            all(&[expr])
+            operator_cost(&[expr], schema)
         }
-        Expr::Between(Between { expr, low, high, .. }) => all(&[expr, low, high]),
-        // A time in the session's zone.
-        Expr::Cast(Cast { expr, field }) => {
-            let of = schema.field_with_name(expr.try_as_col()?.name()).ok()?;
-            (is_timestamptz(of.data_type()) && is_timestamptz(field.data_type())).then_some(0)
+        Expr::Between(Between { expr, low, high, .. }) => operator_cost(&[expr, low, high], schema),
+
+        // The only safe cast converts a `timestamptz` column to the session's time zone.
+        Expr::Cast(Cast { expr, field: target }) => {
+            let column = schema.field_with_name(expr.try_as_col()?.name()).ok()?;
+            let changes_only_zone =
+                is_timestamptz(column.data_type()) && is_timestamptz(target.data_type());
+            changes_only_zone.then_some(0)
         }
         _ => None,
     }
+}
+
+/// Returns the cost of one operator and its `operands`, or `None` if an operand is not leakproof.
+fn operator_cost(operands: &[&Expr], schema: &SchemaRef) -> Option<usize> {
+    let mut cost = 1;
+    for operand in operands {
+        cost += filter_cost_if_leakproof(operand, schema)?;
+    }
+    Some(cost)
 }
 
 /// Returns the cost of searching a list column for a short pattern of letters, digits and `signs`.

@@ -104,28 +104,23 @@ impl std::fmt::Debug for WorkerRoster {
 }
 
 impl WorkerRoster {
-    /// Calls `tell` with the roster now. The returned future calls it again whenever `team` changes, a certificate
-    /// is renewed or a node is enrolled or removed (C6).
+    /// Calls `on_roster` with the roster now. The returned future calls it again whenever `team`
+    /// changes, a certificate is renewed or a node is enrolled or removed (C6).
     pub fn watch_updates<F: Fn(Self) + Send + 'static>(
         mut team: watch::Receiver<WorkerPoolConfig>,
         followed: &FollowerHandle,
-        tell: F,
+        on_roster: F,
     ) -> impl Future<Output = ()> + Send + use<F> {
         let mut identity = followed.identity.clone();
         let mut config = followed.config.clone();
-        let build_roster = |team: &watch::Receiver<WorkerPoolConfig>,
-                            identity: &watch::Receiver<Arc<NodeIdentity>>,
-                            keys| {
-            let NodeIdentity { certificate_pem, key_pem, ca_pem, .. } =
-                (**identity.borrow()).clone();
-            Self { team: team.borrow().clone(), certificate_pem, key_pem, ca_pem, keys }
-        };
 
-        let mut current = build_roster(&team, &identity, enrolled_key_digests(&config.borrow()));
-        tell(current.clone());
+        let mut current =
+            Self::from_latest(&team, &identity, enrolled_key_digests(&config.borrow()));
+        on_roster(current.clone());
 
         async move {
             loop {
+                // The updates end with the follower. They continue if only `team` has been closed.
                 let is_following = tokio::select! {
                     changed = identity.changed() => changed.is_ok(),
                     changed = config.changed() => changed.is_ok(),
@@ -135,13 +130,25 @@ impl WorkerRoster {
                     break;
                 }
 
-                let latest = build_roster(&team, &identity, enrolled_key_digests(&config.borrow()));
+                // A change of the configuration need not affect the roster.
+                let latest =
+                    Self::from_latest(&team, &identity, enrolled_key_digests(&config.borrow()));
                 if latest != current {
                     current = latest;
-                    tell(current.clone());
+                    on_roster(current.clone());
                 }
             }
         }
+    }
+
+    /// Builds a roster from the latest values of `team` and `identity`.
+    fn from_latest(
+        team: &watch::Receiver<WorkerPoolConfig>,
+        identity: &watch::Receiver<Arc<NodeIdentity>>,
+        keys: EnrolledKeyDigests,
+    ) -> Self {
+        let NodeIdentity { certificate_pem, key_pem, ca_pem, .. } = (**identity.borrow()).clone();
+        Self { team: team.borrow().clone(), certificate_pem, key_pem, ca_pem, keys }
     }
 
     /// Returns an empty roster, without the private key, if there are no workers.

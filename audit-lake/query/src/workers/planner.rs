@@ -65,6 +65,8 @@ impl QueryPlanner for DistributingPlanner {
 }
 
 impl DistributingPlanner {
+    /// Returns a local plan or, if the query is worth distributing, a node that tries the workers
+    /// when it is executed.
     fn plan_query<'a>(
         &'a self,
         plan: &'a LogicalPlan,
@@ -75,33 +77,39 @@ impl DistributingPlanner {
                 return internal_err!("unexpected session type in the lake's query planner");
             };
             let mut state = state.clone();
+            let batch_rows = batch_size::choose_for_plan(plan, session.config().batch_size())?;
             let config = state.config_mut();
-            *config = std::mem::take(config)
-                .with_batch_size(batch_size::choose_for_plan(plan, session.config().batch_size())?);
+            *config = std::mem::take(config).with_batch_size(batch_rows);
 
-            let here = plan_locally(plan, &state, session).await?;
-            let own_bytes =
-                self.0.scan_bytes_per_core().saturating_mul(session.config().target_partitions());
-            let is_worth_it = !self.0.reachable_workers().is_empty()
+            let local_plan = plan_locally(plan, &state, session).await?;
+
+            // Workers are used if the query scans more than the local cores should. `EXPLAIN
+            // ANALYZE` and queries that check a subquery's row count always run locally.
+            let workers = &self.0;
+            let core_count = session.config().target_partitions();
+            let local_bytes_max = workers.scan_bytes_per_core().saturating_mul(core_count) as u64;
+            let should_distribute = !workers.reachable_workers().is_empty()
                 && !matches!(plan, LogicalPlan::Analyze(_))
                 && !needs_scalar_subquery_row_check(plan)?
-                && scan_bytes_if_distributable(&here).is_some_and(|bytes| bytes > own_bytes as u64);
-            if !is_worth_it {
-                return Ok(here);
+                && scan_bytes_if_distributable(&local_plan)
+                    .is_some_and(|bytes| bytes > local_bytes_max);
+            if !should_distribute {
+                return Ok(local_plan);
             }
 
             // The read of the lake is already noted, and planning again must not count as another
             // query.
             LakeReadFlag::install(state.config_mut());
+
             let properties = Arc::new(PlanProperties::new(
-                EquivalenceProperties::new(here.schema()),
+                EquivalenceProperties::new(local_plan.schema()),
                 Partitioning::UnknownPartitioning(1),
                 EmissionType::Incremental,
                 Boundedness::Bounded,
             ));
-            let question =
-                DistributableQuery { plan: plan.clone(), state, workers: Arc::clone(&self.0) };
-            Ok(Arc::new(DistributingExec { query: Arc::new(question), properties }))
+            let query =
+                DistributableQuery { plan: plan.clone(), state, workers: Arc::clone(workers) };
+            Ok(Arc::new(DistributingExec { query: Arc::new(query), properties }))
         })
     }
 }
@@ -185,16 +193,18 @@ async fn run_to_first_batch(
 }
 
 impl DistributableQuery {
+    /// Plans the query again for the workers at `urls`, and runs it up to its first batch.
     async fn run_on_workers(&self, urls: &[Url]) -> Result<BatchStream> {
-        let mut state = self.state.clone();
-        state.config_mut().set_extension(Arc::new(ForWorkers));
-        let mut session = SessionStateBuilder::new_from_existing(state);
-        session.query_planner().take();
+        // Scans must use DataFusion's standard nodes, and the lake's own planner is removed.
+        let mut base_state = self.state.clone();
+        base_state.config_mut().set_extension(Arc::new(ForWorkers));
+        let mut builder = SessionStateBuilder::new_from_existing(base_state);
+        builder.query_planner().take();
 
         // The planner keeps a plan with only one task on the lake, so a single worker gets two.
         let task_slots = if urls.len() == 1 { [urls, urls].concat() } else { urls.to_vec() };
         let state = PlanSettings::from_plan(&self.plan, self.state.config())?
-            .attach_to_session(session)?
+            .attach_to_session(builder)?
             .with_distributed_planner()
             .with_distributed_worker_resolver(FixedWorkerResolver(task_slots))
             .with_distributed_channel_resolver(WorkerChannelResolver(Arc::clone(&self.workers)))
@@ -205,10 +215,10 @@ impl DistributableQuery {
             .with_distributed_metrics_collection(false)?
             .build();
 
-        // Subqueries become joins there.
+        // Optimize again with the workers' settings, which turn subqueries into joins.
         let plan = state.optimizer().optimize(self.plan.clone(), &state, |_, _| ())?;
-        run_to_first_batch(state.query_planner().create_physical_plan(&plan, &state).await?, &state)
-            .await
+        let physical_plan = state.query_planner().create_physical_plan(&plan, &state).await?;
+        run_to_first_batch(physical_plan, &state).await
     }
 
     async fn run_locally(&self) -> Result<BatchStream> {
@@ -240,6 +250,8 @@ impl DistributableQuery {
         explained.boxed()
     }
 
+    /// Runs the query on the workers. If one is lost before the first batch, retries on the others.
+    /// After any other failure, or without workers, runs the query locally.
     async fn run_with_failover(self: Arc<Self>) -> Result<BatchStream> {
         for _ in 0..ATTEMPTS_MAX {
             let urls = self.workers.reachable_workers();
@@ -248,20 +260,23 @@ impl DistributableQuery {
             }
 
             tracing::info!(workers = urls.len(), "distributing a query across workers");
-            match self.run_on_workers(&urls).await {
+            let error = match self.run_on_workers(&urls).await {
+                // Once rows are returned, an error can be explained but no longer retried.
                 Ok(rows) => {
-                    return Ok(rows
-                        .or_else(move |error| self.diagnose_mid_stream_error(urls.clone(), error))
-                        .boxed());
+                    let diagnose = move |error| self.diagnose_mid_stream_error(urls.clone(), error);
+                    return Ok(rows.or_else(diagnose).boxed());
                 }
-                Err(error) if self.workers.probe_and_mark_unreachable(&urls).await.is_empty() => {
-                    // Log only after the local run succeeds: an error in the statement itself may
-                    // quote records.
-                    let rows = self.run_locally().await?;
-                    tracing::warn!(%error, "workers could not run a query; running it locally");
-                    return Ok(rows);
-                }
-                Err(_) => {}
+                Err(error) => error,
+            };
+
+            // Another attempt can help only if a worker was lost.
+            let lost_workers = self.workers.probe_and_mark_unreachable(&urls).await;
+            if lost_workers.is_empty() {
+                // Log only after the local run succeeds: an error in the statement itself may
+                // quote records.
+                let rows = self.run_locally().await?;
+                tracing::warn!(%error, "workers could not run a query; running it locally");
+                return Ok(rows);
             }
         }
 

@@ -23,51 +23,66 @@ pub fn claim(
     key_file: &Path,
 ) -> Result<SigningKey, StoreError> {
     let Some(bucket) = bucket else {
-        let note = lake.join(BUCKET_MARKER_FILE);
-        let Ok(address) = std::fs::read_to_string(&note) else {
+        // A directory that is the copy of a bucket must not continue without that bucket.
+        let marker = lake.join(BUCKET_MARKER_FILE);
+        let Ok(address) = std::fs::read_to_string(&marker) else {
             return keys::load_or_create(key_file);
         };
         let reason = format!(
             "this lake is stored there, but no `bucket` is configured; configure it, or remove {} to use only the local disk",
-            note.display()
+            marker.display()
         );
         return Err(StoreError::BucketSetup { address: address.trim().to_owned(), reason });
     };
 
-    let anothers = || {
+    let other_lake_error = || {
         bucket.setup_error(format!(
             "it belongs to a lake with another checkpoint key; to use that lake, put its key at {}; for a new lake, choose another prefix",
             key_file.display()
         ))
     };
 
-    let there = bucket.get(PUBLIC_KEY_OBJECT)?;
+    let existing_claim = bucket.get(PUBLIC_KEY_OBJECT)?;
+    let is_claimed = existing_claim.is_some();
     check_table_format(bucket)?;
-    if there.is_some() && !key_file.exists() {
-        return Err(anothers());
+
+    // A claimed bucket can be used only with the key that claimed it.
+    if is_claimed && !key_file.exists() {
+        return Err(other_lake_error());
     }
-    if there.is_none() && key_file.exists() && layout::list_local_metadata(lake)?.is_empty() {
+
+    // A key without a lake anywhere suggests that the bucket's address is wrong.
+    if !is_claimed && key_file.exists() && layout::list_local_metadata(lake)?.is_empty() {
         return Err(bucket.setup_error(format!(
             "no lake is in it or on this disk, but the checkpoint key {0} exists; check the bucket's name and prefix, or remove {0} to start a new lake",
             key_file.display()
         )));
     }
 
+    // The claim is the lake's signed public key.
     let key = keys::load_or_create(key_file)?;
-    let own = SignedObject::sign(PUBLIC_KEY_OBJECT, format!("{}\n", key.public_key()).into(), &key);
+    let public_key_line = format!("{}\n", key.public_key());
+    let own_claim = SignedObject::sign(PUBLIC_KEY_OBJECT, public_key_line.into(), &key);
+
     // Compare first: a store without conditional writes would overwrite the other lake's key.
-    if there.is_some_and(|there| there != own) || !bucket.put_immutable(PUBLIC_KEY_OBJECT, &own)? {
-        return Err(anothers());
+    if existing_claim.is_some_and(|existing| existing != own_claim) {
+        return Err(other_lake_error());
+    }
+    let holds_own_claim = bucket.put_immutable(PUBLIC_KEY_OBJECT, &own_claim)?;
+    if !holds_own_claim {
+        return Err(other_lake_error());
     }
 
     // Check that the store supports conditional writes. Everything else depends on them.
-    if bucket.put(PUBLIC_KEY_OBJECT, &own, PutMode::Create)? {
+    let was_overwritten = bucket.put(PUBLIC_KEY_OBJECT, &own_claim, PutMode::Create)?;
+    if was_overwritten {
         return Err(bucket.setup_error(
             "it accepts a write with `If-None-Match: *` to an existing object, so two lakes could overwrite each other; use a store that supports conditional writes",
         ));
     }
 
-    layout::store_download(lake, BUCKET_MARKER_FILE, format!("{}\n", bucket.address).as_bytes())?;
+    let marker_text = format!("{}\n", bucket.address);
+    layout::store_download(lake, BUCKET_MARKER_FILE, marker_text.as_bytes())?;
     Ok(key)
 }
 

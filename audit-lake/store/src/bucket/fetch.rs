@@ -37,6 +37,7 @@ pub fn fetch(
 
     let lake = directory.join(TABLES_DIRECTORY);
     let key: Option<PublicKey> = key_text.parse().ok();
+
     // The derived tables come first, so that the records cover them.
     let mut unsigned = BTreeSet::new();
     if let Some(key) = key {
@@ -44,6 +45,7 @@ pub fn fetch(
         unsigned.extend(unsigned_tables);
     }
 
+    // Copies one object and checks its signature. Returns false if the object does not exist.
     let mut copy_if_present = |name: &str| -> Result<bool, StoreError> {
         let Some(object) = bucket.get(name)? else { return Ok(false) };
         // Data files are verified by their commits.
@@ -55,6 +57,7 @@ pub fn fetch(
         Ok(true)
     };
 
+    // A running lake may remove metadata during the copy. The copy then starts again from nothing.
     for attempt in 1..=DOWNLOAD_ATTEMPTS_MAX {
         if attempt > 1 {
             for subdirectory in [CHECKPOINTS, LOG_HEADS_DIRECTORY, SNAPSHOTS, RECORDS_FILE] {
@@ -62,24 +65,31 @@ pub fn fetch(
                 std::fs::remove_dir_all(&path).map_err(file_error(&path))?;
             }
         }
-        if copy_metadata(bucket, &lake, &mut copy_if_present)? {
+        let is_complete = copy_metadata(bucket, &lake, &mut copy_if_present)?;
+        if is_complete {
             break;
         }
     }
 
-    let log = log::replay(&lake.join(RECORDS_FILE), |_| ());
-    let log = log.map_err(|log::FileError { path, source }| StoreError::File { path, source })?;
+    let log = log::replay(&lake.join(RECORDS_FILE), |_| ())
+        .map_err(|log::FileError { path, source }| StoreError::File { path, source })?;
+
     // Fetch the checkpoints that were written in the meantime and that commits refer to.
     for number in (1..=log.checkpoint).rev() {
         let name = format!("{CHECKPOINTS}/{}", checkpoints::file_name(number));
-        if lake.join(&name).exists() || !copy_if_present(&name)? {
+        if lake.join(&name).exists() {
+            break;
+        }
+        let was_copied = copy_if_present(&name)?;
+        if !was_copied {
             break;
         }
     }
 
+    // Copy the data files, except those that a commit has replaced.
     let mut names = bucket.list(RECORDS_FILE)?;
-    let is_merged = |name: &str| log.replaced_files.iter().any(|merged| merged == name);
-    names.retain(|name| !layout::direct_child_name(RECORDS_FILE, name).is_some_and(is_merged));
+    let is_replaced = |name: &str| log.replaced_files.iter().any(|replaced| replaced == name);
+    names.retain(|name| !layout::direct_child_name(RECORDS_FILE, name).is_some_and(is_replaced));
     for (done, name) in names.iter().enumerate() {
         progress(done as u64, names.len() as u64);
         copy_if_present(name)?;
@@ -95,23 +105,28 @@ fn copy_metadata(
     copy_if_present: &mut impl FnMut(&str) -> Result<bool, StoreError>,
 ) -> Result<bool, StoreError> {
     // List in the verifier's order: a running lake never refers to anything uncommitted.
-    let mut names: Vec<String> = Vec::new();
+    let mut pending_names: Vec<String> = Vec::new();
     for subdirectory in [CHECKPOINTS, LOG_HEADS_DIRECTORY, SNAPSHOTS, DELTA_LOG_DIRECTORY] {
         let path = lake.join(subdirectory);
         std::fs::create_dir_all(&path).map_err(file_error(&path))?;
+
         let listed = bucket.list(subdirectory)?;
         if subdirectory == LOG_HEADS_DIRECTORY {
+            // The lake overwrites log heads, so they are copied before the commits are listed.
             for name in &listed {
                 copy_if_present(name.as_str())?;
             }
         } else {
-            names.extend(listed);
+            pending_names.extend(listed);
         }
     }
 
     let mut is_complete = true;
-    for name in &names {
-        is_complete &= copy_if_present(name.as_str())?;
+    for name in &pending_names {
+        let was_present = copy_if_present(name.as_str())?;
+        if !was_present {
+            is_complete = false;
+        }
     }
     Ok(is_complete)
 }

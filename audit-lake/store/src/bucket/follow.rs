@@ -19,7 +19,10 @@ pub fn copy_from_bucket(
     lake: &Path,
     key: &Arc<SigningKey>,
 ) -> Result<u64, StoreError> {
-    let mirror = BucketMirror::attach(Arc::clone(bucket), lake.to_owned(), Arc::clone(key), None)?;
+    // Attaching downloads the missing metadata. A mirror without a writer's term never writes.
+    let no_term = None;
+    let mirror =
+        BucketMirror::attach(Arc::clone(bucket), lake.to_owned(), Arc::clone(key), no_term)?;
     let names = mirror.remote_names();
     let has_commits = names.iter().any(|name| layout::parse_commit_version(name).is_some());
     if !has_commits {
@@ -30,18 +33,25 @@ pub fn copy_from_bucket(
     let log = log::open(&table)
         .map_err(|log::FileError { path, source }| StoreError::File { path, source })?;
     for finding in &log.findings {
+        // Files of other programs in the log are tolerated. Any other finding is an error.
         if !matches!(finding, crate::verify::Finding::LogForeign { .. }) {
             return Err(StoreError::State(finding.to_string()));
         }
     }
 
     mirror.download_data_files(&log)?;
-    let mutable_names = names.iter().filter(|name| layout::is_mutable(name));
-    let without_hashes = mutable_names.map(|name| (name.as_str(), None)).collect();
-    mirror.download(without_hashes)?;
 
-    let files: Vec<_> = log.files.values().map(|listed| listed.file.clone()).collect();
-    remove_redundant_data_files(&table, &files)?;
+    // A mutable file may have changed since it was copied. No commit states its hash.
+    let mutable_files = names
+        .iter()
+        .filter(|name| layout::is_mutable(name))
+        .map(|name| (name.as_str(), None))
+        .collect();
+    mirror.download(mutable_files)?;
+
+    let visible_files: Vec<_> =
+        log.files.values().map(|committed| committed.file.clone()).collect();
+    remove_redundant_data_files(&table, &visible_files)?;
 
     let records = log.position.frontier.size();
     publication::replace_local_tables(bucket, lake, key.public_key(), records)?;

@@ -74,19 +74,24 @@ impl BucketMirror {
         key: Arc<SigningKey>,
         term: Option<WriterTerm>,
     ) -> Result<Self, StoreError> {
-        let here = layout::list_local_metadata(&lake)?;
-        let mut there = BTreeSet::new();
+        let local_names = layout::list_local_metadata(&lake)?;
+        let mut remote_names = BTreeSet::new();
+
         // List checkpoints, then the log, then data files, so that a concurrent writer cannot cause
         // a dangling reference.
         for directory in layout::METADATA_DIRECTORIES.into_iter().chain([RECORDS_FILE]) {
-            there.extend(bucket.list(directory)?);
+            remote_names.extend(bucket.list(directory)?);
         }
 
+        // The directory is behind if the bucket has a commit that the directory lacks.
+        let was_behind = remote_names
+            .difference(&local_names)
+            .any(|name| layout::parse_commit_version(name).is_some());
         let mirror = Self {
             bucket,
             lake,
             key,
-            remote_objects: Mutex::new(there.clone()),
+            remote_objects: Mutex::new(remote_names.clone()),
             mutable_files: Mutex::default(),
             has_committed: AtomicBool::new(false),
             version: AtomicU64::new(0),
@@ -95,17 +100,21 @@ impl BucketMirror {
             term,
             successor: OnceLock::new(),
             is_term_confirmed: AtomicBool::new(true),
-            was_behind: there
-                .difference(&here)
-                .any(|name| layout::parse_commit_version(name).is_some()),
+            was_behind,
         };
 
-        mirror.check_history_not_diverged(&here, &there)?;
-        let lacks = there
-            .difference(&here)
-            .filter(|name| layout::direct_child_name(RECORDS_FILE, name).is_none());
-        mirror.download(lacks.map(|name| (name.as_str(), None)).collect())?;
-        follow::remove_superseded_files(&mirror.lake, &here, &there)?;
+        mirror.check_history_not_diverged(&local_names, &remote_names)?;
+
+        // Metadata is checked by its signature, so no hash accompanies the names.
+        let mut missing_metadata = Vec::new();
+        for name in remote_names.difference(&local_names) {
+            let is_data_file = layout::direct_child_name(RECORDS_FILE, name).is_some();
+            if !is_data_file {
+                missing_metadata.push((name.as_str(), None));
+            }
+        }
+        mirror.download(missing_metadata)?;
+        follow::remove_superseded_files(&mirror.lake, &local_names, &remote_names)?;
 
         Ok(mirror)
     }
@@ -142,14 +151,15 @@ impl BucketMirror {
     /// because each commit holds the hash of the previous one.
     fn check_history_not_diverged(
         &self,
-        here: &BTreeSet<String>,
-        there: &BTreeSet<String>,
+        local_names: &BTreeSet<String>,
+        remote_names: &BTreeSet<String>,
     ) -> Result<(), StoreError> {
+        // A history without commits cannot conflict with another.
         let is_commit = |name: &&String| layout::parse_commit_version(name).is_some();
-        let Some(last_local) = here.iter().rfind(is_commit) else { return Ok(()) };
-        let Some(first_remote) = there.iter().find(is_commit) else { return Ok(()) };
+        let Some(last_local) = local_names.iter().rfind(is_commit) else { return Ok(()) };
+        let Some(first_remote) = remote_names.iter().find(is_commit) else { return Ok(()) };
 
-        let last_common = here.intersection(there).filter(is_commit).last();
+        let last_common = local_names.intersection(remote_names).filter(is_commit).last();
         let reason = if let Some(name) = last_common {
             let remote_bytes = self.bucket.get(name)?.map(|object| object.bytes);
             let local_bytes = self.read_lake_file(name)?;
@@ -158,8 +168,10 @@ impl BucketMirror {
             }
             format!("its {name} differs from the one in {}", self.lake.display())
         } else {
+            // The bucket removes old commits, so a directory that is far behind shares none with
+            // it. The directory's latest checkpoint then shows whether the history is the same.
             let is_directory_behind = last_local < first_remote;
-            if is_directory_behind && self.has_latest_local_checkpoint(there)? {
+            if is_directory_behind && self.has_latest_local_checkpoint(remote_names)? {
                 return Ok(());
             }
             format!("it has no commit in common with {}", self.lake.display())
@@ -203,25 +215,31 @@ impl BucketMirror {
 
     /// Downloads files by name. Those that the table needs come with their expected SHA-256.
     pub(super) fn download(&self, files: Vec<(&str, Option<&str>)>) -> Result<(), StoreError> {
-        let all = files.len();
+        let total = files.len();
         for (done, (name, sha256)) in files.into_iter().enumerate() {
-            if all > PROGRESS_INTERVAL_FILES && done.is_multiple_of(PROGRESS_INTERVAL_FILES) {
-                tracing::info!(done, all, bucket = ?self.bucket, "copying the lake's files");
+            if total > PROGRESS_INTERVAL_FILES && done.is_multiple_of(PROGRESS_INTERVAL_FILES) {
+                tracing::info!(done, all = total, bucket = ?self.bucket, "copying the lake's files");
             }
 
-            // Only what the bucket has listed: a commit could name any path.
+            // Request only what the bucket has listed, because a commit could name any path.
             let is_listed = self.remote_objects.lock().contains(name);
             let object = if is_listed { self.bucket.get(name)? } else { None };
-            let is_own = |object: &SignedObject| match sha256 {
+
+            // A file is authentic if it has the committed hash or, lacking one, a valid signature.
+            let is_authentic = |object: &SignedObject| match sha256 {
                 Some(committed) => log::sha256_hex(&object.bytes) == committed,
                 None => object.is_signed_by(name, self.key.public_key()),
             };
 
+            let is_needed_by_table = sha256.is_some();
             match object {
-                Some(own) if is_own(&own) => layout::store_download(&self.lake, name, &own.bytes)?,
+                Some(object) if is_authentic(&object) => {
+                    layout::store_download(&self.lake, name, &object.bytes)?
+                }
                 // Old files may have been removed since the listing.
-                None if sha256.is_none() => {}
-                Some(_) if sha256.is_none() && !layout::is_history_file(name) => {
+                None if !is_needed_by_table => {}
+                // A foreign object is ignored unless it could define the lake's contents.
+                Some(_) if !is_needed_by_table && !layout::is_history_file(name) => {
                     tracing::warn!(
                         name,
                         "ignoring an object in the bucket that this lake did not write"
@@ -295,11 +313,11 @@ impl BucketMirror {
         self.sign_and_upload_new_object(name, checkpoints::render(signed).into())
     }
 
-    /// Uploads the files that the bucket lacks, except data files. Returns the files that are then
-    /// in both places.
+    /// Uploads the files that the bucket lacks, except data files. Returns the immutable files that
+    /// are then in both places. `uploaded` holds the bucket's contents of the mutable files.
     fn upload_metadata(
         &self,
-        changing: &mut BTreeMap<String, Bytes>,
+        uploaded: &mut BTreeMap<String, Bytes>,
     ) -> Result<BTreeSet<String>, StoreError> {
         let first_listing = layout::list_local_metadata(&self.lake)?;
         let (mutable_names, mut immutable_names): (BTreeSet<_>, _) =
@@ -314,26 +332,29 @@ impl BucketMirror {
             }
         }
 
+        // Upload the immutable files that the bucket lacks.
         let second_listing = layout::list_local_metadata(&self.lake)?;
         immutable_names.extend(second_listing.into_iter().filter(|name| !layout::is_mutable(name)));
         let missing: Vec<String> =
             immutable_names.difference(&self.remote_objects.lock()).cloned().collect();
         for name in missing {
             let Some(bytes) = self.read_lake_file(&name)? else {
+                // The file was deleted after it was listed.
                 immutable_names.remove(&name);
                 continue;
             };
             self.sign_and_upload_new_object(name, bytes)?;
         }
 
+        // Upload the mutable files that have changed since their last upload.
         for (name, bytes) in mutable_files {
-            let is_unchanged = changing.get(&name) == Some(&bytes);
+            let is_unchanged = uploaded.get(&name) == Some(&bytes);
             if is_unchanged {
                 continue;
             }
             let object = SignedObject::sign(&name, bytes.clone(), &self.key);
             self.bucket.put(&name, &object, PutMode::Overwrite)?;
-            changing.insert(name, bytes);
+            uploaded.insert(name, bytes);
         }
 
         Ok(immutable_names)
@@ -416,26 +437,37 @@ impl BucketMirror {
     /// Brings the bucket up to date. An object that is missing locally is deleted only if another
     /// file supersedes it, so losing the disk deletes nothing.
     pub fn sync_bucket(&self, shared: &LakeState) -> Result<(), StoreError> {
-        let mut changing = self.mutable_files.lock();
+        let mut mutable_files = self.mutable_files.lock();
         self.check_no_newer_commit()?;
-        let newer = SupersedingFiles::from_names(&self.upload_metadata(&mut changing)?);
+        let synced_names = self.upload_metadata(&mut mutable_files)?;
+        let superseding = SupersedingFiles::from_names(&synced_names);
+
+        // Until this process has committed, an earlier lake could still commit the bucket's files.
         if !self.has_committed.load(Ordering::Relaxed) {
             return Ok(());
         }
 
-        let mut gone: Vec<String> = self.remote_objects.lock().iter().cloned().collect();
-        gone.retain(|name| self.lake.join(name).try_exists().is_ok_and(|is_here| !is_here));
+        // Only an object that is certainly missing locally may be deleted.
+        let mut obsolete: Vec<String> = self.remote_objects.lock().iter().cloned().collect();
+        obsolete.retain(|name| matches!(self.lake.join(name).try_exists(), Ok(false)));
+
+        // The table needs its visible files, and the file of a commit that may be in doubt.
         let committed = shared.position().frontier.size();
-        let mut visible: BTreeSet<String> = self.last_added_file.lock().iter().cloned().collect();
-        visible.extend(shared.files().iter().map(data_file_object_name));
-        gone.retain(|name| match layout::parse_data_file_range(name) {
-            Some((first, n)) => first.saturating_add(n) <= committed && !visible.contains(name),
-            None => newer.supersedes(name),
+        let mut needed: BTreeSet<String> = self.last_added_file.lock().iter().cloned().collect();
+        needed.extend(shared.files().iter().map(data_file_object_name));
+
+        obsolete.retain(|name| {
+            let Some((first, count)) = layout::parse_data_file_range(name) else {
+                return superseding.supersedes(name);
+            };
+            // A data file with uncommitted records may be their only copy.
+            let is_fully_committed = first.saturating_add(count) <= committed;
+            is_fully_committed && !needed.contains(name)
         });
 
-        // A snapshot must not outlive the commits after it: the verifier would miss them.
-        gone.sort_by_key(|name| layout::direct_child_name(SNAPSHOTS, name).is_none());
-        for name in gone {
+        // Snapshots go first. If one outlived the commits after it, the verifier would miss them.
+        obsolete.sort_by_key(|name| layout::direct_child_name(SNAPSHOTS, name).is_none());
+        for name in obsolete {
             self.bucket.delete(&name)?;
             self.remote_objects.lock().remove(&name);
         }

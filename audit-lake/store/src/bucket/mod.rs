@@ -92,9 +92,12 @@ impl Bucket {
     /// Opens `s3://NAME` or `s3://NAME/PREFIX`. The region, endpoint and credentials come from the
     /// `AWS_*` variables or the machine's role.
     pub fn open(address: &str) -> Result<Self, StoreError> {
-        let wrong = |reason: String| StoreError::BucketSetup { address: address.into(), reason };
-        let rest = address.strip_prefix(SCHEME).unwrap_or_default();
-        let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let setup_error =
+            |reason: String| StoreError::BucketSetup { address: address.into(), reason };
+
+        // An address without the scheme yields an empty name, which is rejected.
+        let location = address.strip_prefix(SCHEME).unwrap_or_default();
+        let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
         if name.is_empty() || address.contains('@') {
             // The part before `@` may be a password.
             let address = address.rsplit('@').next().unwrap_or_default().to_owned();
@@ -102,31 +105,37 @@ impl Bucket {
                 "write it as s3://NAME or s3://NAME/PREFIX, without credentials".to_owned();
             return Err(StoreError::BucketSetup { address, reason });
         }
-        let prefix = Path::parse(prefix).map_err(|error| wrong(error.to_string()))?;
+        let prefix = Path::parse(prefix).map_err(|error| setup_error(error.to_string()))?;
 
-        let max_retries = RETRIES_MAX;
-        let retry_timeout = RETRY_TIMEOUT;
         let builder = AmazonS3Builder::from_env();
-        check_endpoint(&builder).map_err(|reason| wrong(reason.to_owned()))?;
+        check_endpoint(&builder).map_err(|reason| setup_error(reason.to_owned()))?;
         let region = builder
             .get_config_value(&AmazonS3ConfigKey::Region)
             .unwrap_or_else(|| "us-east-1".to_owned());
 
-        // The check above has rejected an endpoint without TLS, unless it is allowed.
-        let http = ReqwestConnector::default().connect(&ClientOptions::new().with_allow_http(true));
-        let http = http.map_err(|error| wrong(error.to_string()))?;
+        // Object versions need a separate HTTP client. It may permit plain HTTP, because the check
+        // above has rejected an endpoint without TLS, unless that is allowed.
+        let http_options = ClientOptions::new().with_allow_http(true);
+        let http = ReqwestConnector::default()
+            .connect(&http_options)
+            .map_err(|error| setup_error(error.to_string()))?;
 
+        let retry = RetryConfig {
+            max_retries: RETRIES_MAX,
+            retry_timeout: RETRY_TIMEOUT,
+            ..RetryConfig::default()
+        };
         let store = builder
             .with_bucket_name(name)
             // Amazon S3 requires a checksum under Object Lock.
             .with_checksum_algorithm(object_store::aws::Checksum::SHA256)
             .with_conditional_put(S3ConditionalPut::ETagMatch)
-            .with_retry(RetryConfig { max_retries, retry_timeout, ..RetryConfig::default() })
+            .with_retry(retry)
             .build()
-            .map_err(|error| wrong(error.to_string()))?;
+            .map_err(|error| setup_error(error.to_string()))?;
 
-        let mut bucket =
-            Self::from_store(address, Arc::new(PrefixStore::new(store.clone(), prefix.clone())))?;
+        let prefixed_store = PrefixStore::new(store.clone(), prefix.clone());
+        let mut bucket = Self::from_store(address, Arc::new(prefixed_store))?;
         bucket.versions = Some(VersionClient { store, http, region, prefix });
         Ok(bucket)
     }
@@ -176,24 +185,31 @@ impl Bucket {
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
-        let failed = |error: &dyn std::error::Error| StoreError::Bucket {
+        let bucket_error = |error: &dyn std::error::Error| StoreError::Bucket {
             object: format!("{}/{name}", self.address),
             reason: explain_error(error),
         };
 
-        let request = request(Arc::clone(&self.store), Path::parse(name).map_err(|e| failed(&e))?);
-        let (answer, answered) = mpsc::channel();
-        if let Some(thread) = &self.runtime {
-            // The one who waits stays until it has the answer.
-            thread.spawn(async move { drop(answer.send(request.await)) });
+        let path = Path::parse(name).map_err(|error| bucket_error(&error))?;
+        let response = request(Arc::clone(&self.store), path);
+
+        // The request runs on the bucket's own runtime, so that any thread can block on it.
+        let (sender, receiver) = mpsc::channel();
+        if let Some(runtime) = &self.runtime {
+            // Sending cannot fail, because this thread waits for the result.
+            runtime.spawn(async move { drop(sender.send(response.await)) });
         } else {
-            drop(answer);
+            drop(sender);
         }
 
-        let no_request = io::Error::other(
-            "cannot build a request from the AWS_* variables: check them for stray characters",
-        );
-        answered.recv().map_err(|_| failed(&no_request))?.map_err(|error| failed(&error))
+        // The channel closes without a result if the request panics.
+        let Ok(result) = receiver.recv() else {
+            let error = io::Error::other(
+                "cannot build a request from the AWS_* variables: check them for stray characters",
+            );
+            return Err(bucket_error(&error));
+        };
+        result.map_err(|error| bucket_error(&error))
     }
 
     /// Lists the objects directly in `directory`, sorted, as `DIRECTORY/NAME`. No returned name

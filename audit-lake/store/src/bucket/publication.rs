@@ -172,18 +172,20 @@ pub fn replace_local_tables(
     key: PublicKey,
     records: u64,
 ) -> Result<(), StoreError> {
-    let latest = bucket.read_latest_publication(key)?;
-    let Some(latest) = latest.filter(|it| it.manifest.derived.derived_end_index() <= records)
-    else {
+    let Some(latest) = bucket.read_latest_publication(key)? else { return Ok(()) };
+    let is_ahead_of_directory = latest.manifest.derived.derived_end_index() > records;
+    if is_ahead_of_directory {
         return Ok(());
-    };
+    }
 
     let directory = lake.join(derived::DIRECTORY);
-    if let Some(file) = latest.download_files(bucket, lake)?.first() {
+    let unusable_files = latest.download_files(bucket, lake)?;
+    if let Some(file) = unusable_files.first() {
         tracing::warn!(
             file,
             "a derived file in the bucket is missing or altered, so the bucket's derived tables are not used"
         );
+        // Without a manifest, the lake rebuilds all derived tables.
         let manifest = directory.join(MANIFEST_FILE);
         if manifest.exists() {
             std::fs::remove_file(&manifest).map_err(file_error(&manifest))?;
@@ -202,8 +204,9 @@ pub(super) fn fetch_tables(
     lake: &Path,
     key: PublicKey,
 ) -> Result<Vec<String>, StoreError> {
+    // Download the latest publication. Its manifest has the hashes of its files.
     let mut pending = bucket.read_latest_publication(key)?;
-    let mut verified = BTreeSet::new();
+    let mut published_names = BTreeSet::new();
     while let Some(current) = pending.take() {
         let unusable_files = current.download_files(bucket, lake)?;
         if !unusable_files.is_empty() {
@@ -212,16 +215,17 @@ pub(super) fn fetch_tables(
             pending = latest.filter(|latest| latest.version > current.version);
         }
         current.store_manifest(lake)?;
-        verified = file_object_names(&current.manifest.derived);
+        published_names = file_object_names(&current.manifest.derived);
     }
 
+    // Every other object in these directories must have a valid signature.
     let directories =
         DerivedTable::all().flat_map(|table| [table_directory(table), log_directory(table)]);
     let mut unsigned = Vec::new();
     for directory in directories.chain([VERSIONS_DIRECTORY.to_owned()]) {
         let names = bucket.list(&directory)?;
         for name in names {
-            if verified.contains(&name) {
+            if published_names.contains(&name) {
                 continue;
             }
             let Some(object) = bucket.get(&name)? else { continue };

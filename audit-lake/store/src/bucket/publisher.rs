@@ -126,18 +126,18 @@ impl TablePublisher {
         self.bucket.put(name, &SignedObject::sign(name, bytes.into(), &self.key), mode)
     }
 
+    /// Signs and uploads the files of `manifest` that the bucket lacks.
     fn upload_files(
         &self,
         state: &mut PublisherState,
         manifest: &DerivedManifest,
     ) -> Result<(), StoreError> {
-        let remote = self.remote_files(state)?;
+        let remote_files = self.remote_files(state)?;
         for file in manifest.all_files() {
-            let Some(name) =
-                publication::file_object_name(&file.path).filter(|it| !remote.contains_key(it))
-            else {
+            let Some(name) = publication::file_object_name(&file.path) else { continue };
+            if remote_files.contains_key(&name) {
                 continue;
-            };
+            }
 
             let path = self.lake.join(derived::DIRECTORY).join(&file.path);
             let bytes = std::fs::read(&path).map_err(file_error(&path))?;
@@ -147,11 +147,14 @@ impl TablePublisher {
             }
 
             self.put(&name, bytes, PutMode::Create)?;
-            remote.insert(name, None);
+            let unused_since = None;
+            remote_files.insert(name, unused_since);
         }
         Ok(())
     }
 
+    /// Publishes `manifest` as the next version, if it differs from the latest one. Only with
+    /// `may_shrink` may the new version cover fewer records than the latest.
     fn publish(
         &self,
         state: &mut PublisherState,
@@ -159,7 +162,9 @@ impl TablePublisher {
         now: Timestamp,
         may_shrink: bool,
     ) -> Result<(), StoreError> {
-        if state.latest.is_none() && (may_shrink || manifest.derived_end_index() > 0) {
+        // An earlier run may have been interrupted, so first complete the latest version's logs.
+        let may_publish = may_shrink || manifest.derived_end_index() > 0;
+        if state.latest.is_none() && may_publish {
             let latest = self.bucket.read_latest_publication(self.key.public_key())?;
             if let Some(latest) = &latest {
                 self.write_delta_logs(latest)?;
@@ -180,6 +185,7 @@ impl TablePublisher {
             return Ok(());
         }
 
+        // The files go first, so that a publication never refers to a missing file.
         self.upload_files(state, manifest)?;
         self.mirror.confirm_term()?;
 
@@ -192,6 +198,7 @@ impl TablePublisher {
             )));
         }
 
+        // Other engines find the new version through the Delta logs.
         self.write_delta_logs(&next)?;
         self.delete_old_versions(next.version)?;
 
@@ -228,6 +235,8 @@ impl TablePublisher {
     /// Writes each table's commit and checkpoint for `current`, unless they exist.
     fn write_delta_logs(&self, current: &Publication) -> Result<(), StoreError> {
         self.mirror.confirm_term()?;
+
+        // A commit lists the differences from the previous version.
         let previous = match current.version.checked_sub(1) {
             Some(version) => self.bucket.read_publication(version, self.key.public_key())?,
             None => None,
@@ -235,7 +244,8 @@ impl TablePublisher {
 
         for table in DerivedTable::OF_PARTS {
             let directory = publication::log_directory(table);
-            let present = self.bucket.list(&directory)?;
+            let existing_names = self.bucket.list(&directory)?;
+
             let actions = current.checkpoint_actions(table);
             let commit_text = current.commit_text(table, previous.as_ref());
             let commit = (log::commit_name(current.version), commit_text.into());
@@ -244,11 +254,12 @@ impl TablePublisher {
             for (file, bytes) in [commit, checkpoint] {
                 let name = format!("{directory}/{file}");
                 // MinIO closes the connection after it has refused an upload, which would fail the next one.
-                if !present.contains(&name) {
+                if !existing_names.contains(&name) {
                     self.put(&name, bytes, PutMode::Create)?;
                 }
             }
 
+            // Point readers to the new checkpoint.
             let pointer_name = format!("{directory}/{}", delta_checkpoints::LAST_CHECKPOINT_FILE);
             let pointer = json!({ "version": current.version, "size": actions.len() });
             self.put(&pointer_name, pointer.to_string().into(), PutMode::Overwrite)?;
@@ -291,8 +302,10 @@ impl TablePublisher {
             None if ttl.is_zero() => BTreeSet::new(),
             None => return Ok(()),
         };
-        let used = &published | &publication::file_object_names(manifest);
+        let local = publication::file_object_names(manifest);
+        let used: BTreeSet<&String> = published.union(&local).collect();
 
+        // A file's `ttl` starts when it is first seen to be unused.
         let remote = self.remote_files(state)?;
         let mut expired = Vec::new();
         for (name, unused_since) in remote.iter_mut() {
@@ -306,6 +319,7 @@ impl TablePublisher {
             }
         }
 
+        // Only the current writer may delete from the bucket.
         if !expired.is_empty() {
             self.mirror.confirm_term()?;
         }

@@ -57,27 +57,32 @@ impl BucketReader {
         self.read_bytes.load(Ordering::Relaxed)
     }
 
+    /// Checks that the lake has signed the object `name`, and returns the object's ETag.
     async fn verify_and_get_etag(&self, name: &str) -> Result<String> {
         let Some(&key) = self.key.get() else {
             return Err(request_error("no lake has accepted this worker yet"));
         };
+
+        // If the store's own checksum matches the signature, no download is needed.
         if let Some(client) = &self.bucket.versions
             && let Some(etag) = client.etag_if_signed(name, key).await
         {
             return Ok(etag);
         }
 
-        let unsigned = || {
+        let unsigned_error = || {
             request_error(format!(
                 "{name} in the bucket is not as the lake signed it; run `writ audit verify`"
             ))
         };
+
+        // Otherwise download the whole object, and check the signature against its bytes.
         let path = Path::parse(name)?;
         let response = self.bucket.store.get(&path).await?;
         if response.meta.size > OBJECT_BYTES_MAX {
-            return Err(unsigned());
+            return Err(unsigned_error());
         }
-        let etag = response.meta.e_tag.clone().ok_or_else(unsigned)?;
+        let etag = response.meta.e_tag.clone().ok_or_else(unsigned_error)?;
 
         let attribute = response.attributes.get(&SIGNATURE_ATTRIBUTE);
         let signature = attribute.map(|value| value.to_string()).unwrap_or_default();
@@ -86,7 +91,7 @@ impl BucketReader {
 
         let object = SignedObject { bytes, signature };
         if !object.is_signed_by(name, key) {
-            return Err(unsigned());
+            return Err(unsigned_error());
         }
         Ok(etag)
     }
@@ -105,6 +110,7 @@ fn refused<T>() -> Result<T> {
 #[async_trait]
 impl ObjectStore for BucketReader {
     async fn get_opts(&self, file: &Path, options: GetOptions) -> Result<GetResult> {
+        // Only data files and derived files may be read. Find the object that holds `file`.
         let data_file_name = format!("{RECORDS_FILE}/{file}");
         let name = if layout::parse_data_file_range(&data_file_name).is_some() {
             data_file_name
@@ -114,6 +120,7 @@ impl ObjectStore for BucketReader {
             return refused();
         };
 
+        // The signature is checked once. The ETag then identifies the content that was checked.
         let cached_etag = self.verified.lock().get(&name).cloned();
         let etag = match cached_etag {
             Some(etag) => etag,
@@ -124,14 +131,17 @@ impl ObjectStore for BucketReader {
         let options = GetOptions { if_match: Some(etag.clone()), ..options };
         let result = self.bucket.store.get_opts(&path, options).await;
 
+        // The cache is emptied when it is full.
         let mut verified = self.verified.lock();
         if verified.len() >= VERIFIED_FILES_MAX {
             verified.clear();
         }
+
         // The ETag stays cached only if the read succeeds.
         verified.remove(&name);
         let part = result?;
-        // A store may ignore the condition.
+
+        // A store may ignore `if_match`, so the ETag is compared here too.
         if part.meta.e_tag.as_ref() != Some(&etag) {
             return Err(request_error(format!("{name} in the bucket has changed")));
         }

@@ -87,16 +87,17 @@ impl VersionClient {
         *request.method_mut() = method.parse().map_err(request_error)?;
 
         // Only the store knows the URL of a key, and it reveals it only with a signature.
-        let mut url = self
-            .store
-            .signed_url(request.method().clone(), &Path::parse(key)?, Duration::from_secs(1))
-            .await?;
+        // The query replaces that signature, so its lifetime does not matter.
+        let path = Path::parse(key)?;
+        let lifetime = Duration::from_secs(1);
+        let mut url = self.store.signed_url(request.method().clone(), &path, lifetime).await?;
         url.query_pairs_mut().clear().extend_pairs(query);
         *request.uri_mut() = url.as_str().parse().map_err(request_error)?;
+
+        // The store returns an object's checksum only on request.
         if method == "HEAD" {
-            request
-                .headers_mut()
-                .insert("x-amz-checksum-mode", "ENABLED".parse().map_err(request_error)?);
+            let enabled = "ENABLED".parse().map_err(request_error)?;
+            request.headers_mut().insert("x-amz-checksum-mode", enabled);
         }
 
         let credential = self.store.credentials().get_credential().await?;
@@ -132,9 +133,11 @@ impl VersionClient {
         from: &str,
         to: &str,
     ) -> object_store::Result<Vec<ObjectVersion>> {
-        let root = self.key("");
+        let lake_prefix = self.key("");
         let prefix = self.key(&format!("{directory}/"));
-        let end = format!("{prefix}{to}");
+        let end_key = format!("{prefix}{to}");
+
+        // The store answers in pages. The two markers say where the next page starts.
         let mut key_marker = format!("{prefix}{from}");
         let mut version_marker: Option<String> = None;
 
@@ -145,24 +148,27 @@ impl VersionClient {
             if let Some(id) = version_marker.as_deref() {
                 query.push(("version-id-marker", id));
             }
-            let response = self.send("GET", "", &query).await?;
+
+            let bucket_root = "";
+            let response = self.send("GET", bucket_root, &query).await?;
             let body = response.into_body().bytes().await.map_err(request_error)?;
             let page: VersionPage = quick_xml::de::from_reader(&*body).map_err(request_error)?;
 
-            // MinIO gives a delete marker an empty ETag.
+            // A missing ETag identifies a delete marker, but MinIO gives it an empty one.
             let delete_markers = page
                 .delete_marker
                 .into_iter()
                 .map(|marker| ObjectVersion { e_tag: None, ..marker });
             for version in page.version.into_iter().chain(delete_markers) {
-                if version.key < end {
-                    let key = version.key.strip_prefix(&root).unwrap_or_default().to_owned();
+                if version.key < end_key {
+                    let key = version.key.strip_prefix(&lake_prefix).unwrap_or_default().to_owned();
                     versions.push(ObjectVersion { key, ..version });
                 }
             }
 
+            // Continue only if another page exists and starts within the range.
             key_marker = match page.next_key_marker {
-                Some(next_key) if page.is_truncated && next_key < end => next_key,
+                Some(next_key) if page.is_truncated && next_key < end_key => next_key,
                 _ => return Ok(versions),
             };
             version_marker = page.next_version_id_marker.filter(|id| !id.is_empty());
@@ -191,19 +197,22 @@ impl Bucket {
     /// Returns a finding for each commit, checkpoint, snapshot or writer's term that a delete marker or other content hides (L2). The commits vouch for
     /// the data files. Returns `None` if the bucket keeps no versions.
     pub fn find_hidden_objects(&self) -> Result<Option<Vec<Finding>>, StoreError> {
-        let superseding_before = self.list_superseding_files()?;
-        let first_names = superseding_before.first_needed_names();
+        let first_needed_names = self.list_superseding_files()?.first_needed_names();
+        let all_terms = (layout::WRITERS, String::new());
 
+        // Collect the versions of every object that is still needed.
         let mut by_name: BTreeMap<String, Vec<ObjectVersion>> = BTreeMap::new();
-        for (directory, from) in first_names.into_iter().chain([(layout::WRITERS, String::new())]) {
-            // The names are numbers, and a colon follows the digits.
+        for (directory, from) in first_needed_names.into_iter().chain([all_terms]) {
+            // The names are numbers, and a colon sorts after every digit.
             let versions = self.list_versions(directory, from, ":".to_owned())?;
             for version in versions {
                 by_name.entry(version.key.clone()).or_default().push(version);
             }
         }
 
-        if by_name.values().flatten().all(|version| version.version_id == UNVERSIONED_ID) {
+        let is_unversioned =
+            by_name.values().flatten().all(|version| version.version_id == UNVERSIONED_ID);
+        if is_unversioned {
             return Ok(None);
         }
 
@@ -213,10 +222,12 @@ impl Bucket {
         for (name, versions) in by_name {
             let Some(latest) = versions.iter().find(|version| version.is_latest) else { continue };
             let is_deleted = latest.e_tag.is_none();
-            let contents: BTreeSet<&String> =
+            let distinct_etags: BTreeSet<&String> =
                 versions.iter().filter_map(|version| version.e_tag.as_ref()).collect();
 
-            let is_hidden = if is_deleted { !contents.is_empty() } else { contents.len() > 1 };
+            // A delete marker hides any content. A newer version hides only different content.
+            let is_hidden =
+                if is_deleted { !distinct_etags.is_empty() } else { distinct_etags.len() > 1 };
             let is_deleted_by_lake = is_deleted && superseding.supersedes(&name);
             let is_protected =
                 layout::is_history_file(&name) || layout::parse_term_number(&name).is_some();
@@ -239,6 +250,7 @@ impl Bucket {
     ) -> Result<RemainingVersions, StoreError> {
         let Some(client) = &self.versions else { return Ok(RemainingVersions::default()) };
 
+        // A data file's name gives its range of indexes, and the names sort by the first index.
         let holds_index = |(file_start, count): (u64, u64)| {
             let position = indexes.partition_point(|index| *index < file_start);
             indexes.get(position).is_some_and(|index| index - file_start < count)
@@ -250,15 +262,20 @@ impl Bucket {
         versions
             .retain(|version| layout::parse_data_file_range(&version.key).is_some_and(holds_index));
 
+        // A derived file is named `TABLE-ULID`, so the names sort by time and precede `TABLE.`.
+        let earliest_id = ulid::Ulid::from_parts(since_ms, 0);
         for table in DerivedTable::all() {
-            let from = format!("{}-{}", table.name(), ulid::Ulid::from_parts(since_ms, 0));
+            let from = format!("{}-{earliest_id}", table.name());
             let to = format!("{}.", table.name());
             let derived_versions =
                 self.list_versions(&publication::table_directory(table), from, to)?;
             versions.extend(derived_versions);
         }
+
+        // Keep only old versions. Delete markers have no ETag and no content.
         versions.retain(|version| !version.is_latest && version.e_tag.is_some());
 
+        // The headers of each version tell whether Object Lock prevents its deletion.
         let mut remaining = RemainingVersions::default();
         for ObjectVersion { key, version_id, .. } in versions {
             let full_key = client.key(&key);

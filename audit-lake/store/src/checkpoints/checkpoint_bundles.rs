@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use writ_audit::checkpoint::{Checkpoint, CheckpointHash, SignedCheckpoint, SourceHead};
+use writ_audit::checkpoint::{Checkpoint, CheckpointHash, SignedCheckpoint};
 use writ_audit::keys::KeyId;
 use writ_audit::merkle::MerkleHash;
 use writ_model::time::Timestamp;
@@ -53,10 +53,12 @@ fn parse_hex_digest(text: &str) -> Option<[u8; 32]> {
 }
 
 impl BundleLine {
-    /// Encodes `this` as a delta from `before`. Returns `None` if it does not follow `before`, and
-    /// so must start a new bundle.
-    fn encode_delta(before: Option<&Checkpoint>, this: &SignedCheckpoint) -> Option<Self> {
-        let Checkpoint { lake, number, tree_size, root, heads, at, previous } = &this.content;
+    /// Encodes `signed` as a delta from `before`. Returns `None` if it does not follow `before`,
+    /// and so must start a new bundle.
+    fn encode_delta(before: Option<&Checkpoint>, signed: &SignedCheckpoint) -> Option<Self> {
+        let Checkpoint { lake, number, tree_size, root, heads, at, previous } = &signed.content;
+
+        // A delta can add or change the head of a source, but it cannot remove one.
         if let Some(before) = before {
             let sources: HashSet<&str> = heads.iter().map(|head| head.source.as_str()).collect();
             let keeps_all_sources =
@@ -67,32 +69,45 @@ impl BundleLine {
             }
         }
 
+        let changed_heads = heads
+            .iter()
+            .filter(|head| before.is_none_or(|before| !before.heads.contains(head)))
+            .map(SourceHeadJson::from_source_head)
+            .collect();
+
         // Later entries take the lake and the previous hash from the entry before them.
         let starts_bundle = before.is_none();
-        let is_new = |head: &&SourceHead| before.is_none_or(|before| !before.heads.contains(head));
         Some(Self {
             number: *number,
             tree_size: *tree_size,
             root: root.to_string(),
             at_us: at.0,
-            heads: heads.iter().filter(is_new).map(SourceHeadJson::from_source_head).collect(),
-            key: this.key.to_string(),
-            signature: hex::encode(&this.signature),
+            heads: changed_heads,
+            key: signed.key.to_string(),
+            signature: hex::encode(&signed.signature),
             lake: if starts_bundle { Some(lake.clone()) } else { None },
             previous: if starts_bundle { previous.map(|hash| hash.to_string()) } else { None },
         })
     }
 
+    /// Rebuilds the checkpoint that this line encodes as a delta from `before`, which is `None` for
+    /// the first line of a bundle. Returns `None` if the line is malformed.
     fn decode_delta(self, before: Option<&Checkpoint>) -> Option<SignedCheckpoint> {
+        // The line holds only the heads that changed. The heads stay sorted by source.
         let mut heads = before.map(|before| before.heads.clone()).unwrap_or_default();
         for head in self.heads {
             let head = head.into_source_head()?;
-            match heads.binary_search_by(|known| known.source.cmp(&head.source)) {
-                Ok(at) => *heads.get_mut(at)? = head,
-                Err(at) => heads.insert(at, head),
+            match heads.binary_search_by(|existing| existing.source.cmp(&head.source)) {
+                Ok(index) => *heads.get_mut(index)? = head,
+                Err(index) => heads.insert(index, head),
             }
         }
 
+        // Only the first line states the lake and the previous hash. Later lines use `before`.
+        let lake = match before {
+            Some(before) => before.lake.clone(),
+            None => self.lake?,
+        };
         let previous = match (before, self.previous) {
             (Some(before), _) => Some(before.hash()),
             (None, Some(hash)) => Some(CheckpointHash(parse_hex_digest(&hash)?)),
@@ -100,7 +115,7 @@ impl BundleLine {
         };
 
         let checkpoint = Checkpoint {
-            lake: before.map(|before| before.lake.clone()).or(self.lake)?,
+            lake,
             number: self.number,
             tree_size: self.tree_size,
             root: MerkleHash(parse_hex_digest(&self.root)?),
@@ -317,6 +332,7 @@ pub(crate) fn bundle_old_checkpoints(lake: &Path) -> Result<(), StoreError> {
         return Ok(());
     }
 
+    // The most recent checkpoints stay in separate files.
     let old_singles = &singles[..singles.len() - UNBUNDLED_FILES_KEPT];
     let mut obsolete = old_singles.to_vec();
     let mut writer = BundleWriter::new(lake.join(DIRECTORY));
@@ -333,6 +349,7 @@ pub(crate) fn bundle_old_checkpoints(lake: &Path) -> Result<(), StoreError> {
         obsolete.push(newest.clone());
     }
 
+    // Append the old checkpoints. After a crash, a bundle may already hold some of them.
     let last_bundled = newest.map_or(0, |newest| *newest.numbers.end());
     for single in old_singles {
         if *single.numbers.start() > last_bundled {
@@ -344,9 +361,11 @@ pub(crate) fn bundle_old_checkpoints(lake: &Path) -> Result<(), StoreError> {
 
     // A crash may have left a bundle that a larger one supersedes.
     if let Some(newest) = newest {
-        obsolete.extend(bundles.iter().filter(|bundle| bundle.is_covered_by(newest)).cloned());
+        let superseded = bundles.iter().filter(|bundle| bundle.is_covered_by(newest));
+        obsolete.extend(superseded.cloned());
     }
-    // Their checkpoints are now durable in the new bundles.
+
+    // The checkpoints are now durable in the new bundles, which may have reused an old name.
     for file in &obsolete {
         if !writer.written.contains(&file.path) {
             std::fs::remove_file(&file.path).map_err(file_error(&file.path))?;
@@ -416,6 +435,7 @@ impl BundleWriter {
 #[cfg(test)]
 mod tests {
     use writ_audit::chain::ChainHash;
+    use writ_audit::checkpoint::SourceHead;
     use writ_audit::keys::SigningKey;
     use writ_audit::merkle;
     use writ_audit::merkle::MerkleFrontier;

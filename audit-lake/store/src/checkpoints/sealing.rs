@@ -36,26 +36,30 @@ impl CheckpointWriter {
         committed: &LakePosition,
         at: Timestamp,
     ) -> Result<(), StoreError> {
+        // A checkpoint whose write failed may exist anyway, so it must be completed first.
         self.write_pending_checkpoint(shared)?;
 
-        let last = shared.latest_checkpoint();
+        let latest = shared.latest_checkpoint();
+        let previous = latest.as_ref();
+        let sealed_size = previous.map_or(0, |previous| previous.tree_size);
         let size = committed.frontier.size();
-        let last = last.as_ref();
-        if last.map_or(0, |last| last.tree_size) == size {
+        if sealed_size == size {
             return Ok(());
         }
 
         let checkpoint = Checkpoint {
             lake: self.lake.clone(),
-            number: last.map_or(1, |last| last.number + 1),
+            number: previous.map_or(1, |previous| previous.number + 1),
             tree_size: size,
             root: committed.frontier.root(),
             heads: committed.source_heads(),
             at,
-            previous: last.map(Checkpoint::hash),
+            previous: previous.map(Checkpoint::hash),
         };
 
-        self.in_doubt = Some((checkpoint.sign(&self.key), committed.frontier.clone()));
+        // The checkpoint stays in doubt until its write succeeds.
+        let signed = checkpoint.sign(&self.key);
+        self.in_doubt = Some((signed, committed.frontier.clone()));
         self.write_pending_checkpoint(shared)
     }
 

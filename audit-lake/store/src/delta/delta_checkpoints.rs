@@ -43,35 +43,54 @@ pub(crate) fn is_checkpoint_file(name: &str) -> bool {
 
 /// The columns of a checkpoint, by "Checkpoint Schema" in Delta's PROTOCOL.md: one for each kind of action.
 fn schema() -> Schema {
-    let field = |name: &str, kind| Field::new(name, kind, true);
-    let text = |name| field(name, DataType::Utf8);
-    let long = |name| field(name, DataType::Int64);
-    let map = |name| {
-        let key = Field::new("key", DataType::Utf8, false);
-        Field::new_map(name, "key_value", key, text("value"), false, true)
-    };
-    let of = |name, fields: Vec<Field>| Field::new_struct(name, fields, true);
-    let change = || field("dataChange", DataType::Boolean);
+    // Each row holds one action and leaves the other columns null.
+    const NULLABLE: bool = true;
+    const SORTED_KEYS: bool = false;
+    fn text(name: &str) -> Field {
+        Field::new(name, DataType::Utf8, NULLABLE)
+    }
+    fn long(name: &str) -> Field {
+        Field::new(name, DataType::Int64, NULLABLE)
+    }
+    fn text_map(name: &str) -> Field {
+        let key = Field::new("key", DataType::Utf8, !NULLABLE);
+        Field::new_map(name, "key_value", key, text("value"), SORTED_KEYS, NULLABLE)
+    }
 
-    let versions =
-        ["minReaderVersion", "minWriterVersion"].map(|name| field(name, DataType::Int32));
-    let mut table: Vec<Field> = ["id", "name", "description", "schemaString"].map(text).into();
-    table.extend([
-        of("format", vec![text("provider"), map("options")]),
-        Field::new_list("partitionColumns", text("element"), true),
+    let data_change = Field::new("dataChange", DataType::Boolean, NULLABLE);
+    let txn = vec![text("appId"), long("version")];
+    let add = vec![
+        text("path"),
+        text_map("partitionValues"),
+        long("size"),
+        long("modificationTime"),
+        data_change.clone(),
+        text("stats"),
+        text_map("tags"),
+    ];
+    let remove = vec![text("path"), long("deletionTimestamp"), data_change];
+
+    let metadata = vec![
+        text("id"),
+        text("name"),
+        text("description"),
+        text("schemaString"),
+        Field::new_struct("format", vec![text("provider"), text_map("options")], NULLABLE),
+        Field::new_list("partitionColumns", text("element"), NULLABLE),
         long("createdTime"),
-        map("configuration"),
-    ]);
-
-    let mut add = vec![text("path"), map("partitionValues"), long("size")];
-    add.extend([long("modificationTime"), change(), text("stats"), map("tags")]);
+        text_map("configuration"),
+    ];
+    let protocol = vec![
+        Field::new("minReaderVersion", DataType::Int32, NULLABLE),
+        Field::new("minWriterVersion", DataType::Int32, NULLABLE),
+    ];
 
     Schema::new(vec![
-        of("txn", vec![text("appId"), long("version")]),
-        of("add", add),
-        of("remove", vec![text("path"), long("deletionTimestamp"), change()]),
-        of("metaData", table),
-        of("protocol", versions.into()),
+        Field::new_struct("txn", txn, NULLABLE),
+        Field::new_struct("add", add, NULLABLE),
+        Field::new_struct("remove", remove, NULLABLE),
+        Field::new_struct("metaData", metadata, NULLABLE),
+        Field::new_struct("protocol", protocol, NULLABLE),
     ])
 }
 

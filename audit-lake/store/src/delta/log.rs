@@ -133,34 +133,40 @@ pub(crate) fn replay(
     table: &Path,
     check: impl FnMut(&mut DeltaLog),
 ) -> Result<DeltaLog, FileError> {
-    let first = table.join(DIRECTORY).join(commit_name(0));
-    let mut begin = DeltaLog::default();
-    if !first.exists() {
-        // The lake removes old commits, and a snapshot replaces them.
+    let first_commit = table.join(DIRECTORY).join(commit_name(0));
+    let mut initial_state = DeltaLog::default();
+
+    // The lake removes old commits. The replay then starts from the oldest readable snapshot.
+    if !first_commit.exists() {
         let versions = snapshots::list_versions(table)
             .map_err(|source| FileError { path: table.to_owned(), source })?;
         for version in versions {
             match snapshots::read(table, version) {
                 Ok(snapshot) => {
-                    begin = DeltaLog { findings: begin.findings, ..snapshot };
+                    // Keep the findings about the older, damaged snapshots.
+                    initial_state = DeltaLog { findings: initial_state.findings, ..snapshot };
                     break;
                 }
                 Err(reason) => {
-                    begin.findings.push(Finding::SnapshotDamaged { version, reason });
+                    initial_state.findings.push(Finding::SnapshotDamaged { version, reason });
                 }
             }
         }
     }
 
-    replay_remaining_commits(table, begin, check)
+    replay_remaining_commits(table, initial_state, check)
 }
 
+/// Applies the commits in `table` that follow the state in `log`, and calls `check` after each.
+/// Missing commits and foreign files are recorded as findings in the result.
 fn replay_remaining_commits(
     table: &Path,
     mut log: DeltaLog,
     mut check: impl FnMut(&mut DeltaLog),
 ) -> Result<DeltaLog, FileError> {
     let directory = table.join(DIRECTORY);
+
+    // A log that already has a commit comes from a snapshot, whose state is checked too.
     let mut next_version = 0;
     if log.last_commit_hash.is_some() {
         next_version = log.version + 1;
@@ -172,6 +178,7 @@ fn replay_remaining_commits(
     let mut checkpoint_names = Vec::new();
     for name in names {
         let Some(version) = version_from_name(&name) else {
+            // The file is not a commit.
             if is_leftover_temp_file(&name) {
                 log.leftovers.push(format!("{DIRECTORY}/{name}"));
             } else if delta_checkpoints::is_checkpoint_file(&name) {
@@ -182,9 +189,12 @@ fn replay_remaining_commits(
             continue;
         };
 
+        // The snapshot already includes the earlier commits.
         if version < next_version {
             continue;
         }
+
+        // Report a gap. The commit after a gap cannot be compared with its predecessor's hash.
         for missing in (next_version..version).take(MISSING_COMMITS_LISTED_MAX) {
             log.findings.push(Finding::CommitMissing { version: missing });
             log.last_commit_hash = None;
@@ -235,17 +245,25 @@ impl DeltaLog {
         Ok(())
     }
 
+    /// Applies the actions of commit `version`. `previous_hash` is the SHA-256 of the preceding
+    /// commit, if it is known. The error describes how the commit is damaged.
     fn apply_actions(
         &mut self,
         version: u64,
         actions: &[Value],
-        previous: Option<&str>,
+        previous_hash: Option<&str>,
     ) -> Result<(), String> {
-        let info = actions.iter().find_map(|action| action.get("commitInfo"));
-        let info = info.ok_or("it has no commitInfo")?;
-        let stated_previous = info.get(PREVIOUS_HASH_FIELD).and_then(Value::as_str);
-        let stated_previous = stated_previous.ok_or("it lacks the hash of the previous commit")?;
-        if previous.is_some_and(|previous| previous != stated_previous) {
+        let info = actions
+            .iter()
+            .find_map(|action| action.get("commitInfo"))
+            .ok_or("it has no commitInfo")?;
+
+        // Each commit states the hash of the one before it, which reveals a later change.
+        let stated_hash = info
+            .get(PREVIOUS_HASH_FIELD)
+            .and_then(Value::as_str)
+            .ok_or("it lacks the hash of the previous commit")?;
+        if previous_hash.is_some_and(|actual_hash| actual_hash != stated_hash) {
             let altered =
                 Finding::CommitAltered { version: version.saturating_sub(1), next: version };
             self.findings.push(altered);
@@ -260,6 +278,7 @@ impl DeltaLog {
             return self.apply_retention_commit(proof, actions);
         }
 
+        // Every other commit is an append, a merge or an erasure, and adds one file.
         let adds: Vec<&Value> = actions.iter().filter_map(|action| action.get("add")).collect();
         let [add] = adds[..] else {
             return Err("it does not add exactly one file".to_owned());
@@ -268,15 +287,23 @@ impl DeltaLog {
 
         let removes: Vec<&Value> =
             actions.iter().filter_map(|action| action.get("remove")).collect();
-        let erasure = info.get(ERASURE_ORDER_FIELD).map(SignedErasure::deserialize).transpose();
-        let erasure = erasure.map_err(|error| format!("its erasure order: {error}"))?;
-        let is_data_change = removes.is_empty() || erasure.is_some();
+        let erasure = info
+            .get(ERASURE_ORDER_FIELD)
+            .map(SignedErasure::deserialize)
+            .transpose()
+            .map_err(|error| format!("its erasure order: {error}"))?;
+
+        // Only a merge leaves the table's data unchanged.
+        let is_append = removes.is_empty();
+        let is_data_change = is_append || erasure.is_some();
         let modified_at = action_timestamp(add, "modificationTime");
         let expected = actions::build_add_action(&added, modified_at, is_data_change);
 
-        if removes.is_empty() {
-            let position = info.get(POSITION_FIELD).and_then(LakePosition::from_json);
-            let position = position.ok_or("it lacks the lake's position")?;
+        if is_append {
+            let position = info
+                .get(POSITION_FIELD)
+                .and_then(LakePosition::from_json)
+                .ok_or("it lacks the lake's position")?;
             actions::check_txn_versions_match_heads(&position, actions)?;
             self.apply_source_environments(info)?;
             self.apply_append(added, position)?;
@@ -339,6 +366,9 @@ impl DeltaLog {
         signed: SignedRetirement,
         actions: &[Value],
     ) -> Result<(), String> {
+        // Deleting records is a data change for other readers of the table.
+        const DATA_CHANGE: bool = true;
+
         let position = LakePosition::from_retention_proof(&signed.content)
             .ok_or("its retention proof is invalid")?;
         let proof_end = position.frontier.size();
@@ -346,13 +376,14 @@ impl DeltaLog {
             self.files.range(..proof_end).map(|(_, listed)| listed.file.clone()).collect();
         let files_end = expired_files.last().map_or(proof_end, DataFile::end_index);
 
+        // The commit must remove each file that starts before the end of the proof, in order.
         let mut removes = actions.iter().filter_map(|action| action.get("remove"));
         for file in &expired_files {
             let Some(remove) = removes.next() else {
                 return Err(format!("it does not remove `{}`", file.path));
             };
             let deleted_at = action_timestamp(remove, "deletionTimestamp");
-            let expected = actions::build_remove_action(file, deleted_at, true);
+            let expected = actions::build_remove_action(file, deleted_at, DATA_CHANGE);
             check_matches_expected(remove, &expected["remove"])?;
         }
         let has_extra_removes = removes.next().is_some();
@@ -365,6 +396,7 @@ impl DeltaLog {
             return Err("the files that it removes do not match its retention proof".to_owned());
         }
 
+        // Drop the expired files and their positions.
         for file in expired_files {
             self.files.remove(&file.first);
             self.replaced_files.push(file.path);
@@ -372,10 +404,11 @@ impl DeltaLog {
         self.steps = self.steps.split_off(&(proof_end + 1));
         self.retirement = Some(signed);
 
+        // The new file must hold exactly the records that outlive the proof.
         let Some(add) = adds.first() else { return Ok(()) };
         let remainder = actions::parse_add_action(add)?;
         let modified_at = action_timestamp(add, "modificationTime");
-        let expected = actions::build_add_action(&remainder, modified_at, true);
+        let expected = actions::build_add_action(&remainder, modified_at, DATA_CHANGE);
         let first = remainder.file.first;
         let last = remainder.file.end_index();
         self.files.insert(first, remainder);
@@ -392,15 +425,17 @@ impl DeltaLog {
     /// files. An erasure is a `data_change` for other readers.
     fn apply_merge_or_erasure(
         &mut self,
-        listed: CommittedFile,
+        added: CommittedFile,
         removes: &[&Value],
         data_change: bool,
     ) -> Result<(), String> {
-        let start = listed.file.first;
+        // The removed files must be adjacent and in order, beginning where the new file begins.
+        let start = added.file.first;
         let mut end = start;
         for remove in removes {
             let path = remove.get("path").and_then(Value::as_str).unwrap_or("");
-            let Some(old) = self.files.get(&end).filter(|old| old.file.path == path) else {
+            let next_file = self.files.get(&end);
+            let Some(old) = next_file.filter(|next| next.file.path == path) else {
                 return Err(format!("it removes `{path}`, whose records are not in its new file"));
             };
 
@@ -410,12 +445,13 @@ impl DeltaLog {
             end = old.file.end_index();
         }
 
-        if end != listed.file.end_index() {
+        if end != added.file.end_index() {
             return Err(
                 "its file does not have exactly the records of the files that it removes".into()
             );
         }
 
+        // Replace the old files with the new one.
         let old_starts: Vec<u64> = self.files.range(start..end).map(|(first, _)| *first).collect();
         for old_start in old_starts {
             if let Some(old) = self.files.remove(&old_start) {
@@ -423,7 +459,7 @@ impl DeltaLog {
             }
         }
         self.collapse_merged_positions(start, end);
-        self.files.insert(start, listed);
+        self.files.insert(start, added);
         Ok(())
     }
 

@@ -40,18 +40,15 @@ pub(crate) fn list_versions(table: &Path) -> io::Result<Vec<u64>> {
 
 /// Serializes a snapshot as a line of JSON, followed by a line with its SHA-256.
 pub(crate) fn render(log: &DeltaLog) -> String {
-    let file = |listed: &CommittedFile| {
-        let DataFile { first, count, path, size_bytes, record_bytes, long_values } = &listed.file;
-        json!([
-            first,
-            count,
-            path,
-            size_bytes,
-            record_bytes,
-            long_values.to_string(),
-            listed.sha256
-        ])
-    };
+    // Each file is an array, which `parse` reads by position.
+    let mut files = Vec::new();
+    for CommittedFile { file, sha256 } in log.files.values() {
+        let DataFile { first, count, path, size_bytes, record_bytes, long_values } = file;
+        let long_values = long_values.to_string();
+        files.push(json!([first, count, path, size_bytes, record_bytes, long_values, sha256]));
+    }
+
+    let retention_proof = log.retirement.as_ref().map(|signed| hex::encode(signed.to_bytes()));
 
     let snapshot = json!({
         "version": log.version,
@@ -60,15 +57,15 @@ pub(crate) fn render(log: &DeltaLog) -> String {
         "checkpoint": log.checkpoint,
         "position": log.position.to_json(None),
         "environments": log.environments,
-        "files": log.files.values().map(file).collect::<Vec<_>>(),
+        "files": files,
         "replaced_files": log.replaced_files,
-        "retirement": log.retirement.as_ref().map(|signed| hex::encode(signed.to_bytes())),
+        "retirement": retention_proof,
         "erasures": log.erasures,
     });
 
-    let snapshot = snapshot.to_string();
-    let sha256 = log::sha256_hex(snapshot.as_bytes());
-    format!("{snapshot}\n{sha256}\n")
+    let json_line = snapshot.to_string();
+    let sha256 = log::sha256_hex(json_line.as_bytes());
+    format!("{json_line}\n{sha256}\n")
 }
 
 /// Reads and validates a snapshot. The error describes the damage.
@@ -99,6 +96,7 @@ fn parse_data_file_name(value: &Value) -> Option<String> {
     value.as_str().filter(|name| parse_index_range_from_name(name).is_some()).map(str::to_owned)
 }
 
+/// Parses the JSON that [`render`] writes. Returns `None` if a field is missing or invalid.
 fn parse(snapshot: &Value) -> Option<DeltaLog> {
     let mut log = DeltaLog::default();
     log.apply_metadata(snapshot.get(METADATA_FIELD)?).ok()?;
@@ -114,28 +112,38 @@ fn parse(snapshot: &Value) -> Option<DeltaLog> {
     log.erasures = serde_json::from_value(snapshot.get("erasures")?.clone()).ok()?;
     log.environments = serde_json::from_value(snapshot.get("environments")?.clone()).ok()?;
 
-    for file in snapshot.get("files")?.as_array()? {
-        let number = |at: usize| file.get(at)?.as_u64();
-        let text = |at: usize| Some(file.get(at)?.as_str()?.to_owned());
-        let file = DataFile {
-            first: number(0)?,
-            count: number(1)?,
-            path: parse_data_file_name(file.get(2)?)?,
-            size_bytes: number(3)?,
-            record_bytes: number(4)?,
-            long_values: text(5)?.parse().ok()?,
-        };
-        log.files.insert(file.first, CommittedFile { file, sha256: text(6)? });
+    for entry in snapshot.get("files")?.as_array()? {
+        let committed = parse_committed_file(entry)?;
+        log.files.insert(committed.file.first, committed);
     }
 
-    for merged in snapshot.get("replaced_files")?.as_array()? {
-        log.replaced_files.push(parse_data_file_name(merged)?);
+    for name in snapshot.get("replaced_files")?.as_array()? {
+        log.replaced_files.push(parse_data_file_name(name)?);
     }
 
+    // A snapshot has no history, so the current position is its only step.
     let size = log.position.frontier.size();
     let position = log.position.clone();
     log.steps.insert(size, position);
     Some(log)
+}
+
+/// Parses one entry of a snapshot's `files`.
+fn parse_committed_file(entry: &Value) -> Option<CommittedFile> {
+    let [first, count, path, size_bytes, record_bytes, long_values, sha256, ..] =
+        entry.as_array()?.as_slice()
+    else {
+        return None;
+    };
+    let file = DataFile {
+        first: first.as_u64()?,
+        count: count.as_u64()?,
+        path: parse_data_file_name(path)?,
+        size_bytes: size_bytes.as_u64()?,
+        record_bytes: record_bytes.as_u64()?,
+        long_values: long_values.as_str()?.parse().ok()?,
+    };
+    Some(CommittedFile { file, sha256: sha256.as_str()?.to_owned() })
 }
 
 /// Checks that the snapshot of `log`'s last commit, if there is one, agrees with the commits.

@@ -253,22 +253,24 @@ impl RecordsTable {
             tracing::warn!(%finding, "another program wrote to the table's log");
         }
 
-        let snapshot = snapshots::list_versions(&directory).map_err(file_error(&directory))?;
+        let snapshot_versions =
+            snapshots::list_versions(&directory).map_err(file_error(&directory))?;
+        let replaced_paths = std::mem::take(&mut log.replaced_files);
+        let replaced_files =
+            replaced_paths.into_iter().map(|path| (Instant::now(), path)).collect();
         let mut table = Self {
             directory,
-            snapshot: snapshot.last().copied().unwrap_or(0),
+            snapshot: snapshot_versions.last().copied().unwrap_or(0),
             in_doubt: None,
             mirror: None,
             replaced_file_ttl: Duration::from_millis(REPLACED_FILE_TTL.0),
-            replaced_files: std::mem::take(&mut log.replaced_files)
-                .into_iter()
-                .map(|path| (Instant::now(), path))
-                .collect(),
+            replaced_files,
             log,
         };
 
-        // Nobody reads yet.
+        // No query is running yet, so the replaced files can be deleted at once.
         table.remove_all_replaced_files();
+
         let files = table.log.files.values().map(|listed| listed.file.clone()).collect();
         let position = table.log.position.clone();
         Ok(OpenedTable { table, files, position })
@@ -367,12 +369,17 @@ impl RecordsTable {
         Ok(change)
     }
 
+    /// Returns the Delta actions that record `change`. `checkpoint` is the latest checkpoint's
+    /// number, and `millis` is the commit's time in milliseconds of Unix time.
     fn build_commit_actions(
         &self,
         change: &TableChange,
         checkpoint: u64,
         millis: i64,
     ) -> Vec<Value> {
+        // A merge only rearranges records, so it is not a data change for other readers.
+        let is_data_change = !matches!(change, TableChange::Merge { .. });
+
         let mut actions = Vec::new();
         match change {
             TableChange::Append { added, position, sources, new_environments } => {
@@ -383,6 +390,7 @@ impl RecordsTable {
                 }
                 actions.push(json!({ "commitInfo": info }));
 
+                // A `txn` action states the last sequence number of each source that advanced.
                 for (source, head) in &position.heads {
                     if sources.contains(source) {
                         let txn =
@@ -390,16 +398,16 @@ impl RecordsTable {
                         actions.push(json!({ "txn": txn }));
                     }
                 }
-                actions.push(actions::build_add_action(added, millis, true));
+                actions.push(actions::build_add_action(added, millis, is_data_change));
             }
             TableChange::Merge { added, replaced } => {
                 let info = self.build_commit_info("OPTIMIZE", checkpoint, millis);
                 actions.push(json!({ "commitInfo": info }));
 
                 for file in replaced.iter() {
-                    actions.push(actions::build_remove_action(file, millis, false));
+                    actions.push(actions::build_remove_action(file, millis, is_data_change));
                 }
-                actions.push(actions::build_add_action(added, millis, false));
+                actions.push(actions::build_add_action(added, millis, is_data_change));
             }
             TableChange::Retire { retirement, remainder, replaced } => {
                 let mut info = self.build_commit_info("DELETE", checkpoint, millis);
@@ -407,10 +415,10 @@ impl RecordsTable {
                 actions.push(json!({ "commitInfo": info }));
 
                 for file in replaced.iter() {
-                    actions.push(actions::build_remove_action(file, millis, true));
+                    actions.push(actions::build_remove_action(file, millis, is_data_change));
                 }
                 if let Some(remainder) = remainder {
-                    actions.push(actions::build_add_action(remainder, millis, true));
+                    actions.push(actions::build_add_action(remainder, millis, is_data_change));
                 }
             }
             TableChange::Erase { erasure, added, replaced } => {
@@ -418,8 +426,8 @@ impl RecordsTable {
                 info[log::ERASURE_ORDER_FIELD] = erasure.to_json();
                 actions.push(json!({ "commitInfo": info }));
 
-                actions.push(actions::build_remove_action(replaced, millis, true));
-                actions.push(actions::build_add_action(added, millis, true));
+                actions.push(actions::build_remove_action(replaced, millis, is_data_change));
+                actions.push(actions::build_add_action(added, millis, is_data_change));
             }
         }
         actions
@@ -452,17 +460,20 @@ impl RecordsTable {
         let Some((change, text)) = self.in_doubt.take() else { return Ok(None) };
         let directory = self.directory.join(log::DIRECTORY);
         let path = directory.join(log::commit_name(self.next_version()));
-        let settled = match std::fs::read(&path) {
+
+        let outcome = match std::fs::read(&path) {
+            // Another writer has taken this version.
             Ok(bytes) if bytes != text.as_bytes() => {
                 Err(StoreError::Foreign(log::commit_name(self.next_version())))
             }
-            // Never acknowledge a commit that a power loss could undo.
+            // The commit exists. Sync it, so that a power loss cannot undo it once acknowledged.
             Ok(_) => sync_to_disk(&path).and_then(|()| sync_to_disk(&directory)),
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(file_error(&path)(error))
             }
-            // An unanswered bucket request may still arrive, so complete the commit.
+            // The commit is missing, but an unanswered bucket request may still arrive. Finish it.
             Err(_) if self.mirror.is_some() => self.write_commit(&change, &text),
+            // The commit is missing and there is no bucket, so it did not take effect.
             Err(_) => {
                 if let Some(added) = change.added_file() {
                     // Its file was never visible. If removal fails, it is cleaned up as a leftover.
@@ -472,12 +483,13 @@ impl RecordsTable {
             }
         };
 
-        match settled {
+        match outcome {
             Ok(()) => {
                 self.apply_own_commit(&text);
                 Ok(Some(change))
             }
             Err(error) => {
+                // The commit stays in doubt until a later call succeeds.
                 self.in_doubt = Some((change, text));
                 Err(error)
             }

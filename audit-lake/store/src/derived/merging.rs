@@ -47,11 +47,15 @@ pub(super) fn merge_parts_if_due(
     derived: &mut DerivedManifest,
 ) -> Result<Vec<DerivedFile>, StoreError> {
     let Some(due) = next_parts_to_merge(&derived.parts) else { return Ok(Vec::new()) };
+
+    // Take the parts out of the manifest. The later ones are put back after the merged part.
     let later_parts = derived.parts.split_off(due.end);
     let mut old_parts = derived.parts.split_off(due.start);
 
     let steps = old_parts.iter().flat_map(|part| part.steps.iter().copied()).collect();
     let newest = old_parts.iter().map(|part| part.newest).max().unwrap_or_default();
+
+    // The merged part has one file for each table.
     let mut files = BTreeMap::new();
     for table in DerivedTable::OF_PARTS {
         let old_files: Vec<&DerivedFile> =
@@ -66,7 +70,8 @@ pub(super) fn merge_parts_if_due(
     derived.parts.push(DerivedPart { steps, newest, open_at_start, set_aside_count, files });
     derived.parts.extend(later_parts);
 
-    Ok(old_parts.iter().flat_map(DerivedPart::all_files).cloned().collect())
+    let replaced_files = old_parts.iter().flat_map(DerivedPart::all_files);
+    Ok(replaced_files.cloned().collect())
 }
 
 fn concatenate_files(

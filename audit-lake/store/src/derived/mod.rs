@@ -208,9 +208,10 @@ impl DerivedManifest {
         }
 
         let dropped_count = self.parts.partition_point(|part| part.end_index() <= first);
-        let last_dropped = dropped_count.checked_sub(1).and_then(|index| self.parts.get(index));
-        if last_dropped.map(DerivedPart::end_index) != Some(first) {
-            // The deleted range does not end at a part boundary, so rebuild everything.
+        let last_dropped = self.parts.iter().take(dropped_count).next_back();
+        let is_at_part_boundary = last_dropped.is_some_and(|part| part.end_index() == first);
+        if !is_at_part_boundary {
+            // A part cannot be split, so all tables must be rebuilt.
             let old_manifest = std::mem::replace(self, Self { begin: first, ..Self::default() });
             return old_manifest.all_files().cloned().collect();
         }
@@ -219,11 +220,12 @@ impl DerivedManifest {
         let mut files: Vec<DerivedFile> =
             dropped_parts.iter().flat_map(DerivedPart::all_files).cloned().collect();
 
+        // Keep only the files of open records that were set aside since the first kept part began.
         let set_aside_since = match self.parts.first() {
             Some(first_kept) => self.set_aside_count - first_kept.set_aside_count,
             None => 0,
         };
-        // The last file holds the currently open records.
+        // One more file is kept: the last one, which holds the currently open records.
         let kept_file_count =
             usize::try_from(set_aside_since).unwrap_or(usize::MAX).saturating_add(1);
         let dropped_file_count = self.open.len().saturating_sub(kept_file_count);
@@ -291,15 +293,17 @@ pub fn read_verified_manifest(
         read => read.map_err(DerivedManifestError::Unreadable)?,
     };
 
-    let manifest: serde_json::Value =
+    // The projection is a hash of the SQL that derived the tables, and identifies the version.
+    let json: serde_json::Value =
         serde_json::from_slice(&bytes).map_err(DerivedManifestError::Json)?;
-    let projection = manifest.pointer("/derived/projection");
-    if projection.is_some_and(|projection| *projection != tables::definition_hash()) {
+    let projection = json.pointer("/derived/projection");
+    let is_other_version = projection.is_some_and(|hash| *hash != tables::definition_hash());
+    if is_other_version {
         return Ok(DerivedManifest::default());
     }
 
     let manifest: SignedDerivedManifest =
-        serde_json::from_value(manifest).map_err(DerivedManifestError::Json)?;
+        serde_json::from_value(json).map_err(DerivedManifestError::Json)?;
     if !manifest.is_signed_by(keys) {
         return Err(DerivedManifestError::Unsigned);
     }
@@ -354,11 +358,14 @@ pub fn derive_next_part(
     derive: Deriver,
     before_visible: &dyn Fn(&DerivedManifest),
 ) -> Result<bool, StoreError> {
-    let first = files.first().map_or(0, |file| file.first);
-    let mut derived = manifest_or_empty(lake, key.public_key()).reset_if_begins_after(first);
+    // Drop what was derived from records that retention has deleted.
+    let first_retained = files.first().map_or(0, |file| file.first);
+    let mut derived =
+        manifest_or_empty(lake, key.public_key()).reset_if_begins_after(first_retained);
     let directory = lake.join(DIRECTORY);
-    let mut replaced = derived.drop_parts_before(first);
+    let mut replaced = derived.drop_parts_before(first_retained);
 
+    // Choose the range of records for this step.
     let from = derived.derived_end_index();
     let is_late = patience.is_some_and(|DeriveTimes { started_at, now, delay_us }| {
         let waiting_since = derived.parts.last().map_or(started_at, |part| part.newest);
@@ -370,6 +377,7 @@ pub fn derive_next_part(
         step_end = files.last().map(DataFile::end_index).filter(|end| *end > from);
     }
     let Some(end) = step_end else {
+        // No step is due, but the manifest must still record any dropped parts.
         if !replaced.is_empty() {
             write_manifest(&directory, &derived, key)?;
             remove_stale_files(&directory, &derived, replaced)?;
@@ -377,16 +385,19 @@ pub fn derive_next_part(
         return Ok(false);
     };
 
+    // Derive the rows, continuing the statements and sessions that the last step left open.
     let open_at_start = derived.open.pop();
     let records = match &open_at_start {
         Some(open) => read_open_records_or_reset(&directory, open)?,
         None => Vec::new(),
     };
-    let open = OpenRecords { records, has_set_aside: derived.set_aside_count > 0 };
-    let DerivedRows { parts, open, is_set_aside, newest } = derive(lake, files, from..end, open)?;
+    let open_before = OpenRecords { records, has_set_aside: derived.set_aside_count > 0 };
+    let DerivedRows { parts, open, is_set_aside, newest } =
+        derive(lake, files, from..end, open_before)?;
     // The clock may have been ahead when the records arrived.
     let newest = patience.map_or(newest, |patience| newest.min(patience.now));
 
+    // Write the new part, with one file for each table.
     let mut part_files = BTreeMap::new();
     for (table, rows) in parts {
         let file = write_batch(&directory, table, rows)?;
@@ -400,6 +411,7 @@ pub fn derive_next_part(
         files: part_files,
     });
 
+    // Store the records that are still open. If they are set aside, the next step starts with none.
     let schema = open.schema();
     let open_file = write_batch(&directory, DerivedTable::Open, open)?;
     derived.open.push(open_file);
@@ -412,6 +424,8 @@ pub fn derive_next_part(
 
     let merged_files = merging::merge_parts_if_due(&directory, &mut derived)?;
     replaced.extend(merged_files);
+
+    // Writing the manifest makes the new part visible to queries.
     before_visible(&derived);
     write_manifest(&directory, &derived, key)?;
     remove_stale_files(&directory, &derived, replaced)?;
@@ -501,15 +515,17 @@ fn remove_stale_files(
     let modified_time = |path: &Path| {
         std::fs::metadata(path).and_then(|file| file.modified()).map_err(file_error(path))
     };
+    // The manifest was just written, so its time is the present by the file system's clock.
     let now = modified_time(&directory.join(MANIFEST_FILE))?;
 
+    // A file's grace period runs from its modification time, so restart it for replaced files.
     for replaced_file in replaced {
-        // The file's grace period starts now.
         let path = directory.join(replaced_file.path);
         let file = std::fs::File::options().write(true).open(&path).map_err(file_error(&path))?;
         file.set_modified(now).map_err(file_error(&path))?;
     }
 
+    // Delete the unreferenced files whose grace period is over.
     let grace_period = Duration::from_millis(REPLACED_FILE_TTL.0);
     let unreferenced = unreferenced_files(directory, derived)?;
     for path in unreferenced {
@@ -558,15 +574,18 @@ pub fn truncate_tables_from_index(
     let removed_parts = derived.parts.split_off(kept_count);
 
     if derived.parts.is_empty() {
+        // Nothing remains, so the tables start again from the same first record.
         derived = DerivedManifest { begin: derived.begin, ..DerivedManifest::default() };
-    } else if let Some(first) = derived.parts.first()
-        && let Some(next) = removed_parts.into_iter().next()
+    } else if let Some(first_kept) = derived.parts.first()
+        && let Some(first_removed) = removed_parts.into_iter().next()
     {
-        // Restore the open files as they were when the next part was built.
-        let set_aside_files = next.set_aside_count - first.set_aside_count;
-        derived.open.truncate(usize::try_from(set_aside_files).unwrap_or(usize::MAX));
-        derived.open.extend(next.open_at_start);
-        derived.set_aside_count = next.set_aside_count;
+        // Restore the files of open records as they were when the first removed part was built:
+        // those set aside until then, followed by the one that the part started from.
+        let set_aside_files = first_removed.set_aside_count - first_kept.set_aside_count;
+        let kept_file_count = usize::try_from(set_aside_files).unwrap_or(usize::MAX);
+        derived.open.truncate(kept_file_count);
+        derived.open.extend(first_removed.open_at_start);
+        derived.set_aside_count = first_removed.set_aside_count;
     }
 
     write_manifest(&directory, &derived, key)?;

@@ -58,15 +58,17 @@ fn run_at_low_priority<T: Send>(step: impl FnOnce() -> T + Send) -> T {
 impl DeriveTask {
     /// Derives new records step by step until `stop` is cancelled. Queries read the remainder from the records.
     pub async fn run(self, stop: CancellationToken) {
-        // In a bucket, the tables should exist from the start.
+        // In a bucket, the tables should exist from the start. The earliest possible start time
+        // makes the first step overdue at once.
         let started_at = if self.publisher.is_some() { i64::MIN } else { (self.clock)().0 };
         let task = Arc::new(self);
-        let mut bytes = STEP_BYTES;
+        let mut step_bytes = STEP_BYTES;
         let mut pause = STEP_CHECK_INTERVAL;
 
         while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
+            // A step blocks, so it runs on another thread. A panic counts as a failed step.
             let task = Arc::clone(&task);
-            let step = move || task.run_step(bytes, started_at);
+            let step = move || task.run_step(step_bytes, started_at);
             let joined = tokio::task::spawn_blocking(|| run_at_low_priority(step)).await;
             let outcome = match joined {
                 Ok(outcome) => outcome.map_err(|error| error.to_string()),
@@ -74,12 +76,13 @@ impl DeriveTask {
             };
 
             match outcome {
-                Ok(is_more) => {
-                    bytes = STEP_BYTES;
-                    pause = if is_more { Duration::ZERO } else { STEP_CHECK_INTERVAL };
+                // After a step that derived records, more may be waiting, so there is no pause.
+                Ok(has_derived) => {
+                    step_bytes = STEP_BYTES;
+                    pause = if has_derived { Duration::ZERO } else { STEP_CHECK_INTERVAL };
                 }
-                Err(error) if bytes > STEP_BYTES_MIN => {
-                    bytes /= 2;
+                Err(error) if step_bytes > STEP_BYTES_MIN => {
+                    step_bytes /= 2;
                     tracing::warn!(%error, "could not update the derived tables; retrying with a smaller step");
                 }
                 Err(error) => {
@@ -90,7 +93,9 @@ impl DeriveTask {
         }
     }
 
-    /// Returns true if it derived any records.
+    /// Derives the next part from about `bytes` of records, and publishes the tables if that is
+    /// due. Returns true if it derived any records. `started_at` is the time since which records
+    /// have waited if nothing was derived yet.
     fn run_step(&self, bytes: u64, started_at: i64) -> Result<bool, StoreError> {
         let Self { lake, key, clock, derive, delay, publisher } = self;
         let times = DeriveTimes {
@@ -99,6 +104,7 @@ impl DeriveTask {
             delay_us: i64::try_from(delay.as_micros()).unwrap_or(i64::MAX),
         };
 
+        // Workers read from the bucket, so the new files are uploaded before queries can use them.
         let upload = |next: &DerivedManifest| {
             if let Some(publisher) = publisher {
                 publisher.upload_ahead_of_queries(next);
@@ -114,6 +120,7 @@ impl DeriveTask {
             &upload,
         );
 
+        // The manifest on disk is reported and published even if the step failed.
         let manifest = manifest_or_empty(&lake.directory, key.public_key());
         lake.set_derived_end_index(manifest.derived_end_index());
         if let Some(publisher) = publisher {

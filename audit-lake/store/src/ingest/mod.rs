@@ -226,11 +226,16 @@ pub fn create_writer(
     parts: WriterParts,
 ) -> (IngestHandle, IngestWriter, mpsc::Receiver<QueuedAppend>) {
     let WriterParts { table, position, shared, sources, checkpoints, clock, intervals, .. } = parts;
+
+    // The queue is limited both in the number of batches and in their total size.
     let (appends, receiver) = mpsc::channel(QUEUE_BATCHES_MAX);
     let queue_capacity = Arc::new(Semaphore::new(QUEUE_KIB_MAX as usize));
     let ingest = IngestHandle { appends, queue_capacity, shared: Arc::clone(&shared) };
 
-    let unsealed = shared.status().unsealed_records > 0;
+    // Records that an earlier run left unsealed get a checkpoint at once.
+    let has_unsealed_records = shared.status().unsealed_records > 0;
+    let checkpoint_at = has_unsealed_records.then(Instant::now);
+
     let writer = IngestWriter {
         table,
         shared,
@@ -248,7 +253,7 @@ pub fn create_writer(
         rows_bytes: StagedBytes::default(),
         pending_acks: Vec::new(),
         commit_at: None,
-        checkpoint_at: unsealed.then(Instant::now),
+        checkpoint_at,
     };
 
     (ingest, writer, receiver)
@@ -274,13 +279,21 @@ impl IngestWriter {
     /// Runs until every [`IngestHandle`] is dropped, then commits and seals the remaining records.
     pub async fn run(mut self, mut queue: mpsc::Receiver<QueuedAppend>) -> Result<(), StoreError> {
         self.start_retention_if_due();
+
         loop {
+            // The queue is polled last, so that a stream of appends cannot delay a deadline.
             tokio::select! {
                 biased;
-                () = wait_for_deadline(self.commit_at) => run_blocking(|| self.commit_staged_and_reply()),
-                () = wait_for_deadline(self.checkpoint_at) => run_blocking(|| self.write_checkpoint_or_reschedule()),
+                () = wait_for_deadline(self.commit_at) => {
+                    run_blocking(|| self.commit_staged_and_reply());
+                }
+                () = wait_for_deadline(self.checkpoint_at) => {
+                    run_blocking(|| self.write_checkpoint_or_reschedule());
+                }
                 () = tokio::time::sleep(IDLE_CHECK_INTERVAL) => self.start_retention_if_due(),
-                merged = self.rewrite.wait_for_table_change() => run_blocking(|| self.on_rewrite_finished(merged)),
+                change = self.rewrite.wait_for_table_change() => {
+                    run_blocking(|| self.on_rewrite_finished(change));
+                }
                 append = queue.recv() => match append {
                     Some(append) => self.handle_append(append),
                     None => break,
@@ -288,14 +301,16 @@ impl IngestWriter {
             }
         }
 
+        // Every handle is gone. Commit the staged records, and let the background tasks finish.
         run_blocking(|| self.commit_staged_and_reply());
-        let merged = self.rewrite.wait_if_running().await;
-        if let Some(upkeep) = self.maintenance.take() {
+        let last_change = self.rewrite.wait_if_running().await;
+        if let Some(maintenance) = self.maintenance.take() {
             // The task logs its own errors.
-            let _ended = upkeep.await;
+            let _ended = maintenance.await;
         }
+
         run_blocking(|| {
-            self.commit_rewrite(merged);
+            self.commit_rewrite(last_change);
             self.write_checkpoint()
         })
     }
@@ -375,28 +390,30 @@ impl IngestWriter {
         framed: &[ChainedRecord],
     ) -> Result<(), IngestError> {
         let head = self.staged.heads.get(source).copied().unwrap_or_default();
-        // The last duplicate's chain hash covers all earlier records.
-        let Some(last) = framed.iter().rev().find(|frame| frame.seq <= head.seq) else {
+
+        // A record is a duplicate if the source's head has already reached its number. The last
+        // duplicate's chain hash covers all earlier records, so only that one is compared.
+        let Some(duplicate) = framed.iter().rev().find(|frame| frame.seq <= head.seq) else {
             return Ok(());
         };
 
-        let stored_chain = if head.seq == last.seq {
+        let stored_chain = if head.seq == duplicate.seq {
             Some(head.chain)
         } else {
-            self.sources.chain_hash_at(source, last.seq)
+            self.sources.chain_hash_at(source, duplicate.seq)
         };
         let Some(stored_chain) = stored_chain else {
             // Too old to compare here. The source compares it when it calls `resume`.
-            let error = ChainError::Hole { expected: head.seq + 1, found: last.seq };
+            let error = ChainError::Hole { expected: head.seq + 1, found: duplicate.seq };
             return Err(IngestError::Chain { source_name: source.to_owned(), error });
         };
 
-        if stored_chain != last.chain {
+        if stored_chain != duplicate.chain {
             return Err(IngestError::Forked {
                 source_name: source.to_owned(),
-                seq: last.seq,
+                seq: duplicate.seq,
                 committed: stored_chain,
-                shipped: last.chain,
+                shipped: duplicate.chain,
             });
         }
         Ok(())
@@ -462,32 +479,36 @@ impl IngestWriter {
         self.start_maintenance();
     }
 
+    /// Writes the staged rows to a new data file, and commits it.
     fn write_staged_rows(&mut self) -> Result<(), StoreError> {
         self.rows_bytes = StagedBytes::default();
         let mut rows = std::mem::take(&mut self.rows);
 
         let now = self.retention.clock_mut().corrected_receive_time((self.clock)());
         let has_clock_jumped = now.0.abs_diff(self.received_at.0) > CLOCK_JUMP_THRESHOLD_US;
-        // A checkpoint's time is the receive time of its last records, and must be valid for
-        // all that it seals.
+
+        // A checkpoint's time is the receive time of its last records, and must be valid for all
+        // that it seals. After a clock jump, the earlier records are therefore sealed first.
         if has_clock_jumped && let Err(error) = self.write_checkpoint() {
             self.checkpoint_at = Some(Instant::now());
             return Err(error);
         }
 
+        // All rows of a commit have the same receive time.
         self.received_at = now;
         for row in &mut rows {
             row.received_at = Some(now.0);
         }
-        let added = self.table.write_data_file(self.committed.frontier.size(), &rows)?;
+        let first_index = self.committed.frontier.size();
+        let added = self.table.write_data_file(first_index, &rows)?;
 
-        let committed_heads = &self.committed.heads;
-        let moved_heads = self
-            .staged
-            .heads
-            .iter()
-            .filter(|(name, head)| committed_heads.get(*name) != Some(*head));
-        let sources = moved_heads.map(|(name, _)| name.clone()).collect();
+        // The commit names only the sources whose chain has advanced.
+        let mut sources = std::collections::BTreeSet::new();
+        for (source, staged_head) in &self.staged.heads {
+            if self.committed.heads.get(source) != Some(staged_head) {
+                sources.insert(source.clone());
+            }
+        }
         let position = self.staged.clone();
         let new_environments = self.sources.uncommitted_environments().clone();
 

@@ -52,6 +52,7 @@ pub(crate) fn decode_and_validate(
         error,
     })?;
 
+    // Only an erasure in the lake may remove a record's SQL and values.
     if detachable::is_detachable_stripped(&frame.bytes) {
         let error = DecodeError::Detachable("arrived without its SQL and values");
         return Err(IngestError::Malformed {
@@ -63,24 +64,25 @@ pub(crate) fn decode_and_validate(
 
     // C6: only control-plane nodes may send control events, and only the lake may send query and
     // retention records.
-    let is_theirs = match record.body {
+    let may_send = match record.body {
         RecordBody::ControlEvent(_) => source.starts_with(CONTROL_PLANE_PREFIX),
         RecordBody::Question(_) | RecordBody::Retention(_) => source.starts_with(LAKE_PREFIX),
         _ => true,
     };
-    if !is_theirs {
+    if !may_send {
         return Err(IngestError::NotItsEvent { source_name: source.to_owned(), seq: frame.seq });
     }
 
-    if record.source == source && record.seq == frame.seq {
-        return Ok(record);
+    // The record must state the same source and number as it was shipped under.
+    if record.source != source || record.seq != frame.seq {
+        return Err(IngestError::Mislabelled {
+            source_name: source.to_owned(),
+            seq: frame.seq,
+            claimed_source: record.source,
+            claimed_seq: record.seq,
+        });
     }
-    Err(IngestError::Mislabelled {
-        source_name: source.to_owned(),
-        seq: frame.seq,
-        claimed_source: record.source,
-        claimed_seq: record.seq,
-    })
+    Ok(record)
 }
 
 #[cfg(test)]

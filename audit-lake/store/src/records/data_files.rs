@@ -94,6 +94,8 @@ pub(crate) fn merge(directory: &Path, run: &[DataFile]) -> Result<CommittedFile,
     })
 }
 
+/// Creates a durable data file for `count` records from lake index `first`. `write` produces the
+/// contents at the path that it is given. Removes the file on failure.
 fn create_data_file(
     directory: &Path,
     first: u64,
@@ -102,12 +104,14 @@ fn create_data_file(
 ) -> Result<CommittedFile, StoreError> {
     let name = generate_file_name(first, count);
     let path = directory.join(&name);
-    let written = write(&path).and_then(|written| {
+
+    // The file is durable only once its directory entry is synced too.
+    let result = write(&path).and_then(|written| {
         sync_to_disk(directory)?;
         Ok(written)
     });
 
-    match written {
+    match result {
         Ok(WrittenFile { sha256, size_bytes, record_bytes, long_values }) => {
             let file = DataFile { first, count, path: name, size_bytes, record_bytes, long_values };
             Ok(CommittedFile { file, sha256 })
@@ -175,6 +179,8 @@ pub(crate) fn write_batches(
     rows: u64,
     parts: impl IntoIterator<Item = Result<RecordBatch, StoreError>>,
 ) -> Result<WrittenFile, StoreError> {
+    // A small file is not worth compressing. A file with few rows is small unless its first batch
+    // has long values.
     let mut parts = parts.into_iter().peekable();
     let mut is_small = rows < COMPRESSION_ROWS_MIN;
     if is_small && let Some(Ok(first_part)) = parts.peek() {
@@ -194,6 +200,8 @@ pub(crate) fn write_batches(
 
         let padded = pad_empty_buffers(&part)?;
         writer.write(&padded)?;
+
+        // Ending the row group limits the memory that the writer buffers.
         if writer.memory_size() > ROW_GROUP_BYTES_MAX {
             writer.flush()?;
         }

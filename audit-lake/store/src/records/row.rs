@@ -207,6 +207,7 @@ impl RecordRow {
     /// `lake_index`.
     #[must_use]
     pub fn new(lake_index: u64, record: &Record, bytes: Vec<u8>, chain: &[u8; 32]) -> Self {
+        // Every record has these columns.
         let mut row = Self {
             lake_index: to_bigint(lake_index),
             source: record.source.clone(),
@@ -218,10 +219,12 @@ impl RecordRow {
             ..Self::default()
         };
 
+        // The other columns depend on the record's kind, and stay empty if they do not apply.
         match &record.body {
             RecordBody::SourceStarted(body) => {
                 row.environment = Some(body.environment.clone());
-                row.reason = Some(describe_source_started(body, record.seq == 1));
+                let is_first_record = record.seq == 1;
+                row.reason = Some(describe_source_started(body, is_first_record));
             }
             RecordBody::Gap(body) => row.reason = Some(body.to_string()),
             RecordBody::SessionOpened(body) => row.fill_session_opened(body),
@@ -341,6 +344,7 @@ impl RecordRow {
         self.payload = serde_json::to_string(body).ok();
     }
 
+    /// Fills the columns that describe a statement and the policy's decision on it.
     fn fill_statement_profile(&mut self, profile: &StatementProfile) {
         let StatementProfile {
             text,
@@ -357,14 +361,16 @@ impl RecordRow {
             rewritten,
         } = profile;
 
+        // These columns hold the result of the statement's analysis.
         self.statement_text = Some(text_or_placeholder(text));
         self.statement_kinds = comma_separated(kinds.iter().map(|kind| kind.as_str()));
         self.relations_read = join_relation_names(reads);
         self.relations_written = join_relation_names(writes);
         self.functions = comma_separated(functions);
-        let opaque = opaque.iter().map(|part| format!("{}({})", part.reason, part.detail));
-        self.opaque = comma_separated(opaque);
+        let opaque_parts = opaque.iter().map(|part| format!("{}({})", part.reason, part.detail));
+        self.opaque = comma_separated(opaque_parts);
 
+        // These columns hold the decision.
         self.decision = Some(decision.as_str());
         self.rules = comma_separated(rules);
         self.reason = Some(reason.clone());
@@ -372,6 +378,7 @@ impl RecordRow {
         self.masked_columns = comma_separated(masked_columns);
         self.rewritten = Some(*rewritten);
 
+        // The access list has one entry for each column that is read or written.
         let mut access = Vec::new();
         for relation in reads {
             push_column_accesses(relation, "read", &mut access);
@@ -431,35 +438,42 @@ impl RecordRow {
     /// Extracts the request or vote from an approval event. Missing fields stay empty; the payload
     /// column has everything.
     fn fill_approval_event(&mut self, payload: &Value) {
-        let text = |path: &str| payload.pointer(path).and_then(Value::as_str).map(str::to_owned);
+        // The kinds of approval events keep the same fact at different paths.
+        let first_text = |paths: &[&str]| first_text_at(payload, paths);
+        let text = |path: &str| first_text_at(payload, &[path]);
 
         self.approval_id = text("/id");
-        self.reason = first_text_at(payload, &["/reason", "/vote/reason", "/request/reason"]);
-        self.principal = first_text_at(payload, &["/request/principal", "/vote/approver"]);
+        self.reason = first_text(&["/reason", "/vote/reason", "/request/reason"]);
+        self.principal = first_text(&["/request/principal", "/vote/approver"]);
         self.on_behalf_of = joined_texts_at(payload, "/request/on_behalf_of");
         self.delegation_id = text("/request/delegation/id");
         self.purpose = text("/request/delegation/purpose");
         self.ticket = text("/request/ticket");
 
-        self.session_id = first_text_at(payload, &["/request/session", "/session/session"]);
-        self.statement_id =
-            first_text_at(payload, &["/request/idempotency_key", "/session/idempotency_key"]);
+        // The idempotency key serves as the statement's id.
+        self.session_id = first_text(&["/request/session", "/session/session"]);
+        self.statement_id = first_text(&["/request/idempotency_key", "/session/idempotency_key"]);
         if self.statement_id.is_none() {
             self.statement_id = text("/key").filter(|key| !key.is_empty());
         }
+
         self.environment = text("/request/environment");
         self.database_name = text("/request/database");
-        self.client_address =
-            first_text_at(payload, &["/request/client_address", "/session/client_address"]);
+        self.client_address = first_text(&["/request/client_address", "/session/client_address"]);
         self.application_name =
-            first_text_at(payload, &["/request/application_name", "/session/application_name"]);
+            first_text(&["/request/application_name", "/session/application_name"]);
 
         self.statement_text = text("/request/statement_text");
         self.statement_kinds = joined_texts_at(payload, "/request/kinds");
         self.rules = joined_texts_at(payload, "/request/rules");
         self.epoch = payload.pointer("/request/epoch").and_then(Value::as_i64);
-        let is_approval = payload.pointer("/vote/approve").and_then(Value::as_bool);
-        self.decision = is_approval.map(|is_approval| if is_approval { "approve" } else { "deny" });
+
+        // Only a vote has a decision.
+        self.decision = match payload.pointer("/vote/approve").and_then(Value::as_bool) {
+            Some(true) => Some("approve"),
+            Some(false) => Some("deny"),
+            None => None,
+        };
     }
 }
 

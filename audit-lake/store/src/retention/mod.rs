@@ -112,15 +112,19 @@ impl RetentionJob {
     /// Prepares the commit that deletes the expired records, or returns `None` if there are none.
     /// Records are deleted in whole derived parts, so that the derived tables lose the same ones.
     pub(crate) fn prepare_deletion(self) -> Result<Option<TableChange>, StoreError> {
+        // A part has expired if its newest record was received before the cutoff.
         let lake = self.table.parent().unwrap_or(&self.table);
         let parts = derived::manifest_or_empty(lake, self.key.public_key()).parts;
         let expired_parts = parts.iter().take_while(|part| part.newest < self.cutoff.0);
         let Some(last_expired) = expired_parts.last() else { return Ok(None) };
         let end = last_expired.end_index();
-        if end <= self.start_position.frontier.size() {
+
+        let is_already_deleted = end <= self.start_position.frontier.size();
+        if is_already_deleted {
             return Ok(None);
         }
 
+        // Receive times are not signed, so a checkpoint must confirm the age of the records.
         if !self.is_sealed_before_cutoff(lake, end)? {
             tracing::error!(
                 end,
@@ -148,6 +152,7 @@ impl RetentionJob {
             remainder = Some(new_file);
         }
 
+        // The signed position after the deleted records keeps the later records verifiable.
         let retirement = Retirement {
             lake: self.lake,
             frontier: position.frontier.to_bytes(),
@@ -190,23 +195,27 @@ fn advance_position(
     mut position: LakePosition,
     end: u64,
 ) -> Result<LakePosition, StoreError> {
-    let missing = || StoreError::State("a file has no records".to_owned());
+    let malformed_file = || StoreError::State("a file has no records".to_owned());
     let file_count = files.partition_point(|file| file.first < end);
     let files_before_end = files.get(..file_count).unwrap_or_default();
 
     for batch in data_files::read_batches(table, files_before_end) {
         let batch = batch?;
-        let sources = typed_column::<StringArray>(&batch, "source").ok_or_else(missing)?;
-        let seqs = typed_column::<Int64Array>(&batch, "seq").ok_or_else(missing)?;
-        let records = typed_column::<BinaryArray>(&batch, RECORD_COLUMN).ok_or_else(missing)?;
-        let chains = typed_column::<BinaryArray>(&batch, "chain").ok_or_else(missing)?;
+        let sources = typed_column::<StringArray>(&batch, "source").ok_or_else(malformed_file)?;
+        let seqs = typed_column::<Int64Array>(&batch, "seq").ok_or_else(malformed_file)?;
+        let records =
+            typed_column::<BinaryArray>(&batch, RECORD_COLUMN).ok_or_else(malformed_file)?;
+        let chains = typed_column::<BinaryArray>(&batch, "chain").ok_or_else(malformed_file)?;
 
         for row in 0..batch.num_rows() {
+            // The last file may continue beyond `end`.
             if position.frontier.size() == end {
                 break;
             }
+
+            // Each record adds a leaf to the Merkle tree, and becomes the head of its source.
             position.frontier.push(merkle::leaf_hash(records.value(row)));
-            let chain = ChainHash::from_slice(chains.value(row)).ok_or_else(missing)?;
+            let chain = ChainHash::from_slice(chains.value(row)).ok_or_else(malformed_file)?;
             let seq = u64::try_from(seqs.value(row)).unwrap_or(0);
             position.heads.insert(sources.value(row).to_owned(), ChainState { seq, chain });
         }

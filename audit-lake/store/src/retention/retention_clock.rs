@@ -104,10 +104,13 @@ impl RetentionClock {
     /// Advances towards the system time `now`, and returns a time that has certainly passed.
     pub(crate) fn advance(&mut self, uptime: Duration, now: Timestamp) -> Timestamp {
         let mut target = minus_safety_margin(now);
+
+        // The times that sources have reported are a check on the system clock.
         if let Some(source_time) = self.source_time.take() {
             let latest_plausible = Timestamp(source_time.0.saturating_add(CLOCK_AHEAD_US_MAX));
             let latest_known = now.max(source_time);
-            if latest_plausible < now {
+            let is_system_clock_ahead = latest_plausible < now;
+            if is_system_clock_ahead {
                 let days = (now.0 - source_time.0) / DAY_US;
                 tracing::warn!(
                     days,
@@ -123,16 +126,20 @@ impl RetentionClock {
             }
         }
 
+        // The step is limited by the uptime that has passed, so a clock jump takes effect slowly.
         let elapsed = uptime.saturating_sub(self.last_advance);
         let elapsed_us = i64::try_from(elapsed.as_micros()).unwrap_or(i64::MAX);
         let step_max = elapsed_us.saturating_mul(CATCH_UP_RATE_MAX);
-        let step = target.0.saturating_sub(self.reached.0).clamp(-step_max, step_max);
+        let distance = target.0.saturating_sub(self.reached.0);
+        let step = distance.clamp(-step_max, step_max);
         self.reached = Timestamp(self.reached.0.saturating_add(step));
         self.last_advance = uptime;
 
         if let Err(error) = self.save_state() {
             tracing::warn!(%error, path = %self.path.display(), "could not save the retention clock; records will be kept longer after a restart");
         }
+
+        // While this clock is still moving back, only the target has certainly passed.
         self.reached.min(target)
     }
 

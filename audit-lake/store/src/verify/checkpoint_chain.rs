@@ -80,12 +80,15 @@ impl TrustedCheckpoints {
         Ok(())
     }
 
+    /// Loads the checkpoints in the file `name` at `path`, and trusts those that one of `keys` has
+    /// signed. Damage and forgery are recorded as findings, and are not errors.
     fn load_file(
         &mut self,
         path: &Path,
         name: String,
         keys: &[PublicKey],
     ) -> Result<(), VerifyError> {
+        // The file must hold exactly the checkpoints that its name states, in order.
         let mut expected_numbers = checkpoint_bundles::parse_checkpoint_range(&name);
         let checkpoints = checkpoint_bundles::open_file(path)
             .map_err(|source| VerifyError::File { path: path.to_owned(), source })?;
@@ -116,6 +119,7 @@ impl TrustedCheckpoints {
             }
         }
 
+        // Numbers that are left over show that the file was truncated.
         if let Some(mut missing_numbers) = expected_numbers
             && let Some(number) = missing_numbers.next()
         {
@@ -215,26 +219,30 @@ impl TrustedCheckpoints {
         std::mem::swap(&mut self.findings, findings);
     }
 
-    /// Checks the position `at` against the checkpoints of exactly that tree size.
+    /// Checks `position` against the checkpoints of exactly that tree size. `sealed` is the number
+    /// of records verified by a checkpoint so far, and advances if a root matches.
     pub(super) fn check_checkpoints_at_position(
         &self,
-        at: &LakePosition,
+        position: &LakePosition,
         sealed: &mut u64,
         findings: &mut Vec<Finding>,
     ) {
-        let size = at.frontier.size();
+        let size = position.frontier.size();
         let Some(numbers) = self.by_size.get(&size) else { return };
 
         for number in numbers {
             let Some(checkpoint) = self.trusted.get(number) else { continue };
             let number = checkpoint.number;
-            if checkpoint.root != at.frontier.root() {
+
+            // A different root means that a record after the last verified checkpoint has changed.
+            if checkpoint.root != position.frontier.root() {
                 let last = size.saturating_sub(1);
                 findings.push(Finding::Root { number, first: *sealed, last });
                 continue;
             }
 
-            let heads = at.source_heads();
+            // Report each source whose head differs, or is present on only one side.
+            let heads = position.source_heads();
             let only_in_checkpoint = checkpoint.heads.iter().filter(|head| !heads.contains(head));
             let only_in_records = heads.iter().filter(|head| !checkpoint.heads.contains(head));
             let mut differing_sources: Vec<String> =

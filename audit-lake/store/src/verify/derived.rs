@@ -40,6 +40,7 @@ pub fn check(
         Err(reason) => return report_altered(MANIFEST_FILE, reason),
     };
 
+    // The manifest must not end after the lake's records, or begin after their start.
     let files: Vec<DataFile> = log.files.values().map(|listed| listed.file.clone()).collect();
     let derived_end = manifest.derived_end_index();
     let lake_end = files.last().map_or(0, DataFile::end_index);
@@ -56,10 +57,13 @@ pub fn check(
 
     // Retention deletes the records first, and their derived parts later.
     manifest.drop_parts_before(first);
+
+    // Parts whose records were not read are skipped too.
     let part_ends = manifest.parts.iter().map(DerivedPart::end_index);
     let skipped_end = part_ends.take_while(|end| *end <= begun).last().unwrap_or(0);
     manifest.drop_parts_before(skipped_end);
 
+    // Derive each remaining part again, and compare it with its files.
     let mut verifier = match DerivedVerifier::from_manifest(lake, Arc::new(files), &manifest) {
         Ok(verifier) => verifier,
         Err((path, reason)) => return report_altered(&path, reason),
@@ -71,6 +75,7 @@ pub fn check(
         }
     }
 
+    // The files of open records must match those that the last step has left.
     let open_count = manifest.open.len();
     if open_count != verifier.open.len() {
         let reason = format!("it has an unexpected number of files of open records: {open_count}");
@@ -121,29 +126,32 @@ impl<'a> DerivedVerifier<'a> {
         Ok(Self { lake, files, from: manifest.begin, open, has_set_aside })
     }
 
-    /// Compares a part, step by step. Fails only if it cannot be derived again.
+    /// Derives a part again, step by step, and calls `report_altered` with the path and the problem
+    /// of each file that differs. Fails only if the part cannot be derived again.
     fn verify_part(
         &mut self,
         part: &DerivedPart,
         derive: Deriver,
-        altered: &mut impl FnMut(&str, String),
+        report_altered: &mut impl FnMut(&str, String),
     ) -> Result<(), crate::error::StoreError> {
         // A later verification starts from this file, once the earlier records are deleted.
         if let Some(open_file) = &part.open_at_start
             && let Some(expected) = self.open.last()
             && let Err(reason) = compare_file_with_expected_rows(self.lake, open_file, expected)
         {
-            altered(&open_file.path, reason);
+            report_altered(&open_file.path, reason);
         }
 
         let mut comparisons: BTreeMap<DerivedTable, FileComparison> = BTreeMap::new();
         for end in &part.steps {
+            // Repeat the step, starting from the records that the previous step left open.
             let records = self.open.pop().into_iter().collect();
-            let open = OpenRecords { records, has_set_aside: self.has_set_aside };
+            let open_before = OpenRecords { records, has_set_aside: self.has_set_aside };
             let DerivedRows { parts, open, is_set_aside, .. } =
-                derive(self.lake, &self.files, self.from..*end, open)?;
+                derive(self.lake, &self.files, self.from..*end, open_before)?;
             self.from = *end;
 
+            // If the open records are set aside, the next step starts with none.
             let schema = open.schema();
             self.open.push(open);
             if is_set_aside {
@@ -151,6 +159,7 @@ impl<'a> DerivedVerifier<'a> {
                 self.has_set_aside = true;
             }
 
+            // A table's file holds the rows of all steps in order. It is read at the first step.
             for (table, expected) in parts {
                 let Some(file) = part.files.get(&table) else { continue };
                 let comparison = comparisons.entry(table).or_insert_with(|| {
@@ -165,7 +174,7 @@ impl<'a> DerivedVerifier<'a> {
             if let Err(reason) = comparison.finish()
                 && let Some(file) = part.files.get(&table)
             {
-                altered(&file.path, reason);
+                report_altered(&file.path, reason);
             }
         }
         Ok(())
@@ -219,30 +228,27 @@ fn read_verified_file(
     stored: &DerivedFile,
     schema: &Arc<Schema>,
 ) -> Result<RecordBatch, String> {
-    let bytes = std::fs::read(lake.join(DIRECTORY).join(&stored.path));
-    let bytes = Bytes::from(bytes.map_err(|error| error.to_string())?);
+    let path = lake.join(DIRECTORY).join(&stored.path);
+    let contents = std::fs::read(path).map_err(|error| error.to_string())?;
+    let bytes = Bytes::from(contents);
 
-    if bytes.len() as u64 != stored.size_bytes {
-        return Err(format!(
-            "it has {} bytes, {MANIFEST_FILE} says {}",
-            bytes.len(),
-            stored.size_bytes
-        ));
+    let size = bytes.len();
+    if size as u64 != stored.size_bytes {
+        return Err(format!("it has {size} bytes, {MANIFEST_FILE} says {}", stored.size_bytes));
     }
     if sha256_hex(&bytes) != stored.sha256 {
         return Err(format!("its SHA-256 is not the one that {MANIFEST_FILE} says"));
     }
 
+    // Decoding also checks the Parquet metadata against the rows.
     let records::DecodedFile { batches, metadata_check } = records::decode_file(&bytes, schema)?;
     metadata_check?;
-    let found = concat_batches(schema, &batches).map_err(|error| error.to_string())?;
-    if found.num_rows() as u64 != stored.rows {
-        return Err(format!(
-            "it has {} rows, {MANIFEST_FILE} says {}",
-            found.num_rows(),
-            stored.rows
-        ));
+
+    let rows = concat_batches(schema, &batches).map_err(|error| error.to_string())?;
+    let row_count = rows.num_rows();
+    if row_count as u64 != stored.rows {
+        return Err(format!("it has {row_count} rows, {MANIFEST_FILE} says {}", stored.rows));
     }
 
-    Ok(found)
+    Ok(rows)
 }

@@ -40,9 +40,14 @@ pub(super) fn read(lake: &Path) -> Result<LogHeadVerifier, VerifyError> {
     };
 
     let mut heads = LogHeadVerifier::default();
-    for name in names.into_iter().filter(|name| !atomic_file::is_temporary(name)) {
+    for name in names {
+        if atomic_file::is_temporary(&name) {
+            continue;
+        }
         let path = directory.join(&name);
         let bytes = std::fs::read(&path).map_err(|source| VerifyError::File { path, source })?;
+
+        // Each file holds the head of one source, and must be named after that source.
         match v1::LogHead::decode(bytes.as_slice()) {
             Ok(v1::LogHead { source, event, hash, .. }) if source == name => {
                 heads.by_source.insert(name, PendingLogHead { event, hash, last_read: None });

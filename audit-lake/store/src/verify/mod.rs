@@ -105,6 +105,7 @@ impl fmt::Display for VerifyReport {
             self.sealed
         )?;
 
+        // These lines explain which records were not verified in full.
         if self.skipped > 0 {
             writeln!(
                 f,
@@ -119,6 +120,7 @@ impl fmt::Display for VerifyReport {
             writeln!(f, "erased, by the lake's signed order: {order}")?;
         }
 
+        // Gaps and ignored files are not evidence of tampering.
         for gap in &self.gaps {
             writeln!(f, "gap: {gap}")?;
         }
@@ -129,7 +131,10 @@ impl fmt::Display for VerifyReport {
             writeln!(f, "ignored, not committed yet: {name}")?;
         }
 
-        self.findings.iter().try_for_each(|finding| writeln!(f, "TAMPERED: {finding}"))
+        for finding in &self.findings {
+            writeln!(f, "TAMPERED: {finding}")?;
+        }
+        Ok(())
     }
 }
 
@@ -172,18 +177,21 @@ pub fn verify_lake(
     format::check_directory(lake)?;
 
     let table = lake.join(table::DIRECTORY);
-    // Checkpoints first: a running lake may commit meanwhile, but it never seals what is not committed.
+
+    // Everything that refers to commits is read before the log. A running lake may commit
+    // meanwhile, but it never seals what is not committed.
     let mut checkpoints = retry_if_files_vanish(|| checkpoint_chain::read(lake, keys))?;
     let manifest =
         crate::derived::read_verified_manifest(lake, keys).map_err(|error| error.to_string());
     let heads = retry_if_files_vanish(|| log_heads::read(lake))?;
-    let snapshots = snapshots::list_versions(&table).unwrap_or_default();
+    let snapshot_versions = snapshots::list_versions(&table).unwrap_or_default();
 
+    // Replay the log, and check each snapshot against it.
     let mut log = retry_if_files_vanish(|| {
-        let log = log::replay(&table, |log| check_log_snapshots(&table, log));
-        log.map_err(|log::FileError { path, source }| VerifyError::File { path, source })
+        log::replay(&table, |state| check_log_snapshots(&table, state))
+            .map_err(|log::FileError { path, source }| VerifyError::File { path, source })
     })?;
-    for version in snapshots {
+    for version in snapshot_versions {
         if version > log.version {
             let reason =
                 "the log has no such commit, but a lake would start from this snapshot".to_owned();
@@ -206,12 +214,17 @@ pub fn verify_lake(
     check_retention_proof(&log, keys, &mut report);
     check_erasure_orders(&mut log, keys, &mut report);
 
+    // Verify the records. With `since`, those that were sealed by then may be skipped.
     let from = since.map_or(0, |since| checkpoints.records_sealed_at(since));
     let first_read =
         records::verify_files(&table, &log, &checkpoints, heads, from, progress, &mut report);
-    let sealed_sizes = tree_sizes.iter().copied().filter(|size| *size <= report.sealed);
-    report.roots =
-        sealed_sizes.filter_map(|size| Some((size, checkpoints.root_at(size)?))).collect();
+    for &size in tree_sizes {
+        if size <= report.sealed
+            && let Some(root) = checkpoints.root_at(size)
+        {
+            report.roots.insert(size, root);
+        }
+    }
     report.removed = log.first_retained_position().frontier.size();
     report.skipped = first_read - report.removed;
 
@@ -219,13 +232,21 @@ pub fn verify_lake(
     let unreferenced = unreferenced_files(&table, &log)?;
     report.leftovers.extend(unreferenced);
 
-    // Commits are sequential, so a file that is being written is newer than the last commit.
-    let last_commit = format!("{}/{}", log::DIRECTORY, log::commit_name(log.version));
-    let committed_at = modified_time(&table, &last_commit);
-    let is_new =
-        |name: &String| modified_time(&table, name).is_none_or(|at| Some(at) >= committed_at);
-    (report.uncommitted, report.leftovers) = report.leftovers.into_iter().partition(is_new);
+    separate_uncommitted_files(&table, log.version, &mut report);
     Ok(report)
+}
+
+/// Moves the leftovers that a running lake may still commit to the report's `uncommitted` list.
+fn separate_uncommitted_files(table: &Path, last_version: u64, report: &mut VerifyReport) {
+    // Commits are sequential, so a file that is being written is newer than the last commit.
+    let last_commit = format!("{}/{}", log::DIRECTORY, log::commit_name(last_version));
+    let committed_at = modified_time(table, &last_commit);
+    let is_new = |name: &String| {
+        modified_time(table, name).is_none_or(|modified_at| Some(modified_at) >= committed_at)
+    };
+
+    let leftovers = std::mem::take(&mut report.leftovers);
+    (report.uncommitted, report.leftovers) = leftovers.into_iter().partition(is_new);
 }
 
 /// Checks that deleted records have a retention proof signed by this lake.

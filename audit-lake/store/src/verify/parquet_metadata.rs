@@ -33,12 +33,14 @@ pub(super) fn check(
 ) -> Result<(), String> {
     check_structure(metadata, schema, expected)?;
 
+    // The row groups and the footer must both state the actual number of rows.
     let rows: usize = batches.iter().map(RecordBatch::num_rows).sum();
     let claimed: i64 = metadata.row_groups().iter().map(|group| group.num_rows()).sum();
     if usize::try_from(claimed) != Ok(rows) || metadata.file_metadata().num_rows() != claimed {
         return Err(format!("its metadata claims {claimed} records, but it has {rows}"));
     }
 
+    // Readers skip rows by a column's statistics, so these must hold for the actual values.
     for (position, field) in schema.fields().iter().enumerate() {
         // No reader prunes by the contents of lists.
         if field.data_type().is_nested() {
@@ -51,7 +53,8 @@ pub(super) fn check(
             format!("its statistics of column `{name}` cannot be read: {error}")
         })?;
         for range in ranges {
-            if !range.matches_column(&parts).map_err(|error| error.to_string())? {
+            let is_correct = range.matches_column(&parts).map_err(|error| error.to_string())?;
+            if !is_correct {
                 return Err(format!(
                     "its statistics of column `{name}` are not those of its records {} to {}: queries would skip them",
                     range.rows.start,
@@ -73,22 +76,25 @@ fn check_structure(
 ) -> Result<(), String> {
     let expected_parquet =
         ArrowSchemaConverter::new().convert(expected).map_err(|error| error.to_string())?;
-    let file = metadata.file_metadata();
-    if schema.fields() != expected.fields() || *file.schema_descr() != expected_parquet {
+    let footer = metadata.file_metadata();
+    if schema.fields() != expected.fields() || *footer.schema_descr() != expected_parquet {
         return Err("its schema is not that of the lake".to_owned());
     }
 
-    if let Some(entries) = file.key_value_metadata()
+    // The only key-value entry that the lake writes is the Arrow schema.
+    if let Some(entries) = footer.key_value_metadata()
         && let Some(entry) = entries.iter().find(|entry| entry.key != ARROW_SCHEMA_KEY)
     {
         return Err(format!("it has an entry `{}`, which the lake does not write", entry.key));
     }
 
+    // Readers trust these features, so a forged one could change the results of a query.
     let is_foreign = |column: &ColumnChunkMetaData| {
         column.bloom_filter_offset().is_some() || column.file_path().is_some()
     };
     for group in metadata.row_groups() {
-        if group.sorting_columns().is_some() || group.columns().iter().any(is_foreign) {
+        let has_sort_order = group.sorting_columns().is_some();
+        if has_sort_order || group.columns().iter().any(is_foreign) {
             let text = "it has a Bloom filter, a sort order or external columns, which the lake does not write";
             return Err(text.to_owned());
         }
@@ -157,8 +163,8 @@ fn column_statistics(
     schema: &Schema,
     name: &str,
 ) -> Result<Vec<ClaimedStatistics>, ParquetError> {
-    let parquet = metadata.file_metadata().schema_descr();
-    let converter = StatisticsConverter::try_new(name, schema, parquet)?;
+    let parquet_schema = metadata.file_metadata().schema_descr();
+    let converter = StatisticsConverter::try_new(name, schema, parquet_schema)?;
     let groups = metadata.row_groups();
     let by_group = RangeStatistics {
         mins: converter.row_group_mins(groups)?,
@@ -174,6 +180,7 @@ fn column_statistics(
         let group_end = group_start + group_rows;
         statistics.push(by_group.statistics_for_row_range(index, group_start..group_end));
 
+        // A file with a page index also has statistics for each page of the group.
         if let Some(columns) = metadata.column_index()
             && let Some(offsets) = metadata.offset_index()
         {
@@ -184,10 +191,14 @@ fn column_statistics(
                 nulls: converter.data_page_null_counts(columns, offsets, &this_group)?,
             };
 
-            let claimed_counts = converter.data_page_row_counts(offsets, groups, &this_group)?;
-            let claimed_counts = claimed_counts.iter().flatten().flatten();
-            let claimed_counts: Vec<usize> =
-                claimed_counts.filter_map(|count| usize::try_from(count).ok()).collect();
+            // The index must state the same row counts as the headers of the pages themselves.
+            let indexed_counts = converter.data_page_row_counts(offsets, groups, &this_group)?;
+            let mut claimed_counts = Vec::new();
+            if let Some(indexed_counts) = &indexed_counts {
+                let present_counts = indexed_counts.iter().flatten();
+                claimed_counts
+                    .extend(present_counts.filter_map(|count| usize::try_from(count).ok()));
+            }
 
             let mismatch =
                 || ParquetError::General("its page index does not match its pages".to_owned());
@@ -197,6 +208,7 @@ fn column_statistics(
                 return Err(mismatch());
             }
 
+            // Each page's statistics cover the rows that follow those of the previous page.
             let mut page_start = group_start;
             for (page, page_rows) in claimed_counts.into_iter().enumerate() {
                 let page_end = page_start + page_rows;

@@ -57,47 +57,50 @@ pub(super) fn verify_files(
     report: &mut VerifyReport,
 ) -> u64 {
     let files: Vec<&CommittedFile> = log.files.values().collect();
-    let (skipped, position) = find_start_position(log, checkpoints, &files, from);
-    let begun = position.frontier.size();
+    let (skipped_files, position) = find_start_position(log, checkpoints, &files, from);
+    let first_read = position.frontier.size();
 
-    let committed = position.clone();
-    let diverged = Vec::new();
-    let mut walk = RecordVerifier {
+    let mut verifier = RecordVerifier {
         log,
         checkpoints,
+        committed: position.clone(),
         position,
-        committed,
         sealed: 0,
-        diverged,
+        diverged: Vec::new(),
         heads,
         report,
     };
 
-    walk.check_checkpoints_at_position();
-    let files = files.get(skipped..).unwrap_or_default();
+    verifier.check_checkpoints_at_position();
+
+    // The files are read in parallel, but their records must be verified in order.
+    let remaining_files = files.get(skipped_files..).unwrap_or_default();
     parallel_map_ordered(
-        files,
-        |listed| read_and_check_file(table, listed),
-        |listed, read| {
-            walk.verify_file(listed, read);
-            progress(listed.file.end_index(), log.position.frontier.size());
+        remaining_files,
+        |file| read_and_check_file(table, file),
+        |committed_file, contents| {
+            verifier.verify_file(committed_file, contents);
+            progress(committed_file.file.end_index(), log.position.frontier.size());
         },
     );
 
-    let RecordVerifier { position, sealed, diverged, heads, report, .. } = walk;
+    // Add the findings that are known only after the last record.
+    let RecordVerifier { position, sealed, diverged, heads, report, .. } = verifier;
     checkpoints.check_final_record_count(position.frontier.size(), &mut report.findings);
     report.findings.extend(diverged);
-    report.findings.extend(heads.finish(begun == 0));
+    let has_read_all = first_read == 0;
+    report.findings.extend(heads.finish(has_read_all));
+
     report.sealed = sealed;
     report.sources = position.heads.into_iter().map(|(source, head)| (source, head.seq)).collect();
-    begun
+    first_read
 }
 
 /// Returns the number of files to skip and the position after them: the last sealed file boundary
 /// before record `from`.
 fn find_start_position(
     log: &DeltaLog,
-    seals: &TrustedCheckpoints,
+    checkpoints: &TrustedCheckpoints,
     files: &[&CommittedFile],
     from: u64,
 ) -> (usize, LakePosition) {
@@ -112,10 +115,15 @@ fn find_start_position(
             break;
         }
 
-        for (_, step) in log.steps.range((Bound::Excluded(first), Bound::Included(end))) {
+        // Advance to the position that the log states for the end of this file.
+        let file_range = (Bound::Excluded(first), Bound::Included(end));
+        for (_, step) in log.steps.range(file_range) {
             position.advance(step);
         }
-        if position.frontier.size() == end && seals.has_checkpoint_for_position(&position) {
+
+        // The log is not signed, so its position is trusted only if a checkpoint confirms it.
+        let is_at_file_end = position.frontier.size() == end;
+        if is_at_file_end && checkpoints.has_checkpoint_for_position(&position) {
             skipped_files = index + 1;
             start_position.clone_from(&position);
         }
@@ -135,23 +143,25 @@ fn parallel_map_ordered<T: Sync, R: Send>(
     let make = &make;
     std::thread::scope(|scope| {
         // The workers take the items in turn, so reading them in turn restores the order.
-        let mut workers: Vec<mpsc::Receiver<R>> = Vec::with_capacity(cores);
-        for first in 0..cores {
+        let mut receivers: Vec<mpsc::Receiver<R>> = Vec::with_capacity(cores);
+        for worker_index in 0..cores {
+            // The channel holds one result, which limits how far a worker can run ahead.
             let (sender, receiver) = mpsc::sync_channel(1);
             scope.spawn(move || {
-                for item in items.iter().skip(first).step_by(cores) {
+                for item in items.iter().skip(worker_index).step_by(cores) {
                     let result = make(item);
+                    // Sending fails only if the consumer has stopped.
                     if sender.send(result).is_err() {
                         return;
                     }
                 }
             });
-            workers.push(receiver);
+            receivers.push(receiver);
         }
 
-        for (item, worker) in items.iter().zip(workers.iter().cycle()) {
+        for (item, receiver) in items.iter().zip(receivers.iter().cycle()) {
             // If a worker panicked, the scope propagates the panic.
-            let Ok(result) = worker.recv() else { return };
+            let Ok(result) = receiver.recv() else { return };
             take(item, result);
         }
     });
@@ -164,12 +174,15 @@ struct FileReadResult {
     findings: Vec<Finding>,
 }
 
+/// Reads a data file, and compares its size and SHA-256 with those that were committed. Returns its
+/// rows if they can be decoded, and a finding for each problem.
 fn read_and_check_file(
     table: &Path,
     CommittedFile { file, sha256 }: &CommittedFile,
 ) -> FileReadResult {
     let mut findings = Vec::new();
-    let mut altered = |reason| findings.push(altered_file_finding(file, reason));
+    let mut report_altered = |reason| findings.push(altered_file_finding(file, reason));
+
     let bytes = match std::fs::read(table.join(&file.path)) {
         Ok(bytes) => Bytes::from(bytes),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
@@ -182,29 +195,30 @@ fn read_and_check_file(
             };
         }
         Err(error) => {
-            altered(error.to_string());
+            report_altered(error.to_string());
             return FileReadResult { rows: None, findings };
         }
     };
 
-    if bytes.len() as u64 != file.size_bytes {
-        let now = bytes.len();
-        altered(format!("it has {now} bytes, {} were committed", file.size_bytes));
+    let actual_size = bytes.len();
+    if actual_size as u64 != file.size_bytes {
+        report_altered(format!("it has {actual_size} bytes, {} were committed", file.size_bytes));
     }
-    let found = hex::encode(Sha256::digest(&bytes));
-    if found != *sha256 {
-        altered(format!("its SHA-256 is {found}, but {sha256} was committed"));
+    let actual_sha256 = hex::encode(Sha256::digest(&bytes));
+    if actual_sha256 != *sha256 {
+        report_altered(format!("its SHA-256 is {actual_sha256}, but {sha256} was committed"));
     }
 
+    // An altered file is still decoded, so that the changed records can be identified.
     let rows = match decode_file(&bytes, &columns::schema()) {
         Ok(DecodedFile { batches, metadata_check }) => {
             if let Err(reason) = metadata_check {
-                altered(reason);
+                report_altered(reason);
             }
             Some(batches)
         }
         Err(reason) => {
-            altered(reason);
+            report_altered(reason);
             None
         }
     };
@@ -232,15 +246,18 @@ impl RecordVerifier<'_> {
             self.verify_file_records(file, &batches);
         }
 
+        // Find the position that the commits state for the end of this file.
         let file_range = (Bound::Excluded(file.first), Bound::Included(file.end_index()));
         for (_, step) in self.log.steps.range(file_range) {
             self.committed.advance(step);
         }
 
+        // The position computed from the records must equal it.
         let ends_at_commit = self.log.steps.contains_key(&file.end_index());
         if ends_at_commit && self.position != self.committed {
-            // Skip this if a record, a column or the file itself was already reported.
-            if self.report.findings.len() == findings_before {
+            // A finding about a record, a column or the file itself already explains the mismatch.
+            let is_already_reported = self.report.findings.len() != findings_before;
+            if !is_already_reported {
                 self.report.findings.push(Finding::Commit {
                     path: file.path.clone(),
                     first: file.first,
@@ -265,8 +282,10 @@ impl RecordVerifier<'_> {
         self.report.findings.push(altered_file_finding(file, reason));
     }
 
+    /// Verifies the records of `file`, and compares their number and size with the log.
     fn verify_file_records(&mut self, file: &DataFile, batches: &[RecordBatch]) {
-        let before = self.report.findings.len();
+        let findings_before = self.report.findings.len();
+
         let rows: u64 = batches.iter().map(|batch| batch.num_rows() as u64).sum();
         if rows != file.count {
             let reason = format!("it has {rows} records, {} were committed", file.count);
@@ -285,17 +304,21 @@ impl RecordVerifier<'_> {
         }
         self.report.records += rows;
 
-        let new = self.report.findings.len() - before;
-        if new > FINDINGS_PER_FILE_MAX {
-            self.report.findings.truncate(before + FINDINGS_PER_FILE_MAX);
-            self.report_altered_file(
-                file,
-                format!("{} more findings in it", new - FINDINGS_PER_FILE_MAX),
-            );
+        // A replaced file would yield thousands of findings, so the excess is only counted.
+        let finding_count = self.report.findings.len() - findings_before;
+        if finding_count > FINDINGS_PER_FILE_MAX {
+            self.report.findings.truncate(findings_before + FINDINGS_PER_FILE_MAX);
+            let omitted = finding_count - FINDINGS_PER_FILE_MAX;
+            self.report_altered_file(file, format!("{omitted} more findings in it"));
         }
     }
 
+    /// Verifies each record of `batch` and adds it to the Merkle tree. Then checks that the other
+    /// columns agree with the records' bytes.
     fn verify_batch(&mut self, file: &DataFile, batch: &RecordBatch) {
+        // A record that was not decoded is reported with this sequence number.
+        const UNKNOWN_SEQ: u64 = 0;
+
         let sources = typed_column::<StringArray>(batch, "source");
         let chains = binary_column(batch, "chain");
         let records = binary_column(batch, "record");
@@ -314,22 +337,30 @@ impl RecordVerifier<'_> {
                 self.check_checkpoints_at_position();
             }
 
+            // Even a damaged record takes its place in the tree.
             let location = RecordLocation { file, index };
             let bytes = records.value(row);
             self.position.frontier.push(merkle::leaf_hash(bytes));
+
             let Some(chain) = ChainHash::from_slice(chains.value(row)) else {
                 let reason = "its chain hash was edited".to_owned();
-                self.report_bad_record(&location, sources.value(row), 0, reason);
+                self.report_bad_record(&location, sources.value(row), UNKNOWN_SEQ, reason);
                 continue;
             };
             let record = match Record::decode(bytes) {
                 Ok(record) => record,
                 Err(error) => {
-                    self.report_bad_record(&location, sources.value(row), 0, error.to_string());
+                    self.report_bad_record(
+                        &location,
+                        sources.value(row),
+                        UNKNOWN_SEQ,
+                        error.to_string(),
+                    );
                     continue;
                 }
             };
 
+            // Text and values may be missing only if an erasure order covers the record.
             if detachable::is_detachable_stripped(bytes)
                 && !self.log.erasures.iter().any(|erasure| erasure.order.covers(index, &record))
             {
@@ -344,6 +375,7 @@ impl RecordVerifier<'_> {
             expected_rows.push(expected_row);
         }
 
+        // The columns can be compared only if every record was decoded.
         if expected_rows.len() == batch.num_rows() {
             self.check_columns_match_records(file, batch, &expected_rows);
         }
@@ -397,9 +429,12 @@ impl RecordVerifier<'_> {
         }
         self.position.heads.insert(source.clone(), head);
 
+        // A gap is a loss that the source itself has recorded, and is not tampering.
         if let RecordBody::Gap(gap) = &record.body {
             self.report.gaps.push(format!("{source}: {gap}"));
         }
+
+        // A control-plane event may report diverged records, and must match its log's head.
         if let RecordBody::ControlEvent(event) = &record.body
             && source.starts_with(CONTROL_PLANE_PREFIX)
         {
@@ -408,7 +443,8 @@ impl RecordVerifier<'_> {
         }
     }
 
-    /// Checks that every column agrees with the canonical bytes.
+    /// Checks that every column of `batch` agrees with `rows`, which were computed from the
+    /// records' canonical bytes.
     fn check_columns_match_records(
         &mut self,
         file: &DataFile,
@@ -420,6 +456,7 @@ impl RecordVerifier<'_> {
             Err(error) => return self.report_altered_file(file, error.to_string()),
         };
 
+        // The columns are compared by position, so their names and order must be the same.
         let column_names = |batch: &RecordBatch| -> Vec<String> {
             batch.schema().fields().iter().map(|field| field.name().clone()).collect()
         };
@@ -430,14 +467,15 @@ impl RecordVerifier<'_> {
         }
 
         for (position, name) in expected_names.iter().enumerate() {
-            let found_column = batch.column(position);
+            let stored_column = batch.column(position);
             let expected_column = expected.column(position);
-            if found_column == expected_column {
+            if stored_column == expected_column {
                 continue;
             }
 
+            // The column differs, so find the records in which it does.
             for (offset, row) in rows.iter().enumerate() {
-                if found_column.slice(offset, 1) != expected_column.slice(offset, 1) {
+                if stored_column.slice(offset, 1) != expected_column.slice(offset, 1) {
                     self.report.findings.push(Finding::Column {
                         path: file.path.clone(),
                         index: u64::try_from(row.lake_index).unwrap_or(0),

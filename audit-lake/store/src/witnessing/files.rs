@@ -139,6 +139,7 @@ impl WitnessingState {
         now: Timestamp,
         may_repeat: bool,
     ) -> bool {
+        // The reply is about the note of the witness's pending tree.
         let Some(progress) = self.witnesses.get_mut(&witness.name) else { return false };
         let pending_size = progress.pending_size();
         let pending_note = self.notes.iter_mut().find(|note| Some(note.size) == pending_size);
@@ -147,10 +148,12 @@ impl WitnessingState {
             return false;
         };
 
+        // Every case that does not return early counts as a failure.
         let mut problem = reply.describe_failure();
         match reply {
             WitnessReply::Cosigned(lines) => {
                 let cosigned_at = note.add_cosignature(&witness.key, &lines);
+                // A valid cosignature makes the pending tree the witness's latest.
                 if cosigned_at.is_some() {
                     let tree = progress.pending.take().unwrap_or_default();
                     *progress = WitnessProgress {
@@ -162,6 +165,7 @@ impl WitnessingState {
                     return false;
                 }
             }
+            // The witness already has a larger tree, so it cannot cosign this one.
             WitnessReply::OtherSize(size) if size > note.size => {
                 progress.pending = None;
                 if size > records {
@@ -170,13 +174,16 @@ impl WitnessingState {
                     );
                 }
             }
+            // The proof must start from the size that the witness reports.
             WitnessReply::OtherSize(size) => {
                 if may_repeat && progress.accepts_size(size) {
                     progress.size = size;
                     return true;
                 }
             }
+            // The witness has refused the tree.
             WitnessReply::Inconsistent | WitnessReply::UnknownLake => progress.pending = None,
+            // The witness may have accepted the tree anyway, so it stays pending.
             WitnessReply::Failed(_) => {}
         }
 
@@ -200,8 +207,10 @@ impl WitnessingState {
             self.notes.iter().filter(|note| policy.has_quorum(note)).max_by_key(|note| note.size);
         self.quorum_size = latest_with_quorum.map(|note| note.size);
 
-        let is_archive_due =
-            self.archived_at.is_none_or(|at| at.0.abs_diff(now.0) >= ARCHIVE_INTERVAL_US);
+        // The distance is absolute, so that a clock that was set back does not stop the archiving.
+        let is_archive_due = self
+            .archived_at
+            .is_none_or(|archived_at| archived_at.0.abs_diff(now.0) >= ARCHIVE_INTERVAL_US);
         if is_archive_due && let Some(note) = latest_with_quorum {
             // The time makes the name unique, and the bucket's copy is immutable.
             let name = format!("{:020}-{}{NOTE_SUFFIX}", note.size, now.0);
@@ -209,6 +218,7 @@ impl WitnessingState {
             self.archived_at = Some(now);
         }
 
+        // Keep the notes of each witness's latest and pending tree, and the latest with a quorum.
         let mut needed_sizes: BTreeSet<u64> = BTreeSet::new();
         for progress in self.witnesses.values() {
             needed_sizes.insert(progress.size);

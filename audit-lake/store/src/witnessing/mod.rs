@@ -73,6 +73,7 @@ impl CheckpointSubmitter {
             return Ok(None);
         };
 
+        // The policy must list this lake's key. State from another origin or key is discarded.
         let origin = config
             .policy
             .lake_with_key(key.public_key())
@@ -124,11 +125,13 @@ impl CheckpointSubmitter {
         let _stopped: Option<()> = stop.run_until_cancelled(rounds).await;
     }
 
+    /// Asks every witness to cosign `tree`, and stores the results.
     async fn run_round(
         &mut self,
         tree: &MerkleFrontier,
         stop: &CancellationToken,
     ) -> Result<(), StoreError> {
+        // The note is stored before it is sent, so a witness never has a tree that the lake lacks.
         let note = CheckpointNote::sign(&self.origin, tree, &self.key);
         self.state.start_round(tree, note);
         run_blocking(|| {
@@ -139,6 +142,8 @@ impl CheckpointSubmitter {
             }
         })?;
 
+        // The witnesses are asked in parallel. A first reply may only reveal the size of a
+        // witness's tree, and that witness is then asked again.
         let policy = self.config.policy.clone();
         let mut waiting: Vec<&Witness> = policy.witnesses().iter().collect();
         for attempts_left in (0..REQUESTS_PER_ROUND).rev() {
@@ -182,13 +187,16 @@ impl CheckpointSubmitter {
                 continue;
             };
 
+            // The proof leads from the witness's latest tree to the tree of the note.
             let old_size = progress.size;
-            let proof: &Result<_, String> =
-                proofs_by_sizes.entry((old_size, note.size)).or_insert_with(|| {
-                    let known_tree = progress.known_tree();
-                    proofs::prove_consistency(&self.lake, known_tree, old_size, note.size, stop)
-                });
-            let request = match proof {
+            let prove = || {
+                let known_tree = progress.known_tree();
+                proofs::prove_consistency(&self.lake, known_tree, old_size, note.size, stop)
+            };
+            let proof_result: &Result<_, String> =
+                proofs_by_sizes.entry((old_size, note.size)).or_insert_with(prove);
+
+            let request = match proof_result {
                 Ok(proof) => Ok(note.submission(old_size, proof)),
                 Err(reason) => Err(reason.clone()),
             };

@@ -26,20 +26,23 @@ pub(super) fn prove_consistency(
     new: u64,
     stop: &CancellationToken,
 ) -> Result<Vec<MerkleHash>, String> {
+    // No proof is needed if the old tree is empty or the tree has not grown.
     if old == 0 || old >= new {
         return Ok(Vec::new());
     }
 
-    let removed = lake
+    // The proof needs every record after `old`, so retention must not have deleted any of them.
+    let deleted_tree = lake
         .retirement()
         .and_then(|retirement| MerkleFrontier::from_bytes(&retirement.content.frontier).ok())
         .unwrap_or_default();
-    if removed.size() > old {
+    if deleted_tree.size() > old {
         return Err("is so far behind that retention has deleted the records for its proof; give the lake a new origin".to_owned());
     }
 
-    let is_known_usable = (removed.size()..=old).contains(&known.size());
-    let start_tree = if is_known_usable { known } else { removed };
+    // The known tree saves reading, if it lies between the deleted records and `old`.
+    let is_known_usable = (deleted_tree.size()..=old).contains(&known.size());
+    let start_tree = if is_known_usable { known } else { deleted_tree };
     let proof = match read_proof(lake, start_tree, old, new, stop) {
         Ok(proof) => proof,
         Err(error) => {
@@ -60,20 +63,22 @@ fn read_leaves(
     stop: &CancellationToken,
     mut take: impl FnMut(MerkleHash),
 ) -> Result<(), StoreError> {
-    let mut next = range.start;
-    while next < range.end && !stop.is_cancelled() {
+    let mut next_index = range.start;
+    while next_index < range.end && !stop.is_cancelled() {
         // A long read outlasts the files that a merge replaces, so each file comes from the current list.
         let files = lake.files();
-        let file_index = files.partition_point(|file| file.end_index() <= next);
+        let file_index = files.partition_point(|file| file.end_index() <= next_index);
         let Some(file) = files.get(file_index) else { break };
-        if file.first > next {
+        // Retention has deleted the record.
+        if file.first > next_index {
             break;
         }
 
         let end = file.end_index().min(range.end);
-        let row_offset = usize::try_from(next - file.first).unwrap_or(usize::MAX);
-        let row_count = usize::try_from(end - next).unwrap_or(usize::MAX);
+        let row_offset = usize::try_from(next_index - file.first).unwrap_or(usize::MAX);
+        let row_count = usize::try_from(end - next_index).unwrap_or(usize::MAX);
 
+        // Read only the records' bytes, and only the rows within the range.
         let path = lake.directory.join(table::DIRECTORY).join(&file.path);
         let opened = std::fs::File::open(&path).map_err(file_error(&path))?;
         let builder = ParquetRecordBatchReaderBuilder::try_new(opened)?;
@@ -93,7 +98,7 @@ fn read_leaves(
                 take(leaf_hash(record));
             }
         }
-        next = end;
+        next_index = end;
     }
 
     Ok(())
