@@ -21,16 +21,18 @@ pub fn chain_events(
     submission: &Submission,
     events: Vec<Event>,
 ) -> Result<Vec<EventEnvelope>, ChainError> {
-    let level = events.iter().map(Event::min_format_level).max().unwrap_or(0);
-    let allowed = match events.first() {
+    // A command that raises the level explicitly does so in its first event.
+    let required_level = events.iter().map(Event::min_format_level).max().unwrap_or(0);
+    let allowed_level = match events.first() {
         Some(Event::LevelRaised { level, .. }) => *level,
         _ => state.log.level,
     };
     let mut events = events;
-    if level > allowed {
-        events.insert(0, level_raised_event(level));
+    if required_level > allowed_level {
+        events.insert(0, level_raised_event(required_level));
     }
 
+    // After a restore, a node may hold a higher epoch than the log. The new epoch must exceed it.
     let mut epoch = state.epoch;
     for event in &events {
         if let Event::EpochPassed { node_epoch, .. } = event {
@@ -41,6 +43,7 @@ pub fn chain_events(
         epoch = Epoch(epoch.0.saturating_add(1));
     }
 
+    // Each event gets the next sequence number, and is chained to the hash of the previous one.
     let mut seq = state.last;
     let mut previous_hash = state.last_hash;
     let mut sealed = Vec::with_capacity(events.len());
@@ -55,9 +58,7 @@ pub fn chain_events(
         }
 
         seq = EventSeq(seq.0.saturating_add(1));
-        let at = submission.at;
-        let actor = actor.clone();
-        let body = EventBody { seq, at, actor, epoch, event };
+        let body = EventBody { seq, at: submission.at, actor: actor.clone(), epoch, event };
         let envelope = EventEnvelope::serialize_and_chain(&body, previous_hash)?;
         previous_hash = envelope.hash();
         sealed.push(envelope);

@@ -22,6 +22,7 @@ const INVITATION_LIFETIME_MAX: DurationMs = DurationMs::from_seconds(24 * 60 * 6
 /// The maximum length of a node's address, in bytes: a 253-character host name and a port.
 const ADDRESS_BYTES_MAX: usize = 260;
 
+/// Decides a command for the control plane's own nodes, its keys or its two-administrator rule.
 pub(super) fn decide(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -55,6 +56,7 @@ pub(super) fn decide(
                 return Err(Refusal::JoinToken("has expired"));
             }
 
+            // The other nodes must be able to connect to the address, so it needs a port.
             let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
             if port.is_none() || address.len() > ADDRESS_BYTES_MAX {
                 return Err(Refusal::Invalid(format!(
@@ -62,11 +64,13 @@ pub(super) fn decide(
                 )));
             }
 
+            // Ids are never reused, so the new one exceeds every id in the event log and in Raft.
             let id = nodes.last.max(*highest_node_id).saturating_add(1);
             Ok(vec![Event::ControlNodeJoined { hash: *hash, id, address: address.clone() }])
         }
         ClusterCommand::RemoveNode { id } => {
             require_group_member(state, actor, &[GROUP_ADMINS])?;
+            // Removing a node again changes nothing.
             if nodes.removed.contains(id) {
                 return Ok(Vec::new());
             }

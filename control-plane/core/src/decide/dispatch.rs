@@ -19,28 +19,31 @@ pub(super) fn decide_without_admin_approval(
     submission: &Submission,
     check_policies: PolicyCheck<'_>,
 ) -> Result<Vec<Event>, Refusal> {
-    let by = (&submission.actor, submission.at);
+    let context = (&submission.actor, submission.at);
     match &submission.command {
         Command::Bootstrap { cluster, admin, token_key } => {
             require_system_caller(&submission.actor)?;
             principals::bootstrap(state, cluster, admin, token_key)
         }
-        Command::Identity(command) => identity::decide(state, by, command),
-        Command::Federation(command) => federation::decide(state, by, command),
-        Command::Policy(command) => policy::decide(state, by, command, check_policies),
-        Command::Databases(command) => databases::decide(state, by, command),
-        Command::Fleet(command) => fleet::decide(state, by, command),
+        Command::Identity(command) => identity::decide(state, context, command),
+        Command::Federation(command) => federation::decide(state, context, command),
+        Command::Policy(command) => policy::decide(state, context, command, check_policies),
+        Command::Databases(command) => databases::decide(state, context, command),
+        Command::Fleet(command) => fleet::decide(state, context, command),
+        // Only the vote is decided here, not the change that it approves.
         Command::Approvals(command) | Command::ApproveChange { vote: command, .. } => {
-            approvals::decide(state, by, command)
+            approvals::decide(state, context, command)
         }
-        Command::Cluster(command) => cluster::decide(state, by, command),
-        Command::Notifications(command) => notifications::decide(state, by, command),
-        Command::Monitoring(command) => monitoring::decide(state, by, command),
-        Command::Review(command) => reviews::decide(state, by, command),
-        Command::Slack(command) => notifications::slack::decide(state, by, command),
+        Command::Cluster(command) => cluster::decide(state, context, command),
+        Command::Notifications(command) => notifications::decide(state, context, command),
+        Command::Monitoring(command) => monitoring::decide(state, context, command),
+        Command::Review(command) => reviews::decide(state, context, command),
+        Command::Slack(command) => notifications::slack::decide(state, context, command),
         Command::Batch(commands) => {
-            let decided = decide_commands_in_order(state, by, commands, check_policies);
-            decided.map(|events| events.concat()).map_err(|(_, refusal)| refusal)
+            match decide_commands_in_order(state, context, commands, check_policies) {
+                Ok(events_by_command) => Ok(events_by_command.concat()),
+                Err((_index, refusal)) => Err(refusal),
+            }
         }
     }
 }

@@ -21,15 +21,21 @@ fn check_overlap(overlap: DurationMs) -> Result<(), Refusal> {
     ))
 }
 
+/// Decides a step of a key rotation: stage new keys, activate them, or retire the previous ones.
+///
+/// The overlap is the time after the activation for which the previous keys stay trusted.
 pub(super) fn decide(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     command: &KeyCommand,
 ) -> Result<Vec<Event>, Refusal> {
     let keys = &state.log.keys;
-    let is_due = keys.overlap_ends.is_none_or(|ends| ends <= at);
+
+    // Every step needs an administrator, except that the system retires the previous keys once the
+    // overlap has ended.
+    let has_overlap_ended = keys.overlap_ends.is_none_or(|ends| ends <= at);
     let is_scheduled_retirement =
-        *command == KeyCommand::Retire && *actor == ActorName::System && is_due;
+        *command == KeyCommand::Retire && *actor == ActorName::System && has_overlap_ended;
     if !is_scheduled_retirement {
         require_group_member(state, actor, &[GROUP_ADMINS])?;
     }
@@ -41,7 +47,9 @@ pub(super) fn decide(
         }
         KeyCommand::Activate { token_key_id, overlap } => {
             check_overlap(*overlap)?;
-            if keys.staged.as_ref().is_none_or(|staged| staged.token_key_id != *token_key_id) {
+            let is_staged =
+                keys.staged.as_ref().is_some_and(|staged| staged.token_key_id == *token_key_id);
+            if !is_staged {
                 return Err(Refusal::Conflict(
                     "another rotation started or the control plane's nodes changed; run `writ cluster rotate-keys` again".to_owned(),
                 ));
@@ -54,8 +62,9 @@ pub(super) fn decide(
         KeyCommand::Retire => {
             let Some(retired) = retire_previous_keys_event(state) else { return Ok(Vec::new()) };
             let mut events = vec![retired];
-            // An overlap is cut short after a theft, and the thief may have issued these.
-            if !is_due {
+            // An overlap is cut short after the theft of a key. The thief may have issued
+            // invitations and join tokens, so the unused ones become void.
+            if !has_overlap_ended {
                 events.extend(void_unused_secrets(state));
             }
             Ok(events)

@@ -46,7 +46,8 @@ pub fn decide(
     Ok(events)
 }
 
-/// Checks that `command` still makes the change that `voted` approves. After the last vote, returns the change's events.
+/// Checks that `command` still makes the change that was voted on. `voted` are the events of the
+/// vote. Returns the events of the change after the last vote, and no events before it.
 ///
 /// Each vote decides the command again, in its author's name. A command that issues a secret is not
 /// applied here: its author runs it again, so that nobody else receives the secret.
@@ -56,36 +57,42 @@ fn decide_approved_change(
     voted: &[Event],
     command: &Command,
 ) -> Result<Vec<Event>, Refusal> {
+    // Find the request that the vote is on.
     let not_a_change = || Refusal::Invalid("the vote is not on a configuration change".to_owned());
     let mut approval_ids = voted.iter().filter_map(|event| event.approval_id());
     let approval = approval_ids.find_map(|id| state.approvals.get(id)).ok_or_else(not_a_change)?;
     let Approval { id, request, requested_at, .. } = approval;
     let change = request.config().ok_or_else(not_a_change)?;
+
     let outdated = |why: String| {
         Refusal::Conflict(format!(
             "{id} can no longer be approved, and nothing was applied: {why}; deny it, and ask its author for a new request"
         ))
     };
 
-    // The lifetime of a secret was measured from the request.
+    // Decide the command again. A command that issues a secret is decided at the time of the
+    // request, because the secret's lifetime was measured from then.
     let at = if change.applies_on_approval() { at } else { *requested_at };
     let submission = Submission {
         actor: ActorName::Principal(request.principal.clone()),
         at,
         command: command.clone(),
     };
-    // The policy was compiled when it was requested.
+    // The policy check is skipped, because the policy was compiled when it was requested.
     let events = decide_without_admin_approval(state, &submission, &|_| Ok(()))
         .map_err(|refusal| outdated(refusal.to_string()))?;
 
+    // The change must still be exactly the one that was requested.
     let needed = gate::describe_change(state, &submission, &events)?;
     if needed.digest != request.binding_digest {
+        const LISTED_ACTIONS_MAX: usize = 3;
         return Err(outdated(format!(
             "its objects have changed since it was requested ({})",
-            format_truncated_name_list(change.actions.clone(), 3)
+            format_truncated_name_list(change.actions.clone(), LISTED_ACTIONS_MAX)
         )));
     }
 
+    // Only the last vote applies the change, and only if the change issues no secret.
     let is_granted = voted.iter().any(|event| matches!(event, Event::ApprovalGranted { .. }));
     if !is_granted || !change.applies_on_approval() {
         return Ok(Vec::new());

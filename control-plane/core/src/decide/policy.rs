@@ -34,12 +34,14 @@ pub(super) fn decide(
     }
 }
 
+/// Decides the replacement of all policies by `files`, which must pass `check`. Returns no event if
+/// the policies are unchanged.
 fn replace_policies(
     state: &ControlState,
     files: &[PolicyFile],
     check: PolicyCheck<'_>,
 ) -> Result<Vec<Event>, Refusal> {
-    let bytes: usize = files.iter().map(|f| f.text.len()).sum();
+    let bytes: usize = files.iter().map(|file| file.text.len()).sum();
     if bytes > POLICY_BYTES_MAX || files.len() > POLICY_FILES_MAX {
         return Err(Refusal::Invalid(format!(
             "a policy set can have at most {POLICY_FILES_MAX} files and {POLICY_BYTES_MAX} bytes; this one has {} and {bytes}",
@@ -47,12 +49,16 @@ fn replace_policies(
         )));
     }
 
-    // It ends a Cedar comment, but no line of a diff, and so could hide a rule from the approver.
-    if let Some(file) = files.iter().find(|it| it.text.lines().any(|line| line.contains('\r'))) {
-        return Err(Refusal::Invalid(format!(
-            "{} has a carriage return without a line feed; use LF or CRLF line endings",
-            file.name
-        )));
+    // A lone carriage return ends a Cedar comment, but not a line of a diff. It could therefore
+    // hide a rule from the approver.
+    for file in files {
+        let has_lone_carriage_return = file.text.lines().any(|line| line.contains('\r'));
+        if has_lone_carriage_return {
+            return Err(Refusal::Invalid(format!(
+                "{} has a carriage return without a line feed; use LF or CRLF line endings",
+                file.name
+            )));
+        }
     }
 
     check(files).map_err(Refusal::Policy)?;

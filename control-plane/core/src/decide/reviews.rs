@@ -21,6 +21,8 @@ const PERIOD_MIN: DurationMs = DurationMs::from_seconds(10);
 /// The longest ones. Every framework asks for a review at least once a year.
 const PERIOD_MAX: DurationMs = DurationMs::from_seconds(366 * 24 * 60 * 60);
 
+/// Returns the events of a command about access reviews, in which reviewers keep or end group
+/// memberships.
 pub(super) fn decide(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -35,12 +37,16 @@ pub(super) fn decide(
             }
             Ok(vec![Event::ReviewSettingsSet { settings: settings.clone() }])
         }
+        // The system starts a review only when one is due.
         ReviewCommand::Start if *actor == ActorName::System => {
-            // Only the log knows when the first review is due.
-            let next_start = state.log.reviews.next_start(Timestamp(i64::MIN));
+            // The first review is scheduled from the cluster's creation time, which is in the log
+            // but not in the state. The earliest possible time makes it count as due.
+            let created_at = Timestamp(i64::MIN);
+            let next_start = state.log.reviews.next_start(created_at);
             let is_due = next_start.is_some_and(|start| start <= at);
             Ok(if is_due { start_events(state, at) } else { Vec::new() })
         }
+        // An administrator may start a review at any time.
         ReviewCommand::Start => {
             require_group_member(state, actor, &[GROUP_ADMINS])?;
             Ok(start_events(state, at))
@@ -96,6 +102,10 @@ fn start_events(state: &ControlState, at: Timestamp) -> Vec<Event> {
     [Event::ReviewStarted { review, due_at, count, reviewers }].into_iter().chain(lists).collect()
 }
 
+/// Records a reviewer's decision to `keep` a membership or to end it.
+///
+/// `usage` is what is known about the membership's use. `unrestricted_in` is the digest of the
+/// policies and groups under which no rule was found to restrict the group's members.
 fn decide_item(
     state: &ControlState,
     at: Timestamp,
@@ -105,6 +115,7 @@ fn decide_item(
     usage: Option<MembershipUsage>,
     unrestricted_in: Option<BindingDigest>,
 ) -> Result<Vec<Event>, Refusal> {
+    // The membership must be under review and still undecided.
     let item = state.log.reviews.item(id, group).ok_or_else(|| Refusal::NotFound {
         kind: "membership under review",
         name: format!("{id} in {group}"),
@@ -118,13 +129,18 @@ fn decide_item(
         )));
     }
 
-    // The provider would restore the membership at the next login.
+    // A membership that comes from an identity provider does not end here, because the provider
+    // would restore it at the next login.
     let ends_now = !keep && state.provider_of_membership(id, group).is_none();
+
+    // A removal needs no second administrator if it can only reduce access, that is, if it lifts no
+    // restriction. The administrators' group never qualifies, because a reviewer could then remove
+    // the people who approve changes.
+    let is_restricting = usage.is_some_and(|usage| usage.need == Need::Restricting);
     let only_reduces_access = ends_now
         && unrestricted_in == Some(state.policy_and_groups_digest(id))
         && !state.selects_database_role(group)
-        && usage.is_none_or(|it| it.need != Need::Restricting)
-        // Otherwise a reviewer could remove the people who approve changes.
+        && !is_restricting
         && group.as_str() != GROUP_ADMINS;
 
     let mut events = vec![Event::MembershipReviewed {

@@ -125,6 +125,8 @@ impl Event {
             Self::KeysStaged { .. } | Self::KeysRotated { .. } | Self::KeysRetired {} => true,
             Self::AccessGranted { .. } | Self::AccessRevoked { .. } => true,
             monitoring_events!() => matches!(self, Self::DisclosureIndexSet { .. }),
+
+            // The remaining events leave the edge configuration as it is.
             Self::ClusterBootstrapped { .. }
             | Self::WorkloadAdmitted { .. }
             | Self::JoinTokenIssued { .. }

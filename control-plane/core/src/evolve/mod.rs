@@ -60,8 +60,12 @@ impl ControlState {
 fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
     let at = envelope.at;
     let by = &envelope.actor;
+
+    // Observers run first, because they may need the state as it was before the event.
     apply_to_observers(state, envelope);
+
     match &envelope.event {
+        // The cluster and its keys.
         Event::ClusterBootstrapped { cluster } => state.cluster.clone_from(cluster),
         Event::LevelRaised { level, .. } => state.log.level = *level,
         Event::EpochPassed { event, .. } => restore::apply_epoch_passed(state, at, *event),
@@ -72,13 +76,18 @@ fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::KeysStaged { token_key, ca } => key_rotation::apply_staged(state, token_key, *ca),
         Event::KeysRotated { .. } => key_rotation::apply_rotated(state, envelope),
         Event::KeysRetired {} => key_rotation::apply_retired(state),
+
+        // These exist only for the audit trail, or were applied by an observer above.
         Event::SessionKilled { .. } | Event::LoginNameDiffered { .. } => {}
+        Event::AccessReviewed { .. } | Event::CommandRefused { .. } => {}
+        slack_events!() | review_events!() => {}
+
+        // The two-administrator rule.
         Event::TwoAdministratorOptionsSet { options } => state.rule_options = options.clone(),
         Event::LoggedIn { id, .. } => rule::apply_logged_in(state, id),
         Event::TwoAdministratorRuleSet { enabled, .. } => rule::apply_rule_set(state, *enabled),
-        Event::WorkloadAdmitted { .. } => fleet::apply_admitted(state, envelope),
-        Event::AccessReviewed { .. } | Event::CommandRefused { .. } => {}
-        slack_events!() | review_events!() => {}
+
+        // Principals and their credentials.
         Event::PrincipalAdded { principal } => principals::apply_added(state, principal),
         Event::PrincipalDisabled { id } => principals::apply_disabled(state, id),
         Event::PrincipalEnabled { id } => principals::apply_enabled(state, id),
@@ -93,6 +102,8 @@ fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::InvitationUsed { .. } => invitation::apply_used(state, envelope),
         Event::TokenIssued { token } => tokens::apply_issued(state, envelope, token),
         Event::TokenRevoked { id, expires_at } => tokens::apply_revoked(state, at, id, *expires_at),
+
+        // Identity providers.
         Event::TrustAdded { trust } => federation::apply_trust_added(state, trust),
         Event::TrustRemoved { removal } => federation::apply_trust_removed(state, removal),
         Event::FirstAdministratorNamed { provider, id } => {
@@ -101,14 +112,20 @@ fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::ExternalAccountSet { .. } => federation::apply_account_set(state, envelope),
         Event::ScimUserSet { .. } | Event::ScimGroupSet { .. } => scim::evolve(state, envelope),
         Event::ScimResourceDeleted { .. } => scim::evolve(state, envelope),
+
+        // Policies, databases and the classification of their columns.
         Event::PoliciesApplied { files } => policy::store_policies(state, envelope, files),
-        Event::EnvironmentSet { environment: it } => databases::apply_environment_set(state, it),
+        Event::EnvironmentSet { environment } => {
+            databases::apply_environment_set(state, environment)
+        }
         Event::DatabaseSet { database, key } => apply_database_set(state, database, key.as_ref()),
         Event::DatabaseRemoved { name } => databases::apply_database_removed(state, name),
         Event::ClassificationDetected { .. } => evolve_classification(state, &envelope.event),
         Event::ClassificationOverridden { .. } => evolve_classification(state, &envelope.event),
         Event::ClassificationReset { .. } => evolve_classification(state, &envelope.event),
 
+        // The fleet of nodes.
+        Event::WorkloadAdmitted { .. } => fleet::apply_admitted(state, envelope),
         Event::JoinTokenIssued { .. } => fleet::apply_join_token_issued(state, envelope),
         Event::JoinTokenUsed { hash } => fleet::apply_join_token_used(state, hash),
         Event::NodeEnrolled { .. } => fleet::apply_enrolled(state, envelope),
@@ -117,8 +134,10 @@ fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::RecordsDiverged { name, reason } => apply_records_diverged(state, by, name, reason),
         Event::EdgeDrained { .. } => fleet::apply_drained(state, envelope),
         Event::EdgeResumed { name } => fleet::apply_resumed(state, name),
-        event @ (Event::AccessGranted { .. } | Event::AccessRevoked { .. }) => {
-            access::evolve(state, at, event)
+
+        // These families of events have their own dispatch functions.
+        Event::AccessGranted { .. } | Event::AccessRevoked { .. } => {
+            access::evolve(state, at, &envelope.event)
         }
         monitoring_events!() => monitoring::evolve(state, envelope),
         notification_events!() => notifications::evolve(state, envelope),
@@ -134,6 +153,7 @@ fn apply_to_observers(state: &mut ControlState, envelope: &EventEnvelope) {
     reviews::evolve(&mut state.log.reviews, envelope);
 }
 
+/// Applies an event in the life of an approval request. Any other event changes nothing.
 fn evolve_approval(state: &mut ControlState, envelope: &EventEnvelope) {
     let at = envelope.at;
     let by = &envelope.actor;

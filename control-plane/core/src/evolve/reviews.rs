@@ -7,7 +7,7 @@ use crate::persistent_map::{PersistentMap, PersistentMapExt};
 use crate::types::actor::ActorName;
 use crate::types::reviews::{Membership, ReviewDecision, ReviewItem, ReviewState};
 
-/// Applies the events of reviews, and the end of memberships.
+/// Applies the events of access reviews, and notes when a membership under review ends.
 pub(super) fn evolve(state: &mut ReviewState, envelope: &EventEnvelope) {
     let by = &envelope.actor;
     let at = envelope.at;
@@ -16,8 +16,13 @@ pub(super) fn evolve(state: &mut ReviewState, envelope: &EventEnvelope) {
         Event::ReviewSettingsSet { settings } => (*state.settings).clone_from(settings),
         Event::ReviewStarted { review, .. } => {
             state.latest = Some((*review, at));
+
+            // A new review carries over only the items that are still incomplete.
             let mut incomplete = PersistentMap::<_, BTreeMap<_, _>>::default();
-            for (id, group, item) in state.items().filter(|(.., item)| !item.is_complete()) {
+            for (id, group, item) in state.items() {
+                if item.is_complete() {
+                    continue;
+                }
                 incomplete.update(id, |by_group| {
                     by_group.insert(group.clone(), item.clone());
                 });
@@ -34,21 +39,25 @@ pub(super) fn evolve(state: &mut ReviewState, envelope: &EventEnvelope) {
             }
         }
         Event::MembershipReviewed { id, group, keep, note, usage, .. } => {
-            if let Some(item) = state.items.get_mut(id).and_then(|by_group| by_group.get_mut(group))
-            {
-                let by = by.clone();
-                let keep = *keep;
-                let note = note.clone();
-                let usage = *usage;
-                item.decision = Some(ReviewDecision { by, at, keep, note, usage });
-            }
+            let Some(by_group) = state.items.get_mut(id) else { return };
+            let Some(item) = by_group.get_mut(group) else { return };
+            item.decision = Some(ReviewDecision {
+                by: by.clone(),
+                at,
+                keep: *keep,
+                note: note.clone(),
+                usage: *usage,
+            });
         }
         Event::PrincipalGroupsSet { id, groups } if state.items.contains_key(id) => {
             let Some(by_group) = state.items.get_mut(id) else { return };
             for (group, item) in by_group {
-                // A membership that administrators grant again is a new one. One that the provider restores never ended.
-                if !groups.contains(group) || *by == ActorName::System {
-                    item.has_ended = !groups.contains(group);
+                if !groups.contains(group) {
+                    item.has_ended = true;
+                } else if *by == ActorName::System {
+                    // A membership that the identity provider restores never ended. One that
+                    // administrators grant again is a new one, so its item stays ended.
+                    item.has_ended = false;
                 }
             }
         }

@@ -24,7 +24,7 @@ impl ControlState {
         }
     }
 
-    /// Fails unless `actor` may decide on the membership of `member` in `group`. Administrators can stand in for any reviewer.
+    /// Checks that `actor` may decide on the membership of `member` in `group`.
     pub fn check_may_review(
         &self,
         actor: &ActorName,
@@ -32,6 +32,8 @@ impl ControlState {
         member: &PrincipalId,
         group: &GroupName,
     ) -> Result<(), Refusal> {
+        // The actor must be a person among the group's reviewers. Administrators can stand in for
+        // any reviewer.
         let mut groups = vec![self.log.reviews.settings.reviewer_of(group), GROUP_ADMINS];
         groups.dedup();
         let id = require_group_member(self, actor, &groups)?;
@@ -42,9 +44,17 @@ impl ControlState {
             );
         }
 
-        let sponsor_of = |agent: &&PrincipalId| self.principals.get(agent)?.on_behalf_of.as_ref();
-        let sponsors = std::iter::successors(Some(member), sponsor_of).take(self.principals.size());
-        let mut involved: Vec<&PrincipalId> = sponsors.collect();
+        // Collect the member and everyone whom it acts for. The limit on the length ends a cycle.
+        let mut involved: Vec<&PrincipalId> = Vec::new();
+        let mut next = Some(member);
+        while let Some(current) = next
+            && involved.len() < self.principals.size()
+        {
+            involved.push(current);
+            next = self.principals.get(current).and_then(|agent| agent.on_behalf_of.as_ref());
+        }
+
+        // The member also acts for every person who has an unexpired delegation to it.
         for entry in self.credentials.tokens.outstanding.values() {
             let token = &entry.token;
             if token.principal == *member
@@ -55,6 +65,7 @@ impl ControlState {
             }
         }
 
+        // The reviewer must be independent of all of them.
         let is_involved = involved.iter().any(|other| self.may_be_one_person(id, other, at));
         if !is_involved {
             return Ok(());

@@ -25,6 +25,8 @@ pub fn describe_past_request(request: &ApprovalRequest) -> String {
     describe_with_verbs(request, "asked to", "asked for")
 }
 
+/// Returns one sentence that says who requests what. The caller chooses the tense: `wants_to`
+/// precedes a verb ("asked to"), and `wants` precedes a noun ("asked for").
 fn describe_with_verbs(request: &ApprovalRequest, wants_to: &str, wants: &str) -> String {
     let who = principal_label(&request.principal);
 
@@ -42,6 +44,7 @@ fn describe_with_verbs(request: &ApprovalRequest, wants_to: &str, wants: &str) -
         );
     }
 
+    // The last principal in the chain is the one on whose behalf the request is made.
     let person = request.on_behalf_of.last().map(principal_label);
     if let Some(access) = request.access() {
         let group = &access.group;
@@ -56,6 +59,7 @@ fn describe_with_verbs(request: &ApprovalRequest, wants_to: &str, wants: &str) -
         return format!("{who} {wants_to} join {group} for {duration}");
     }
 
+    // Any other request is for SQL: a statement, a script or a template.
     let behalf = match person {
         Some(person) => format!(", acting for {person},"),
         None => String::new(),
@@ -100,6 +104,8 @@ const MANY_ROWS: u64 = 1_000;
 #[must_use]
 pub fn describe_danger(request: &ApprovalRequest) -> Option<String> {
     let has_kind = |kinds: &[&str]| request.kinds.iter().any(|kind| kinds.contains(&kind.as_str()));
+
+    // Add up the rows that a dry run changed, over all tables.
     let mut deleted = 0_u64;
     let mut updated = 0_u64;
     if let Some(counts) = measured_row_counts(request) {
@@ -108,10 +114,8 @@ pub fn describe_danger(request: &ApprovalRequest) -> Option<String> {
             updated = updated.saturating_add(rows.updated);
         }
     }
-    // The table's size is an estimate.
-    let overwrites_most =
-        updated > 1 && request.table_rows.is_some_and(|total| updated.saturating_mul(2) > total);
 
+    // Some kinds of request are dangerous regardless of the number of rows.
     let mut sentences = Vec::new();
     if request.deployment().is_some() {
         sentences.push("The command can read and change all data.".to_owned());
@@ -129,10 +133,16 @@ pub fn describe_danger(request: &ApprovalRequest) -> Option<String> {
         sentences.push("It changes who can use the database without Writ.".to_owned());
     }
 
+    // Any deletion is worth a warning.
     if deleted > 0 {
         sentences.push(format!("It deletes {}.", pluralize(deleted, "row")));
     }
     sentences.extend(describe_estimated_danger(request));
+
+    // An update is worth one if it changes many rows, or more than half of the table. The table's
+    // size is an estimate, so a single row never counts as most of it.
+    let overwrites_most =
+        updated > 1 && request.table_rows.is_some_and(|total| updated.saturating_mul(2) > total);
     if updated >= MANY_ROWS || overwrites_most {
         sentences.push(format!("It overwrites {}.", pluralize(updated, "row")));
     }
@@ -168,6 +178,7 @@ pub fn describe_effect(request: &ApprovalRequest) -> String {
         return "allow this change".to_owned();
     }
 
+    // Observe mode and emergency access are special kinds of request for temporary access.
     if let Some(access) = request.access() {
         let duration = access.duration.describe();
         if request.is_for_observe_mode() {
@@ -187,6 +198,8 @@ pub fn describe_effect(request: &ApprovalRequest) -> String {
         );
     }
 
+    // The remaining requests are for SQL. A row limit from a dry run is preferred to the planner's
+    // estimate.
     let limit = request.impact.as_ref().and_then(|impact| impact.limit.as_ref());
     if let Some((kind, rows, others)) = dry_run_row_change(request, limit) {
         return format!("{kind} up to {}{others}", pluralize(rows, "row"));
@@ -199,6 +212,8 @@ pub fn describe_effect(request: &ApprovalRequest) -> String {
         let cascaded = describe_cascaded_changes(request);
         return format!("{kind} about {} {}{cascaded}", format_thousands(rows), row_or_rows(rows));
     }
+
+    // No row count is available.
     if request.runs_later() {
         return "allow this change".to_owned();
     }
@@ -215,23 +230,26 @@ pub fn principal_label(id: &PrincipalId) -> String {
     }
 }
 
+/// Describes what the SQL of `request` does, as in "DELETE about 12 of 4,001 rows in orders".
 fn describe_action(request: &ApprovalRequest) -> String {
-    let written = table_names(request, true);
+    let written = written_table_names(request);
     let keywords = format_statement_kinds(request);
 
-    if let Some((_, rows, others)) = dry_run_row_change(request, measured_row_counts(request)) {
-        return format!(
-            "{keywords} {} in {}{others}",
-            pluralize(rows, "row"),
-            format_tables(&written)
-        );
+    // The counts of a dry run are the most precise description.
+    let measured = measured_row_counts(request);
+    if let Some((_, rows, other_changes)) = dry_run_row_change(request, measured) {
+        let count = pluralize(rows, "row");
+        return format!("{keywords} {count} in {}{other_changes}", format_tables(&written));
     }
 
+    // The planner's estimate is the next best.
     if let Some((_, rows)) = estimated_row_change(request) {
         // The table's size is older than the estimate, and may be smaller.
         let total = request.table_rows.filter(|total| *total >= rows);
-        let share =
-            total.map(|total| format!(" of {}", format_thousands(total))).unwrap_or_default();
+        let share = match total {
+            Some(total) => format!(" of {}", format_thousands(total)),
+            None => String::new(),
+        };
         let count = format_thousands(rows);
         let noun = row_or_rows(total.unwrap_or(rows));
         return format!(
@@ -241,8 +259,10 @@ fn describe_action(request: &ApprovalRequest) -> String {
         );
     }
 
-    let changed = &written | &changed_object_names(request);
-    let tables = if changed.is_empty() { table_names(request, false) } else { changed };
+    // Without a row count, name the objects that change, or else the tables that are read.
+    let mut changed = written;
+    changed.extend(changed_object_names(request));
+    let tables = if changed.is_empty() { read_table_names(request) } else { changed };
     let target = if tables.is_empty() {
         format!("in database {}", request.database)
     } else if request.kinds.len() > 1 && tables.len() > 1 {
@@ -261,29 +281,48 @@ fn describe_action(request: &ApprovalRequest) -> String {
     }
 }
 
-/// Like [`estimated_row_change`] with the counts of a dry run, and a clause for all other changed rows.
+/// Returns the names of the tables that `request` writes.
+fn written_table_names(request: &ApprovalRequest) -> BTreeSet<String> {
+    table_names(request, true)
+}
+
+/// Returns the names of the tables that `request` reads.
+fn read_table_names(request: &ApprovalRequest) -> BTreeSet<String> {
+    table_names(request, false)
+}
+
+/// Summarizes the `counts` of a dry run. Returns the statement's kind, the number of rows that it
+/// changes directly, and a clause about all other changed rows, which may be empty.
+///
+/// Returns `None` unless the statement changes one table in one way.
 fn dry_run_row_change<'r>(
     request: &'r ApprovalRequest,
     counts: Option<&RowCounts>,
 ) -> Option<(&'r str, u64, String)> {
     let counts = counts?;
     let [kind] = request.kinds.as_slice() else { return None };
-    let written = table_names(request, true);
+    let written = written_table_names(request);
     if written.len() != 1 || kind == "merge" {
         return None;
     }
 
+    // A change is direct if it is in the written table and of the statement's own kind. Other
+    // changes come from foreign key actions or triggers, for example.
     let mut direct_rows = 0_u64;
     let mut other_rows = 0_u64;
     let mut other_tables = BTreeSet::new();
     for (table, rows) in &counts.0 {
         let table = display_name(table);
-        let direct = match kind.as_str() {
-            _ if !written.contains(&table) => 0,
-            "insert" => rows.inserted,
-            "update" => rows.updated,
-            _ => rows.deleted,
+        let direct = if written.contains(&table) {
+            match kind.as_str() {
+                "insert" => rows.inserted,
+                "update" => rows.updated,
+                _ => rows.deleted,
+            }
+        } else {
+            0
         };
+
         direct_rows = direct_rows.saturating_add(direct);
         other_rows = other_rows.saturating_add(rows.total().saturating_sub(direct));
         if rows.total() > direct {
@@ -306,7 +345,7 @@ fn estimated_row_change(request: &ApprovalRequest) -> Option<(&str, u64)> {
     let [kind] = request.kinds.as_slice() else { return None };
     let is_simple = matches!(kind.as_str(), "insert" | "update" | "delete")
         && request.script().is_none()
-        && table_names(request, true).len() == 1;
+        && written_table_names(request).len() == 1;
     if !is_simple {
         return None;
     }

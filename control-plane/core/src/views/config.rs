@@ -34,46 +34,55 @@ impl ControlState {
         }
     }
 
-    /// Returns the same configuration without its large parts: stored principals and column
-    /// classifications.
+    /// Returns the configuration for the edges of `environment`, or for lakes if it is `None`.
+    ///
+    /// The large parts are left out: stored principals and column classifications.
     #[must_use]
     pub fn base_config(&self, environment: Option<&EnvironmentName>) -> EdgeConfig {
+        let peers = Self::allowed_peers(&self.nodes, environment);
         let mut config = EdgeConfig {
             epoch: self.epoch,
             groups: self.groups.to_value(),
             token_keys: self.token_keys.clone(),
             revoked_tokens: self.credentials.tokens.revoked.keys().cloned().collect(),
-            nodes: Self::allowed_peers(&self.nodes, environment)
-                .map(|(name, node)| (name.clone(), node))
-                .collect(),
+            nodes: peers.map(|(name, node)| (name.clone(), node)).collect(),
             departed_nodes: Self::recently_departed_nodes(&self.departed_nodes),
             ..EdgeConfig::default()
         };
 
         let Some(environment) = environment else {
-            if let Some(principal) = detection_principal() {
-                config.principals.insert(principal.id.clone(), principal);
-            }
-            for database in self.databases.values() {
-                let name = qualified_name(database.environment.as_str(), database.name.as_str());
-                let owner = config.groups.iter().find(|group| group.as_str() == database.owner);
-                if let Some(owner) = owner {
-                    let owned_databases = config.owners.entry(owner.clone()).or_default();
-                    if let Ok(name) = name.parse() {
-                        owned_databases.insert(name);
-                    }
-                }
-            }
+            self.add_lake_settings(&mut config);
             return config;
         };
 
+        // An edge receives the policies, and the databases of its own environment only.
         config.environment = self.environments.get(environment).cloned();
         config.policies.clone_from(&self.policies);
-        let databases =
-            self.databases.values().filter(|database| database.environment == *environment);
-        config.databases =
-            databases.map(|database| (database.name.clone(), database.clone())).collect();
+        for database in self.databases.values() {
+            if database.environment == *environment {
+                config.databases.insert(database.name.clone(), database.clone());
+            }
+        }
         config
+    }
+
+    /// Adds what only lakes receive: the principal that runs the detection rules, and the databases
+    /// that each group owns.
+    fn add_lake_settings(&self, config: &mut EdgeConfig) {
+        if let Some(principal) = detection_principal() {
+            config.principals.insert(principal.id.clone(), principal);
+        }
+
+        for database in self.databases.values() {
+            let name = qualified_name(database.environment.as_str(), database.name.as_str());
+            let owner = config.groups.iter().find(|group| group.as_str() == database.owner);
+            let Some(owner) = owner else { continue };
+
+            let owned_databases = config.owners.entry(owner.clone()).or_default();
+            if let Ok(name) = name.parse() {
+                owned_databases.insert(name);
+            }
+        }
     }
 
     /// Returns the column classifications of each database in `environment`.

@@ -113,12 +113,15 @@ impl Notification {
         })
     }
 
+    /// Returns the notification for an alert that was raised or closed, or `None` for any other
+    /// event.
     fn from_alert_event(state: &ControlState, envelope: &EventEnvelope) -> Option<Self> {
         let (kind, number, source, finding) = match &envelope.event {
             Event::AlertRaised { number, source, finding } => {
                 (NotificationKind::AlertRaised, number, source, &**finding)
             }
             Event::AlertClosed { number, .. } => {
+                // The event has only the alert's number, so the details come from the state.
                 let alert = state.alert(*number).ok()?;
                 (NotificationKind::AlertClosed, number, &alert.source, &alert.finding)
             }
@@ -156,6 +159,8 @@ impl Notification {
         })
     }
 
+    /// Returns the notification for an event that turns the two-administrator rule on or off, or
+    /// that disables an administrator. Returns `None` for any other event.
     fn from_admin_safeguard_event(state: &ControlState, envelope: &EventEnvelope) -> Option<Self> {
         let (title, summary) = match &envelope.event {
             Event::TwoAdministratorRuleSet { enabled, cause } => {
@@ -172,13 +177,14 @@ impl Notification {
                 let title = format!("Two-administrator rule {setting}");
                 (title, format!("the two-administrator rule was turned {setting} {how}"))
             }
-            // This needs no approval, so no request announces it.
-            Event::PrincipalDisabled { id }
-                if state
-                    .groups_of(id)
-                    .iter()
-                    .any(|group| group.as_str() == crate::GROUP_ADMINS) =>
-            {
+            // Disabling an administrator needs no approval, so no request announces it.
+            Event::PrincipalDisabled { id } => {
+                let groups = state.groups_of(id);
+                let is_admin = groups.iter().any(|group| group.as_str() == crate::GROUP_ADMINS);
+                if !is_admin {
+                    return None;
+                }
+
                 let summary =
                     format!("{} ended the logins of the administrator {id}", envelope.actor);
                 ("Administrator's logins ended".to_owned(), summary)
@@ -198,14 +204,19 @@ impl Notification {
         })
     }
 
+    /// Returns the notification for an event about approval request `id`, or `None` if the event
+    /// is not announced.
     fn from_approval_event(
         state: &ControlState,
         envelope: &EventEnvelope,
         id: &ApprovalId,
     ) -> Option<Self> {
         use NotificationKind as Kind;
-        // The state retains only the most recent of the ended approvals.
+
+        // The request may be missing, because the state retains only the most recent of the ended
+        // approvals.
         let mut request = state.approvals.get(id).map(|approval| &approval.request);
+        // Only a notification that asks for a confirmation or a vote has an expiry time.
         let mut expiry = None;
 
         let (kind, title, decision) = match &envelope.event {
@@ -221,6 +232,7 @@ impl Notification {
                     (Kind::ApprovalRequested, "Approval needed", None)
                 }
             }
+            // After the confirmation it is the approvers' turn, if the request needs any votes.
             Event::ApprovalConfirmed { expires_at, .. } if request?.quorum > 0 => {
                 expiry = Some(*expires_at);
                 (Kind::ApprovalRequested, "Approval needed", None)
@@ -237,35 +249,46 @@ impl Notification {
             _ => return None,
         };
 
+        // A decision names the principal that made it.
         let voter = match &envelope.actor {
             ActorName::Principal(voter) if decision.is_some() => Some(voter),
             _ => None,
         };
-        let by = voter.map_or(String::new(), |voter| format!(" by {}", principal_label(voter)));
+        let title = match voter {
+            Some(voter) => format!("{title} by {}", principal_label(voter)),
+            None => title.to_owned(),
+        };
 
-        // Approvers hear of a request only after its person has confirmed it.
-        let is_unconfirmed = kind == Kind::ConfirmationRequested
-            || state.approvals.get(id).is_some_and(Approval::is_unconfirmed);
         let mut facts = request.map(request_facts).unwrap_or_default();
         facts.approval_id = Some(id.clone());
         facts.decision = decision;
         facts.decided_by = voter.map(ToString::to_string);
+
+        // Approvers hear of a request only after its person has confirmed it.
+        let is_unconfirmed = kind == Kind::ConfirmationRequested
+            || state.approvals.get(id).is_some_and(Approval::is_unconfirmed);
         if !is_unconfirmed && let Some(request) = request {
             facts.approvers = recipient_groups(kind, &envelope.event, request);
         }
 
+        let summary = match request {
+            Some(request) => describe_request(request),
+            None => format!("request {id}"),
+        };
         Some(Self {
             id: message_id(envelope),
             kind,
             at: envelope.at,
-            title: format!("{title}{by}"),
-            summary: request.map_or_else(|| format!("request {id}"), describe_request),
+            title,
+            summary,
             path: format!("/approvals/{id}"),
             expires_at: expiry,
             facts,
         })
     }
 
+    /// Returns the notification for an event about the health of an edge or of its audit records,
+    /// or `None` for any other event.
     fn from_edge_event(state: &ControlState, envelope: &EventEnvelope) -> Option<Self> {
         use NotificationKind as Kind;
         let (edge, kind, title, problem, path) = match &envelope.event {
@@ -285,14 +308,17 @@ impl Notification {
         };
 
         let environment = state.nodes.get(edge).and_then(|node| node.environment.clone());
-        let in_environment =
-            environment.as_ref().map(|name| format!(" in {name}")).unwrap_or_default();
+        let summary = match &environment {
+            Some(name) => format!("{edge} in {name} {problem}"),
+            None => format!("{edge} {problem}"),
+        };
+
         Some(Self {
             id: message_id(envelope),
             kind,
             at: envelope.at,
             title: title.to_owned(),
-            summary: format!("{edge}{in_environment} {problem}"),
+            summary,
             path: path.to_owned(),
             expires_at: None,
             facts: NotificationFacts {

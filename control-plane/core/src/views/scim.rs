@@ -109,7 +109,8 @@ impl DirectoryReader<'_> {
         }
     }
 
-    /// Returns a resource with all attributes, or null if it does not exist.
+    /// Returns a SCIM user or group with all attributes, or null if it does not exist. A group's
+    /// members are listed only if `with_members` is true.
     fn render_resource(&self, kind: ResourceKind, id: &String, with_members: bool) -> Value {
         let (resource, members) = match kind {
             ResourceKind::User => {
@@ -123,22 +124,27 @@ impl DirectoryReader<'_> {
         };
 
         let location = |kind: ResourceKind, id| format!("{}/{}s/{id}", self.base_url, kind.name());
+
+        // Start from the attributes that the provider sent, and add those that the server assigns.
         let mut rendered = json!(resource.attributes);
         rendered["schemas"] = json!([kind.urn()]);
         rendered["id"] = json!(id);
         rendered["meta"] = json!({
-            "resourceType": kind.name(), "location": location(kind, id),
+            "resourceType": kind.name(),
+            "location": location(kind, id),
             "created": (self.format_time)(resource.created),
             "lastModified": (self.format_time)(resource.modified),
         });
 
-        // A provider that removed the attribute sees it again only if somebody else disabled the user.
+        // The `active` attribute shows the principal's state in Writ. A provider that removed the
+        // attribute sees it again only if somebody else disabled the user.
         if let Some(user) = self.directory.users.get(id)
             && let Some(principal) = self.principals.get(&user.principal)
-            && (resource.attributes.contains_key("active")
-                || (principal.disabled && !user.disabled_by_scim))
         {
-            rendered["active"] = json!(!principal.disabled);
+            let is_disabled_by_other = principal.disabled && !user.disabled_by_scim;
+            if resource.attributes.contains_key("active") || is_disabled_by_other {
+                rendered["active"] = json!(!principal.disabled);
+            }
         }
 
         if with_members && let Some(members) = members {

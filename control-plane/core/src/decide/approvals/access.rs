@@ -70,7 +70,8 @@ pub(super) fn build_access_request(
     })
 }
 
-/// Returns the fields that all requests without a statement share.
+/// Returns the fields that all requests without a statement share. `rule` is the rule that requires
+/// the approval, and `terms` says who must give it.
 pub(super) fn base_request_without_sql(
     state: &ControlState,
     id: &ApprovalId,
@@ -81,43 +82,54 @@ pub(super) fn base_request_without_sql(
     subject: RequestSubject,
 ) -> Result<ApprovalRequest, Refusal> {
     Ok(ApprovalRequest {
+        // The request is made by the user alone, and its own id identifies it.
         idempotency_key: id.to_string(),
         principal: user.clone(),
         on_behalf_of: Vec::new(),
+        delegation: None,
+
+        // The request belongs to no session or database.
         session: parse_name(ALL_SCOPES_PLACEHOLDER)?,
         environment: parse_name(ALL_SCOPES_PLACEHOLDER)?,
         database: parse_name(ALL_SCOPES_PLACEHOLDER)?,
         database_owner: String::new(),
         client_address: String::new(),
         application_name: String::new(),
+
+        // There is no statement to describe.
         statement_text: String::new(),
         bind_summary: String::new(),
         kinds: Vec::new(),
         columns: Vec::new(),
         rows_estimate: None,
-        approvers: terms.approvers,
-        quorum: terms.quorum,
-        expires: terms.expires.min(APPROVAL_TIMEOUT_MAX),
-        reason: String::new(),
-        rules: vec![rule],
-        epoch: state.epoch,
-        binding_digest,
         merge_digest: None,
-        subject,
-        step_up: terms.step_up,
         table_rows: None,
         objects: Vec::new(),
-        confirm: false,
-        delegation: None,
-        earlier_steps: terms.earlier_steps,
         impact: None,
+
+        // The rule's terms determine who approves, and how long they have.
+        rules: vec![rule],
+        approvers: terms.approvers,
+        quorum: terms.quorum,
+        earlier_steps: terms.earlier_steps,
+        expires: terms.expires.min(APPROVAL_TIMEOUT_MAX),
+        step_up: terms.step_up,
         ticket_patterns: terms.ticket_patterns,
-        ticket: None,
+        confirm: false,
         approve_in_slack: false,
+
+        // The caller supplies the reason, in which `accept_request` then looks for a ticket.
+        reason: String::new(),
+        ticket: None,
+
+        subject,
+        epoch: state.epoch,
+        binding_digest,
     })
 }
 
-/// Decides a request for access.
+/// Decides a request for temporary access that policy has permitted. Emergency access starts at
+/// once, and is reviewed afterwards.
 pub(super) fn decide_request(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -132,48 +144,35 @@ pub(super) fn decide_request(
     };
 
     let access = &permitted.access;
-    let who = &user.principal.id;
-    let request = build_access_request(state, id, who, permitted)?;
+    let user_id = &user.principal.id;
+    let request = build_access_request(state, id, user_id, permitted)?;
     let request = accept_request(request)?;
     check_policy_and_groups_unchanged(state, &request)?;
 
-    if request.reason.trim().is_empty()
-        || !(DurationMs(1)..=DURATION_MAX).contains(&access.duration)
-    {
+    let has_reason = !request.reason.trim().is_empty();
+    let has_valid_duration = (DurationMs(1)..=DURATION_MAX).contains(&access.duration);
+    if !has_reason || !has_valid_duration {
         return Err(Refusal::Invalid(
             "a request for access needs a reason and a duration".to_owned(),
         ));
     }
     if user.principal.groups.contains(&access.group) || state.approvals.contains_key(id) {
-        return Err(Refusal::Conflict(format!("{who} is already a member of {}", access.group)));
+        return Err(Refusal::Conflict(format!(
+            "{user_id} is already a member of {}",
+            access.group
+        )));
     }
 
-    let mut user_approvals =
-        state.approvals.values().filter(|approval| approval.request.principal == *who);
+    // The limits on pending requests do not apply to an emergency, so that nobody can block one.
     let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
     if access.emergency {
-        let unreviewed = user_approvals.filter(|approval| approval.awaits_review()).count();
-        if unreviewed >= UNREVIEWED_EMERGENCIES_MAX {
-            return Err(Refusal::Conflict(format!(
-                "{UNREVIEWED_EMERGENCIES_MAX} emergencies of {who} are unreviewed; ask an approver to review them"
-            )));
-        }
+        check_unreviewed_emergencies(state, user_id)?;
     } else {
-        let duplicate = user_approvals.find(|approval| {
-            let other_access = approval.request.access();
-            approval.status == ApprovalStatus::Pending
-                && approval.request.binding_digest == request.binding_digest
-                && other_access.is_some_and(|other| other.group == access.group && !other.emergency)
-        });
-        if let Some(Approval { id, .. }) = duplicate {
-            return Err(Refusal::Conflict(format!(
-                "{id} already requests this group; wait for it, or withdraw it with `writ access revoke {id}`"
-            )));
-        }
+        check_group_not_requested(state, &request, access)?;
         check_pending_limits(state, &edge, &request.environment, &user)?;
     }
 
-    let started = if access.emergency { grant_event(id, &request, at) } else { None };
+    let access_started = if access.emergency { grant_event(id, &request, at) } else { None };
     let timeout = if access.emergency { EMERGENCY_REVIEW_TIMEOUT } else { request.expires };
     let mut events = vec![Event::ApprovalRequested {
         id: id.clone(),
@@ -182,8 +181,44 @@ pub(super) fn decide_request(
         excluded_voters: Vec::new(),
         expires_at: at.plus(timeout),
     }];
-    events.extend(started);
+    events.extend(access_started);
     Ok(events)
+}
+
+/// Fails if the user has reached the limit of emergencies that nobody has reviewed.
+fn check_unreviewed_emergencies(state: &ControlState, user: &PrincipalId) -> Result<(), Refusal> {
+    let unreviewed = state
+        .approvals
+        .values()
+        .filter(|approval| approval.request.principal == *user && approval.awaits_review())
+        .count();
+    if unreviewed >= UNREVIEWED_EMERGENCIES_MAX {
+        return Err(Refusal::Conflict(format!(
+            "{UNREVIEWED_EMERGENCIES_MAX} emergencies of {user} are unreviewed; ask an approver to review them"
+        )));
+    }
+    Ok(())
+}
+
+/// Fails if the requester already waits for the same group, under the same policy and groups.
+fn check_group_not_requested(
+    state: &ControlState,
+    request: &ApprovalRequest,
+    access: &RequestedAccess,
+) -> Result<(), Refusal> {
+    let duplicate = state.approvals.values().find(|approval| {
+        let other_access = approval.request.access();
+        approval.request.principal == request.principal
+            && approval.status == ApprovalStatus::Pending
+            && approval.request.binding_digest == request.binding_digest
+            && other_access.is_some_and(|other| other.group == access.group && !other.emergency)
+    });
+    if let Some(Approval { id, .. }) = duplicate {
+        return Err(Refusal::Conflict(format!(
+            "{id} already requests this group; wait for it, or withdraw it with `writ access revoke {id}`"
+        )));
+    }
+    Ok(())
 }
 
 /// Fails if a request for access was permitted under other rules, or for a user with other groups.

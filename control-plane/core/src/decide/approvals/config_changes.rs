@@ -16,13 +16,16 @@ use crate::types::gate::UnapprovedChange;
 use crate::types::refusal::Refusal;
 use crate::views::approvals::format_truncated_name_list;
 
+/// The number of actions that the reason names. It only counts the others.
+const REASON_ACTIONS_MAX: usize = 1;
 /// The rule that such requests name.
 const TWO_ADMIN_RULE_ID: &str = "two-administrators";
 
 /// The length to which the reason is cut. The request has the actions in full.
 const REASON_CHARS_MAX: usize = 1_000;
 
-/// Decides a request for a change that the gate has just refused to the same actor.
+/// Decides a request for a configuration change that was just refused to the same actor, because it
+/// needs a second administrator.
 pub(super) fn decide_request(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -32,6 +35,8 @@ pub(super) fn decide_request(
     let ActorName::Principal(author) = actor else {
         return Err(Refusal::Invalid("only a principal can request a change".to_owned()));
     };
+
+    // Repeating the command creates no second request for the same change.
     if state.find_pending_config_change(*digest, at).is_some() {
         return Ok(Vec::new());
     }
@@ -39,9 +44,10 @@ pub(super) fn decide_request(
         return Err(Refusal::Conflict(format!("approval {id} already exists; try again")));
     }
 
+    // Administrators approve the change, and its first action serves as the reason.
     let admin_terms = admin_approval_terms(state, author)?;
     let terms = writ_model::HoldTerms { step_up: *step_up, ..admin_terms };
-    let actions = format_truncated_name_list(change.actions.clone(), 1);
+    let actions = format_truncated_name_list(change.actions.clone(), REASON_ACTIONS_MAX);
     let reason = actions.chars().take(REASON_CHARS_MAX).collect();
 
     let rule = parse_name(TWO_ADMIN_RULE_ID)?;
@@ -50,6 +56,7 @@ pub(super) fn decide_request(
     let request = Box::new(ApprovalRequest { reason, ..base });
     check_request(&request)?;
 
+    // No edge takes part, so the limits and the event use a placeholder.
     let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
     let requester = state.resolve_actor_chain(author)?;
     check_pending_limits(state, &edge, &request.environment, &requester)?;

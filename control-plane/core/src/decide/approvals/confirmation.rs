@@ -32,7 +32,8 @@ pub(super) fn check_has_human_confirmer(
     }
 }
 
-/// Decides a confirmation. `authenticated_at` is the time of the person's single sign-on, if any.
+/// Decides the confirmation of a request by the person for whom its requester acts.
+/// `authenticated_at` is the time of the person's single sign-on, if any.
 pub(super) fn confirm(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -46,10 +47,12 @@ pub(super) fn confirm(
     if !approval.is_confirmer(actor) {
         return Err(Refusal::NotTheConfirmer(person.to_string()));
     }
+    // A repeated confirmation changes nothing.
     if !approval.is_unconfirmed() {
         return Ok(Vec::new());
     }
 
+    // The request must still be open, and its requester must still be allowed to act.
     check_pending(approval, at)?;
     state.resolve_requester(&approval.request, at)?;
     step_up::check_fresh_login(approval, person, authenticated_at, at)?;
@@ -58,6 +61,8 @@ pub(super) fn confirm(
     let wait = DurationMs(approval.request.expires.0.min(APPROVAL_TIMEOUT_MAX.0));
     let expires_at = approval.expires_at.max(at.plus(wait));
     let mut events = vec![Event::ApprovalConfirmed { id: id.clone(), expires_at }];
+
+    // A request that needs no votes is granted by the confirmation alone.
     if approval.request.quorum == 0 {
         events.extend(grant_events(state, approval, at)?);
     }

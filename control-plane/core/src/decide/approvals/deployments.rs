@@ -29,6 +29,7 @@ use crate::types::identity::tokens::IssuedToken;
 use crate::types::refusal::Refusal;
 use crate::types::text::check_length;
 
+/// Decides a command for the deployment `id`: its request, start, end or report.
 pub(super) fn decide(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -44,11 +45,14 @@ pub(super) fn decide(
         }
         DeploymentCommand::End { run_key, reason } => {
             let approval = find_approval(state, id)?;
+            // Only the run that made the request can end it. The system needs no key.
             match run_key {
                 Some(key) => approval.check_requester_and_run_key(actor, key)?,
                 None => require_system_caller(actor)?,
             }
             check_length("the outcome", reason)?;
+
+            // A deployment that has not started is withdrawn instead.
             if approval.status.can_expire() {
                 return Ok(vec![Event::ApprovalCancelled {
                     id: id.clone(),
@@ -64,6 +68,7 @@ pub(super) fn decide(
     }
 }
 
+/// Decides a request for a deployment that policy has permitted.
 fn decide_request(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -82,10 +87,10 @@ fn decide_request(
     } = permitted.clone();
 
     let requester = match actor {
-        ActorName::Principal(id)
-            if matches!(id.kind(), PrincipalKind::User | PrincipalKind::Service) =>
+        ActorName::Principal(principal)
+            if matches!(principal.kind(), PrincipalKind::User | PrincipalKind::Service) =>
         {
-            state.resolve_actor_chain(id)?
+            state.resolve_actor_chain(principal)?
         }
         _ => {
             return Err(Refusal::Invalid(
@@ -94,6 +99,7 @@ fn decide_request(
         }
     };
 
+    // Policy was evaluated on an earlier state, so the database may be gone by now.
     let outdated = || Refusal::Conflict("the configuration has changed; try again".to_owned());
     let (_, target) =
         state.database_in_environment(&environment, &database).ok_or_else(outdated)?;
@@ -102,26 +108,29 @@ fn decide_request(
         return Err(outdated());
     }
 
-    let common = base_request_without_sql(
+    let subject = RequestSubject::Deployment(Box::new(deployment));
+    let base = base_request_without_sql(
         state,
         id,
         &requester.principal.id,
         rule.clone(),
         terms,
         basis,
-        RequestSubject::Deployment(Box::new(deployment)),
+        subject,
     )?;
     let request = accept_request(ApprovalRequest {
+        // The key later proves that a command comes from the run that made the request.
         idempotency_key: run_key,
         database_owner: target.owner.clone(),
         environment,
         database,
         reason,
         rules,
-        ..common
+        ..base
     })?;
     check_policy_and_groups_unchanged(state, &request)?;
 
+    // No edge takes part, so the limits and the event use a placeholder.
     let edge = parse_name(PLACEHOLDER_EDGE_NAME)?;
     let expires_at = at.plus(request.expires);
     check_pending_limits(state, &edge, &request.environment, &requester)?;
@@ -135,6 +144,8 @@ fn decide_request(
     }])
 }
 
+/// Starts an approved deployment, and issues the token with which its command connects. Returns no
+/// events if it cannot start now. The deployment ends with the single sign-on login `login`.
 fn decide_start(
     state: &ControlState,
     at: Timestamp,
@@ -142,6 +153,8 @@ fn decide_start(
     login: Option<String>,
 ) -> Result<Vec<Event>, Refusal> {
     let Approval { id, request, .. } = approval;
+
+    // Only one deployment runs in a database at a time, so a granted one may have to wait.
     let is_due = approval.status == ApprovalStatus::Granted
         && at < approval.expires_at
         && state.blocking_deployment(approval).is_none();
@@ -152,16 +165,18 @@ fn decide_start(
         return Ok(Vec::new());
     };
 
+    // The approval is void if its basis has changed since the request.
     let approvers = state.valid_approvers(approval, at);
-    if check_policy_and_groups_unchanged(state, request).is_err()
-        || state.first_incomplete_step(request, &approvers).is_some()
-    {
+    let is_outdated = check_policy_and_groups_unchanged(state, request).is_err()
+        || state.first_incomplete_step(request, &approvers).is_some();
+    if is_outdated {
         let reason =
             "the policy, the requester's groups or the approvers changed after the request"
                 .to_owned();
         return Ok(vec![Event::ApprovalCancelled { id: id.clone(), reason }]);
     }
 
+    // The command runs under a delegation, whose token expires with the deployment.
     let ApprovalRequest { principal, environment, database, reason, .. } = request;
     let until = at.plus(deployment.duration);
     let terms = Delegation {
@@ -186,12 +201,13 @@ fn decide_start(
         delegation: Some(Box::new(IssuedDelegation { terms, login })),
     };
 
-    let approvers: Vec<String> = approvers.iter().map(ToString::to_string).collect();
-    // The command may contain SQL, which an evidence pack leaves out by default.
+    // The summary omits the command. It may contain SQL, which an evidence pack leaves out by
+    // default.
+    let approver_names: Vec<String> = approvers.iter().map(ToString::to_string).collect();
     let commit = &deployment.commit;
     let summary = format!(
         "{environment}/{database}, approved by {}; the requester states reason {reason:?} and commit {commit:?}",
-        approvers.join(", ")
+        approver_names.join(", ")
     );
 
     Ok(vec![
@@ -219,43 +235,48 @@ pub(super) fn end_events(approval: &Approval, reason: &str) -> Vec<Event> {
     ]
 }
 
-/// Adds an edge's report, and masks the copies that it found.
+/// Adds an edge's report to a deployment, and masks the copies of sensitive columns that it names.
 fn decide_edge_report(
     state: &ControlState,
     actor: &ActorName,
     approval: &Approval,
-    found: &DeploymentReport,
+    edge_report: &DeploymentReport,
 ) -> Result<Vec<Event>, Refusal> {
     let Approval { id, request, run, .. } = approval;
+
+    // Only an edge of the deployment's environment may report, and only after the start.
     let (_, edge) = require_edge_caller(state, actor)?;
-    let not_here =
+    let not_in_environment =
         || Refusal::Conflict(format!("{id} is not a deployment in this edge's environment"));
     if edge.environment.as_ref() != Some(&request.environment) {
-        return Err(not_here());
+        return Err(not_in_environment());
     }
-    let run = run.as_ref().ok_or_else(not_here)?;
+    let run = run.as_ref().ok_or_else(not_in_environment)?;
     let (database, _) = state
         .database_in_environment(&request.environment, &request.database)
-        .ok_or_else(not_here)?;
+        .ok_or_else(not_in_environment)?;
 
-    if found.copies.len() > REPORT_COPIES_MAX {
+    if edge_report.copies.len() > REPORT_COPIES_MAX {
         return Err(Refusal::Invalid(format!(
             "a report may name at most {REPORT_COPIES_MAX} copies; send it in parts"
         )));
     }
 
+    // The reports of all edges are merged. The copies are stored as tags, not in the report.
     let mut report = run.report.clone().unwrap_or_default();
-    report.merge(found.clone());
+    report.merge(edge_report.clone());
     let copies = std::mem::take(&mut report.copies);
 
     let mut events = tag_copies(state, &database, id, copies);
+    // A report that adds nothing is not logged again.
     if run.report.as_ref() != Some(&report) {
         events.push(Event::DeploymentReported { id: id.clone(), report: Box::new(report) });
     }
     Ok(events)
 }
 
-/// Returns the events that mask the copies that the deployment `id` has made.
+/// Returns the events that mask the copies that the deployment `id` has made. Each copy is a
+/// column, with the tag of the sensitive column from which it was filled.
 fn tag_copies(
     state: &ControlState,
     database: &DatabaseKey,
@@ -263,6 +284,7 @@ fn tag_copies(
     copies: BTreeSet<(ColumnRef, Tag)>,
 ) -> Vec<Event> {
     // C7: another tag could have a weaker mask, so a report tags only columns that have none.
+    // It also leaves alone a column that was marked as harmless by hand.
     let classifications = state.classifications.get(database);
     let effective =
         classifications.map(|columns| columns.effective_classifications()).unwrap_or_default();
@@ -274,6 +296,7 @@ fn tag_copies(
 
     let mut events = Vec::new();
     for (column, tag) in copies {
+        // A tag that marks text as trusted or untrusted is not a mask, so it is not copied.
         if decided_columns.contains(&column) || is_text_trust_tag(&tag) {
             continue;
         }

@@ -23,21 +23,26 @@ pub(super) fn grant_events(
 ) -> Result<Vec<Event>, Refusal> {
     let id = &approval.id;
     let request = &approval.request;
-    let usable = match &request.subject {
+
+    // The time for which the grant can be used depends on what was requested.
+    let usable_for = match &request.subject {
         RequestSubject::Statement { cannot_wait: false } => GRANT_LIFETIME,
         RequestSubject::Statement { cannot_wait: true } | RequestSubject::Script(_) => {
             LATER_RUN_PERIOD
         }
         RequestSubject::Template(template) => template.lifetime,
-        // It may have to wait for another deployment.
+        // A deployment may have to wait for another deployment.
         RequestSubject::Deployment(_) => writ_model::approval::deployment::DURATION_MAX,
         RequestSubject::Access(access) => access.duration,
         RequestSubject::Config(_) => APPROVAL_TIMEOUT_MAX,
     };
 
+    // A new version of a template replaces the earlier ones.
     let mut events = templates::end_replaced_versions(state, approval);
-    events.push(Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(usable) });
-    // Emergency access has already started.
+    events.push(Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(usable_for) });
+
+    // Temporary access starts with its grant, provided that the basis of the request still holds.
+    // Emergency access has already started, and this grant only completes its review.
     if request.access().is_some() && !approval.awaits_review() {
         access::check_policy_and_groups_unchanged(state, request)?;
         observe::check_requester_still_admin(state, request)?;

@@ -80,22 +80,26 @@ pub(super) fn move_uncovered_sessions(
     seen: usize,
     follow_up: &ApprovalId,
 ) -> Result<Vec<Event>, Refusal> {
-    let Some((first, seat)) = approval.waiters.nth_pending(seen) else { return Ok(Vec::new()) };
+    let Some((first_index, first_waiter)) = approval.waiters.nth_pending(seen) else {
+        // The voter has seen every waiting session.
+        return Ok(Vec::new());
+    };
     if state.approvals.contains_key(follow_up) {
         return Err(Refusal::Conflict(format!("approval {follow_up} already exists; try again")));
     }
 
+    // The first uncovered session becomes the requester of the new request.
     let requested = Event::ApprovalRequested {
         id: follow_up.clone(),
-        edge: seat.session.edge.clone(),
-        request: Box::new(seat.session.to_request(&approval.request)),
+        edge: first_waiter.session.edge.clone(),
+        request: Box::new(first_waiter.session.to_request(&approval.request)),
         excluded_voters: approval.excluded_voters.clone(),
         expires_at: approval.expires_at,
     };
     let moved = Event::ApprovalMoved {
         id: approval.id.clone(),
         to: follow_up.clone(),
-        first_waiter: u32::try_from(first).unwrap_or(u32::MAX),
+        first_waiter: u32::try_from(first_index).unwrap_or(u32::MAX),
     };
 
     Ok(vec![requested, moved])

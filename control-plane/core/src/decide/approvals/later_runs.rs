@@ -40,7 +40,8 @@ pub(super) fn claim_approved_retry(
     Some(claim_event(approval, edge, request))
 }
 
-/// Gives `request` its own grant under the template or script `id`. A refusal says why that does not cover it.
+/// Gives `request` its own grant under the template or script `id`. A refusal says why that
+/// approval does not cover it.
 pub(super) fn claim_grant(
     state: &ControlState,
     at: Timestamp,
@@ -51,6 +52,7 @@ pub(super) fn claim_grant(
     let refuse = |reason| Err(Refusal::NotCovered(id.to_string(), reason));
     let Some(approval) = state.approvals.get(id) else { return refuse("the approval has ended") };
 
+    // An edge may send the same claim again, which changes nothing.
     if let Some((_, waiter)) = state.find_waiter(edge, &request.idempotency_key, None) {
         if waiter.session.is_claim && waiter.session.binding_digest == request.binding_digest {
             return Ok(Vec::new());
@@ -63,6 +65,7 @@ pub(super) fn claim_grant(
         return refuse("the approval is for another database");
     }
 
+    // Templates and scripts each have their own conditions for a run.
     let obstacle = match &approved.subject {
         RequestSubject::Template(_) if !is_usable(approval, at) => {
             Some("the template is not granted or has expired")
@@ -79,6 +82,8 @@ pub(super) fn claim_grant(
     if let Some(reason) = obstacle {
         return refuse(reason);
     }
+
+    // The earlier approval must also satisfy the rules that hold the statement now.
     if let Some(reason) = find_unmet_term(state, at, approval, request) {
         return refuse(reason);
     }

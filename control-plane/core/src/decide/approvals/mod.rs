@@ -40,12 +40,14 @@ use crate::types::refusal::Refusal;
 use crate::types::text::check_length;
 use crate::{GROUP_ADMINS, GROUP_DBA};
 
+/// Decides an approval command, and returns the events that carry it out.
 pub(super) fn decide(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     command: &ApprovalCommand,
 ) -> Result<Vec<Event>, Refusal> {
     match command {
+        // Edges send these commands for the SQL that policy holds.
         ApprovalCommand::RequestApproval { id, request } => {
             request_approval(state, actor, at, id, request)
         }
@@ -57,6 +59,8 @@ pub(super) fn decide(
         ApprovalCommand::ReportScript { id, progress } => {
             scripts::decide_report(state, actor, id, *progress)
         }
+
+        // People decide a request with these commands.
         ApprovalCommand::Vote {
             id,
             approve: true,
@@ -71,13 +75,15 @@ pub(super) fn decide(
                 ApprovingVote { id, reason, sessions, follow_up, authenticated_at, slack: None };
             decide_approve_vote(state, actor, at, &vote)
         }
-        ApprovalCommand::VoteInSlack(vote) => slack_votes::decide(state, (actor, at), vote),
         ApprovalCommand::Vote { id, approve: false, reason, .. } => {
             decline_or_deny(state, (actor, at), id, reason)
         }
+        ApprovalCommand::VoteInSlack(vote) => slack_votes::decide(state, (actor, at), vote),
         ApprovalCommand::Confirm { id, authenticated_at } => {
             confirmation::confirm(state, (actor, at), id, *authenticated_at)
         }
+
+        // These commands use a grant, or end a request.
         ApprovalCommand::UseGrant { id, key, binding_digest } => {
             use_grant(state, actor, at, &GrantUsage { id, key, binding_digest })
         }
@@ -88,6 +94,8 @@ pub(super) fn decide(
             withdraw_waiting_session(state, actor, id, key, reason)
         }
         ApprovalCommand::RevokeApproval { id, reason } => revoke(state, (actor, at), id, reason),
+
+        // These commands are for requests that have no SQL.
         ApprovalCommand::RequestAccess { id, request } => {
             access::decide_request(state, (actor, at), id, request)
         }
@@ -100,11 +108,14 @@ pub(super) fn decide(
         ApprovalCommand::ObserveService { id, service, duration, reason } => {
             observe::decide_request(state, (actor, at), id, service, *duration, reason)
         }
+
+        // These commands end approvals that are outdated or overdue.
         ApprovalCommand::SuspendTemplate { id } => {
             templates::suspend_outdated_template(state, actor, id)
         }
         ApprovalCommand::ExpireDue => {
-            require_system_caller(actor).map(|()| expire_due_approvals(state, at))
+            require_system_caller(actor)?;
+            Ok(expire_due_approvals(state, at))
         }
     }
 }
@@ -140,6 +151,8 @@ fn require_environment_edge<'s, 'a>(
     })
 }
 
+/// Decides an edge's request for the approval of SQL. The request gets the id `id`, unless an
+/// existing approval already serves it.
 fn request_approval(
     state: &ControlState,
     actor: &ActorName,
@@ -150,11 +163,12 @@ fn request_approval(
     let (edge, _) = require_environment_edge(state, actor, request)?;
     let request = accept_request(request.clone())?;
 
+    // An edge may send a request again under the same key, but only for the same statement.
     let session = WaitingSession::from_request(edge, &request);
-    if let Some((earlier, seat)) = state.find_waiter(edge, &request.idempotency_key, None) {
+    if let Some((earlier, waiter)) = state.find_waiter(edge, &request.idempotency_key, None) {
         let is_same_claim =
-            seat.session.is_claim && seat.session.binding_digest == request.binding_digest;
-        if is_same_claim || join::is_same_request(&earlier.request, &seat.session, &request) {
+            waiter.session.is_claim && waiter.session.binding_digest == request.binding_digest;
+        if is_same_claim || join::is_same_request(&earlier.request, &waiter.session, &request) {
             return Ok(Vec::new());
         }
         return Err(Refusal::Conflict(format!(
@@ -163,6 +177,7 @@ fn request_approval(
         )));
     }
 
+    // If the database is not in the request's environment, the refusal says where it is.
     if state.database_in_environment(&request.environment, &request.database).is_none() {
         let (_, database) = state.find_database(&request.database)?;
         return Err(Refusal::Conflict(format!(
@@ -174,6 +189,8 @@ fn request_approval(
     let requester = state.resolve_requester(&request, at)?;
     confirmation::check_has_human_confirmer(&request, &requester)?;
 
+    // No new request is needed if the statement is already approved, if the session can join a
+    // pending request, or if an open request asks for the same thing.
     if let Some(claim) = later_runs::claim_approved_retry(state, at, edge, &request) {
         return Ok(vec![claim]);
     }
@@ -190,10 +207,12 @@ fn request_approval(
         return Err(Refusal::Conflict(format!("approval {id} already exists; try again")));
     }
 
+    // Neither the requester nor anyone for whom it acts may vote.
     let mut involved: BTreeSet<PrincipalId> = request.on_behalf_of.iter().cloned().collect();
     involved.extend(requester.chain_ids().cloned());
-    // Nobody waits for a script or a template.
-    let expires = match request.subject {
+
+    // No session waits for a script or a template, so those get the longest timeout.
+    let timeout = match request.subject {
         RequestSubject::Statement { .. } => request.expires.min(APPROVAL_TIMEOUT_MAX),
         _ => APPROVAL_TIMEOUT_MAX,
     };
@@ -203,7 +222,7 @@ fn request_approval(
         edge: edge.clone(),
         request,
         excluded_voters: involved.into_iter().collect(),
-        expires_at: at.plus(expires),
+        expires_at: at.plus(timeout),
     }])
 }
 
@@ -214,34 +233,36 @@ struct GrantUsage<'a> {
     binding_digest: &'a BindingDigest,
 }
 
+/// Consumes the grant of one waiting session, so that the calling edge can run its statement.
 fn use_grant(
     state: &ControlState,
     actor: &ActorName,
     at: Timestamp,
-    used: &GrantUsage<'_>,
+    usage: &GrantUsage<'_>,
 ) -> Result<Vec<Event>, Refusal> {
-    let approval = find_approval(state, used.id)?;
-    let seat = require_waiter_of_calling_edge(state, actor, approval, used.key)?;
+    let approval = find_approval(state, usage.id)?;
+    let waiter = require_waiter_of_calling_edge(state, actor, approval, usage.key)?;
 
     // C4: a session's grant is used at most once, before it expires, and only for exactly what was
     // approved.
-    if seat.status != ApprovalStatus::Granted {
-        return Err(wrong_status_refusal(approval, seat.status));
+    if waiter.status != ApprovalStatus::Granted {
+        return Err(wrong_status_refusal(approval, waiter.status));
     }
+    // A script that has started may continue past the expiry of its approval.
     if approval.expires_at <= at && approval.script_run.is_none() {
         return Err(wrong_status_refusal(approval, ApprovalStatus::Expired));
     }
-    if seat.session.binding_digest != *used.binding_digest {
+    if waiter.session.binding_digest != *usage.binding_digest {
         let why = "the statement, its session or the basis of the decision has changed";
         return Err(Refusal::NotCovered(approval.id.to_string(), why));
     }
-    if !seat.session.is_claim
-        && !matches!(approval.request.subject, RequestSubject::Statement { .. })
-    {
+    let is_for_statement = matches!(approval.request.subject, RequestSubject::Statement { .. });
+    if !is_for_statement && !waiter.session.is_claim {
         let why = "a template or a script runs only under a claim";
         return Err(Refusal::NotCovered(approval.id.to_string(), why));
     }
 
+    // The requester and the approvers must still have the rights that they had at the vote.
     state.resolve_requester(&approval.request, at)?;
     let approvers = state.valid_approvers(approval, at);
     if state.first_incomplete_step(&approval.request, &approvers).is_some() {
@@ -251,8 +272,8 @@ fn use_grant(
 
     Ok(vec![Event::ApprovalUsed {
         id: approval.id.clone(),
-        binding_digest: *used.binding_digest,
-        key: seat.session.idempotency_key.clone(),
+        binding_digest: *usage.binding_digest,
+        key: waiter.session.idempotency_key.clone(),
     }])
 }
 
@@ -279,7 +300,8 @@ fn finish_statements(
     Ok(state.approvals.values().flat_map(of).collect())
 }
 
-/// Withdraws one session from a request. Withdrawing the last session cancels the request.
+/// Withdraws the calling edge's session with the idempotency key `key` from a request. Withdrawing
+/// the last session cancels the request.
 fn withdraw_waiting_session(
     state: &ControlState,
     actor: &ActorName,
@@ -289,23 +311,25 @@ fn withdraw_waiting_session(
 ) -> Result<Vec<Event>, Refusal> {
     check_length("the reason", reason)?;
     let approval = find_approval(state, id)?;
-    let seat = require_waiter_of_calling_edge(state, actor, approval, key)?;
-    if !seat.status.can_expire() {
+    let waiter = require_waiter_of_calling_edge(state, actor, approval, key)?;
+    if !waiter.status.can_expire() {
         // Already used or ended, so there is nothing to cancel.
         return Ok(Vec::new());
     }
 
+    // The request remains if another session still needs it, or if a session has used it.
+    let has_other_sessions = approval.waiters.pending_or_granted_count() > 1;
+    let was_used = approval.waiters.count_with_status(ApprovalStatus::Used) > 0;
     let id = id.clone();
     let reason = reason.to_owned();
-    if approval.waiters.pending_or_granted_count() > 1
-        || approval.waiters.count_with_status(ApprovalStatus::Used) > 0
-    {
-        let WaitingSession { edge, idempotency_key: key, .. } = seat.session.clone();
+    if has_other_sessions || was_used {
+        let WaitingSession { edge, idempotency_key: key, .. } = waiter.session.clone();
         return Ok(vec![Event::ApprovalLeft { id, edge, key, reason }]);
     }
     Ok(vec![Event::ApprovalCancelled { id, reason }])
 }
 
+/// Revokes the request `id`, and ends the access or the deployment that it has granted.
 fn revoke(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -315,36 +339,41 @@ fn revoke(
     check_length("the reason", reason)?;
     let approval = find_approval(state, id)?;
 
+    // The request's approvers and administrators may revoke it. So may DBAs, unless it is for a
+    // configuration change.
+    let is_config_change = approval.request.config().is_some();
     let mut groups = approval.request.approver_groups();
-    let is_change = approval.request.config().is_some();
     groups.push(GROUP_ADMINS);
-    if !is_change {
+    if !is_config_change {
         groups.push(GROUP_DBA);
     }
     groups.sort_unstable();
     groups.dedup();
+
     // A requester may revoke their own request if there is no session to cancel it.
-    let may_revoke_own = approval.request.subject != RequestSubject::HELD_STATEMENT
-        && matches!(actor, ActorName::Principal(id) if *id == approval.request.principal);
+    let is_requester =
+        matches!(actor, ActorName::Principal(caller) if *caller == approval.request.principal);
+    let may_revoke_own = is_requester && approval.request.subject != RequestSubject::HELD_STATEMENT;
     if !may_revoke_own {
         require_group_member(state, actor, &groups)?;
     }
 
-    let is_applied = is_change && approval.status == ApprovalStatus::Used;
+    // Nothing is left to revoke once the request has ended or has had its full effect.
+    let is_applied = is_config_change && approval.status == ApprovalStatus::Used;
     let has_deployment_ended = approval.run.is_some() && !approval.is_deploying();
     if approval.status.is_final() || is_applied || has_deployment_ended {
         return Err(wrong_status_refusal(approval, approval.status));
     }
 
     let reason = format!("revoked by {actor}: {reason}");
-    let stopped = deployments::end_events(approval, &reason);
+    let deployment_end_events = deployments::end_events(approval, &reason);
     let mut events = Vec::new();
     // Ending emergency access does not replace its review.
     if !approval.awaits_review() {
         events.push(Event::ApprovalRevoked { id: id.clone(), reason });
     }
     events.extend(access::early_end_event(state, approval, at));
-    events.extend(stopped);
+    events.extend(deployment_end_events);
     Ok(events)
 }
 

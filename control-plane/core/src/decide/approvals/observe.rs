@@ -17,7 +17,8 @@ use crate::state::callers::require_human_admin;
 use crate::types::approvals::request::ApprovalRequest;
 use crate::types::refusal::Refusal;
 
-/// Decides a request. It waits for another administrator while the two-administrator rule is on (C7).
+/// Decides an administrator's request to put `service` in observe mode for `duration`. It waits for
+/// another administrator while the two-administrator rule is on (C7).
 pub(super) fn decide_request(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -32,7 +33,8 @@ pub(super) fn decide_request(
             "observe mode is only for services, and {service} is not one"
         )));
     }
-    if reason.trim().is_empty() || !(DurationMs(1)..=OBSERVE_DURATION_MAX).contains(&duration) {
+    let has_valid_duration = (DurationMs(1)..=OBSERVE_DURATION_MAX).contains(&duration);
+    if reason.trim().is_empty() || !has_valid_duration {
         let longest = OBSERVE_DURATION_MAX.describe();
         return Err(Refusal::Invalid(format!(
             "observe mode needs a reason, and can last at most {longest}"
@@ -42,17 +44,19 @@ pub(super) fn decide_request(
         return Err(Refusal::Conflict(format!("approval {id} already exists; try again")));
     }
 
+    // A service can have only one open request for observe mode.
     let duplicate = state.approvals.values().find(|approval| {
         let is_open = approval.status.can_expire() && at < approval.expires_at;
         is_open && approval.request.is_for_observe_mode() && approval.request.principal == *service
     });
     if let Some(duplicate) = duplicate {
-        let id = &duplicate.id;
+        let open_id = &duplicate.id;
         return Err(Refusal::Conflict(format!(
-            "{id} already requests observe mode for {service}; wait for it, or withdraw it with `writ approvals revoke {id}`"
+            "{open_id} already requests observe mode for {service}; wait for it, or withdraw it with `writ approvals revoke {open_id}`"
         )));
     }
 
+    // Observe mode is a temporary membership of the service in a built-in group.
     let permitted = PermittedAccess {
         access: RequestedAccess { group: parse_name(OBSERVE_GROUP)?, duration, emergency: false },
         reason: reason.to_owned(),
@@ -68,16 +72,20 @@ pub(super) fn decide_request(
     let requester = state.resolve_actor_chain(service)?;
     check_pending_limits(state, &edge, &request.environment, &requester)?;
 
+    // Without the two-administrator rule, the request is granted and takes effect at once.
     let started =
         if state.needs_two_administrators() { None } else { grant_event(id, &request, at) };
     let excluded_voters = vec![administrator.clone()];
     let expires_at = at.plus(request.expires);
     let requested =
         Event::ApprovalRequested { id: id.clone(), edge, request, excluded_voters, expires_at };
-    let Some(started) = started else { return Ok(vec![requested]) };
 
-    let granted = Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(duration) };
-    Ok(vec![requested, granted, started])
+    let mut events = vec![requested];
+    if let Some(started) = started {
+        events.push(Event::ApprovalGranted { id: id.clone(), usable_until: at.plus(duration) });
+        events.push(started);
+    }
+    Ok(events)
 }
 
 /// Fails if the administrator who requested observe mode no longer is one.

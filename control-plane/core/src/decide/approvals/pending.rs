@@ -25,7 +25,9 @@ pub(super) fn check_pending_limits(
     environment: &EnvironmentName,
     requester: &Actor,
 ) -> Result<(), Refusal> {
+    // An agent's requests count for the person at the end of its chain.
     let person = requester.chain_ids().last().unwrap_or(&requester.principal.id);
+
     let mut total_count: usize = 0;
     let mut person_count: usize = 0;
     let mut edge_count: usize = 0;
@@ -35,6 +37,7 @@ pub(super) fn check_pending_limits(
         }
         total_count += 1;
 
+        // The excluded voters include everyone for whom the requester acts.
         let involves_person =
             approval.request.principal == *person || approval.excluded_voters.contains(person);
         // Count per environment: a compromised edge could file requests in any user's name.
@@ -42,8 +45,9 @@ pub(super) fn check_pending_limits(
             person_count += 1;
         }
 
+        // A request counts for the edge of the session that created it.
         let first_waiter = approval.waiters.iter().next();
-        if first_waiter.is_some_and(|seat| seat.session.edge == *edge) {
+        if first_waiter.is_some_and(|waiter| waiter.session.edge == *edge) {
             edge_count += 1;
         }
     }
@@ -88,14 +92,19 @@ pub(super) fn find_approval<'s>(
     })
 }
 
+/// Returns the refusal of a command that is not possible in `status`, which is the status of the
+/// approval or of one of its sessions. The refusal tells the caller what to do next.
 pub(super) fn wrong_status_refusal(approval: &Approval, status: ApprovalStatus) -> Refusal {
     let request = &approval.request;
     let is_deployment_or_script = request.deployment().is_some() || request.script().is_some();
     let is_config_change = request.config().is_some();
-    let next = match status {
+
+    let advice = match status {
         _ if is_deployment_or_script => "`writ approvals show` has the details",
         ApprovalStatus::Used if is_config_change => "the change was made",
         _ if is_config_change => "its author must run the command again",
+
+        // The remaining advice is written for a request to run a statement.
         ApprovalStatus::Pending => "it needs more votes first",
         ApprovalStatus::Granted => {
             "the edge is about to use it; revoke it with `writ approvals revoke`"
@@ -107,7 +116,7 @@ pub(super) fn wrong_status_refusal(approval: &Approval, status: ApprovalStatus) 
         _ => "run the statement again to request a new one",
     };
 
-    let why = match approval.ended_reason.as_str() {
+    let reason_suffix = match approval.ended_reason.as_str() {
         "" => String::new(),
         reason => format!(" ({reason})"),
     };
@@ -115,7 +124,7 @@ pub(super) fn wrong_status_refusal(approval: &Approval, status: ApprovalStatus) 
     Refusal::ApprovalState {
         id: approval.id.to_string(),
         status: status.as_str(),
-        reason: why,
-        next,
+        reason: reason_suffix,
+        next: advice,
     }
 }

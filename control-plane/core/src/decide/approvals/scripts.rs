@@ -14,7 +14,8 @@ use crate::types::approvals::Approval;
 use crate::types::approvals::request::{ApprovalRequest, ApprovalStatus, RequestSubject};
 use crate::types::refusal::Refusal;
 
-/// Returns the reason why a script's approval does not cover its start, or a statement of its run.
+/// Returns the reason why a script's approval does not cover `request`, or `None` if it does. The
+/// request is either for the start of the script, or for a statement of its run.
 pub(super) fn find_claim_obstacle(
     approval: &Approval,
     at: Timestamp,
@@ -26,16 +27,18 @@ pub(super) fn find_claim_obstacle(
         return Some("only its requester can run the script");
     }
 
+    // A held statement is covered only in the session that is running the script.
     if request.subject == RequestSubject::HELD_STATEMENT {
-        let is_of_run = approval.script_runner().is_some_and(|runner| {
+        let is_from_runner = approval.script_runner().is_some_and(|runner| {
             runner.session.edge == *edge && runner.session.session == request.session
         });
-        if is_of_run && approval.status == ApprovalStatus::Used {
+        if is_from_runner && approval.status == ApprovalStatus::Used {
             return None;
         }
         return Some("the script's approval has ended");
     }
 
+    // The script starts only once, and only exactly as it was approved.
     if approval.script_run.is_some() {
         Some("the script has already been started")
     } else if !is_usable(approval, at) {

@@ -9,11 +9,13 @@ use crate::state::ControlState;
 use crate::types::actor::ActorName;
 use crate::types::refusal::Refusal;
 
+/// Decides a vote that was cast with a button in Slack.
 pub(super) fn decide(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     SlackVote { account, id, approve, reason, follow_up }: &SlackVote,
 ) -> Result<Vec<Event>, Refusal> {
+    // The Slack account must still be linked to the user who was chosen as the actor.
     let voter = state.slack_voter(account, at)?;
     if *actor != ActorName::Principal(voter.clone()) {
         return Err(Refusal::Conflict(
@@ -21,6 +23,7 @@ pub(super) fn decide(
         ));
     }
 
+    // Any request can be denied in Slack, but only some can be approved there.
     if !approve {
         return decide_deny_vote(state, (actor, at), id, reason, Some(account));
     }
@@ -32,7 +35,7 @@ pub(super) fn decide(
         )));
     }
 
-    // A message can change under the pointer, so its button never covers more than one session.
+    // A message can change just before the click, so its button covers only one session.
     let vote = ApprovingVote {
         id,
         reason,

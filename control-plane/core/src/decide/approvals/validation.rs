@@ -77,17 +77,22 @@ fn check_text_sizes(request: &ApprovalRequest) -> Result<(), Refusal> {
     check_size(SHOWN_TEXT_BYTES_MAX, "its bind values", bind_summary.len())?;
     check_size(CLIENT_TEXT_BYTES_MAX, "the application's name", application_name.len())?;
 
-    let columns =
-        columns.iter().flat_map(|c| [&c.schema, &c.relation, &c.column, &c.tag]).map(String::len);
-    check_size(NAME_LIST_BYTES_MAX, "the names of its columns", columns.sum())?;
-    let objects = objects.iter().map(String::len);
-    check_size(NAME_LIST_BYTES_MAX, "the names of its objects", objects.sum())?;
+    // Lists of names are limited by their total size.
+    let column_names = columns
+        .iter()
+        .flat_map(|column| [&column.schema, &column.relation, &column.column, &column.tag]);
+    let column_bytes: usize = column_names.map(String::len).sum();
+    check_size(NAME_LIST_BYTES_MAX, "the names of its columns", column_bytes)?;
 
-    let people = on_behalf_of.iter().map(|id| id.to_string().len());
-    let groups = approvers.iter().map(|group| group.as_str().len());
-    let rules = rules.iter().map(|rule| rule.as_str().len());
-    let others = people.chain(groups).chain(rules).chain(kinds.iter().map(String::len));
-    check_size(NAME_LIST_BYTES_MAX, "the names of its rules and groups", others.sum())
+    let object_bytes: usize = objects.iter().map(String::len).sum();
+    check_size(NAME_LIST_BYTES_MAX, "the names of its objects", object_bytes)?;
+
+    let principal_bytes: usize = on_behalf_of.iter().map(|id| id.to_string().len()).sum();
+    let group_bytes: usize = approvers.iter().map(|group| group.as_str().len()).sum();
+    let rule_bytes: usize = rules.iter().map(|rule| rule.as_str().len()).sum();
+    let kind_bytes: usize = kinds.iter().map(String::len).sum();
+    let other_bytes = principal_bytes + group_bytes + rule_bytes + kind_bytes;
+    check_size(NAME_LIST_BYTES_MAX, "the names of its rules and groups", other_bytes)
 }
 
 fn check_subject(request: &ApprovalRequest) -> Result<(), Refusal> {
@@ -160,6 +165,7 @@ pub(super) fn accept_request(request: ApprovalRequest) -> Result<Box<ApprovalReq
     Ok(Box::new(ApprovalRequest { ticket, ..request }))
 }
 
+/// Checks the duration and the texts of a request for a deployment. `reason` is the requester's.
 fn validate_request(deployment: &RequestedDeployment, reason: &str) -> Result<(), Refusal> {
     let RequestedDeployment { duration, allowance, command, commit, plan, engine: _ } = deployment;
     check_length("the command", command)?;
@@ -172,10 +178,11 @@ fn validate_request(deployment: &RequestedDeployment, reason: &str) -> Result<()
         )));
     }
 
-    let mut lines = allowance.may_drop.iter().map(String::as_str).chain([reason]);
-    let has_invalid_line =
-        lines.any(|line| line.trim().is_empty() || line.contains(char::is_control));
-    if reason.len() > PURPOSE_BYTES_MAX || has_invalid_line {
+    // The reason and the names of the objects that may be dropped must each be one non-empty line.
+    let is_invalid_line = |line: &str| line.trim().is_empty() || line.contains(char::is_control);
+    let has_invalid_name = allowance.may_drop.iter().any(|name| is_invalid_line(name));
+    let has_invalid_reason = reason.len() > PURPOSE_BYTES_MAX || is_invalid_line(reason);
+    if has_invalid_reason || has_invalid_name {
         return Err(Refusal::Invalid(format!(
             "the reason and each name in --may-drop must be one line of 1 to {PURPOSE_BYTES_MAX} bytes"
         )));

@@ -26,6 +26,8 @@ pub(super) struct ApprovingVote<'a> {
     pub(super) slack: Option<&'a SlackAccount>,
 }
 
+/// Records an approving vote. If it completes a step, the request passes to the next step's
+/// approvers or, after the last step, is granted.
 pub(super) fn decide_approve_vote(
     state: &ControlState,
     actor: &ActorName,
@@ -53,6 +55,7 @@ pub(super) fn decide_approve_vote(
     };
     events.push(Event::ApprovalVoted { id: approval.id.clone(), vote });
 
+    // The request is granted if no step is incomplete once this vote is counted.
     let mut approvers = state.valid_approvers(approval, at);
     let step_before_vote = state.first_incomplete_step(&approval.request, &approvers);
     approvers.push(approver);
@@ -62,9 +65,9 @@ pub(super) fn decide_approve_vote(
         return Ok(events);
     };
 
+    // If the vote has completed an earlier step, the next approvers get their full time.
     let has_advanced = step_before_vote.is_some_and(|(index, _)| index < next_index);
     if has_advanced {
-        // The next approvers get their full time.
         let wait = approval.request.expires.min(APPROVAL_TIMEOUT_MAX);
         events.push(Event::ApprovalAdvanced {
             id: approval.id.clone(),
@@ -76,6 +79,8 @@ pub(super) fn decide_approve_vote(
     Ok(events)
 }
 
+/// Records a denying vote. One such vote denies the request. `slack` is the voter's account if the
+/// vote was cast in Slack.
 pub(super) fn decide_deny_vote(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -94,12 +99,14 @@ pub(super) fn decide_deny_vote(
         slack: slack.cloned(),
     };
 
-    let reason = if reason.is_empty() { "no reason given" } else { reason };
-    let reason = format!("denied by {approver}: {reason}");
+    let stated_reason = if reason.is_empty() { "no reason given" } else { reason };
+    let denial_reason = format!("denied by {approver}: {stated_reason}");
     let mut events = vec![
         Event::ApprovalVoted { id: id.clone(), vote },
-        Event::ApprovalDenied { id: id.clone(), reason },
+        Event::ApprovalDenied { id: id.clone(), reason: denial_reason },
     ];
+
+    // Emergency access has already started, so its denial also ends it.
     events.extend(access::early_end_event(state, approval, at));
     Ok(events)
 }

@@ -27,12 +27,15 @@ const TYPO_SIMILARITY_MIN: f64 = 0.85;
 /// The maximum edit distance at which a tag is treated as a typo of another.
 const TAG_TYPO_DISTANCE_MAX: usize = 2;
 
+/// Decides an edge's report of the classifications that it has detected in the database `name`.
+/// `environment` is the edge's environment. The report replaces the previous one.
 pub(super) fn decide_detection_report(
     state: &ControlState,
     environment: Option<&EnvironmentName>,
     name: &DatabaseName,
     columns: &[ColumnClassification],
 ) -> Result<Vec<Event>, Refusal> {
+    // An edge may report only on the databases of its own environment.
     let database =
         environment.and_then(|environment| state.database_in_environment(environment, name));
     let Some((key, _)) = database else {
@@ -47,7 +50,7 @@ pub(super) fn decide_detection_report(
             columns.len()
         )));
     }
-    if columns.iter().any(|c| c.source != ClassificationSource::Detected) {
+    if columns.iter().any(|column| column.source != ClassificationSource::Detected) {
         return Err(Refusal::Invalid(
             "an edge may report only detected classifications, not overrides".to_owned(),
         ));
@@ -57,21 +60,26 @@ pub(super) fn decide_detection_report(
         check_name_lengths(&column.column)?;
     }
 
-    let mut columns = columns.to_vec();
-    columns.sort_by(|a, b| a.column.cmp(&b.column));
-    columns.dedup_by(|a, b| a.column == b.column);
+    // The stored list is sorted by column, so that it can be searched and compared.
+    let mut reported = columns.to_vec();
+    reported.sort_by(|left, right| left.column.cmp(&right.column));
+    reported.dedup_by(|left, right| left.column == right.column);
 
     // Edges report repeatedly, from different samples. An equivalent report must not start a new
     // epoch.
-    let is_equivalent = |stored: &ClassifiedColumns| {
-        let mut pairs = stored.detected.iter().zip(&columns);
-        stored.detected.len() == columns.len() && pairs.all(|(old, new)| old.is_equivalent_to(new))
-    };
-    if state.classifications.get(&key).is_some_and(is_equivalent) {
+    if let Some(stored) = state.classifications.get(&key)
+        && is_equivalent_report(stored, &reported)
+    {
         return Ok(Vec::new());
     }
 
-    Ok(split_report_into_events(&key, columns))
+    Ok(split_report_into_events(&key, reported))
+}
+
+/// Returns true if the sorted columns in `reported` are equivalent to the stored detections.
+fn is_equivalent_report(stored: &ClassifiedColumns, reported: &[ColumnClassification]) -> bool {
+    let mut pairs = stored.detected.iter().zip(reported);
+    stored.detected.len() == reported.len() && pairs.all(|(old, new)| old.is_equivalent_to(new))
 }
 
 /// Returns events that adopt each sensitive tag in `reported`, a node's classifications, where the
@@ -88,10 +96,12 @@ pub(crate) fn adopt_sensitive_tags(
         effective.get(index)?.tag.as_ref()
     };
 
+    // An override is adopted with an event of its own. Detected tags are collected for one report.
     let mut events = Vec::new();
     let mut detected = Vec::new();
     for entry in reported {
-        if entry.tag.is_none() || current_tag(&entry.column) == entry.tag.as_ref() {
+        let has_new_tag = entry.tag.is_some() && current_tag(&entry.column) != entry.tag.as_ref();
+        if !has_new_tag {
             continue;
         }
         if entry.source == ClassificationSource::Override {
@@ -107,8 +117,8 @@ pub(crate) fn adopt_sensitive_tags(
         return events;
     }
 
-    // The node has a detected tag for this column, so the override must have been reset since the
-    // backup.
+    // If the node has a detected tag for a column that is overridden here, the override must have
+    // been reset since the backup.
     for entry in &detected {
         if stored.overrides.iter().any(|overridden| overridden.column == entry.column) {
             let column = entry.column.clone();
@@ -116,7 +126,8 @@ pub(crate) fn adopt_sensitive_tags(
         }
     }
 
-    // The node's entries come last, so they replace the stored ones.
+    // A report replaces all detected tags, so it must include the stored ones. The node's entries
+    // come last, and so take precedence.
     let mut merged: BTreeMap<ColumnRef, ColumnClassification> = BTreeMap::new();
     for entry in stored.detected.iter().cloned().chain(detected) {
         merged.insert(entry.column.clone(), entry);
@@ -131,29 +142,33 @@ fn split_report_into_events(
     database: &DatabaseKey,
     columns: Vec<ColumnClassification>,
 ) -> Vec<Event> {
+    // Each part takes columns until it would exceed the limit, but takes at least one.
     let mut parts = Vec::new();
     let mut part = Vec::new();
-    let mut bytes = 0;
+    let mut part_bytes = 0;
 
     for column in columns {
         // A serialization error is reported later, when the event is sealed.
-        let size = serde_json::to_string(&column).map_or(0, |text| text.len());
-        if bytes + size > CLASSIFICATION_BYTES_PER_EVENT && !part.is_empty() {
+        let column_bytes = serde_json::to_string(&column).map_or(0, |text| text.len());
+        if part_bytes + column_bytes > CLASSIFICATION_BYTES_PER_EVENT && !part.is_empty() {
             parts.push(std::mem::take(&mut part));
-            bytes = 0;
+            part_bytes = 0;
         }
-        bytes += size;
+        part_bytes += column_bytes;
         part.push(column);
     }
     parts.push(part);
 
-    let parts = parts.into_iter().enumerate();
-    let event = |(number, columns)| Event::ClassificationDetected {
-        database: database.clone(),
-        columns,
-        is_continuation: number > 0,
-    };
-    parts.map(event).collect()
+    // The first event replaces the stored list, and the others add to it.
+    let mut events = Vec::new();
+    for (index, columns) in parts.into_iter().enumerate() {
+        events.push(Event::ClassificationDetected {
+            database: database.clone(),
+            columns,
+            is_continuation: index > 0,
+        });
+    }
+    events
 }
 
 /// Overrides a column's classification. If `ahead` is true, the column and the tag need not exist
@@ -194,6 +209,7 @@ fn check_mask_preserved(
     })
 }
 
+/// Returns the event that tags a column by hand. A `tag` of `None` marks the column as harmless.
 fn override_events(
     state: &ControlState,
     database: &DatabaseKey,
@@ -213,14 +229,16 @@ fn override_events(
         source: ClassificationSource::Override,
     };
 
-    let known = state.classifications.get(database);
-    if known.is_some_and(|known| known.overrides.contains(&classification)) {
-        return Ok(Vec::new());
-    }
-    if known.is_some_and(|known| known.overrides.len() >= CLASSIFIED_COLUMNS_MAX) {
-        return Err(Refusal::Conflict(format!(
-            "{database} has reached the limit of {CLASSIFIED_COLUMNS_MAX} overridden columns"
-        )));
+    if let Some(stored) = state.classifications.get(database) {
+        // Repeating an identical override changes nothing.
+        if stored.overrides.contains(&classification) {
+            return Ok(Vec::new());
+        }
+        if stored.overrides.len() >= CLASSIFIED_COLUMNS_MAX {
+            return Err(Refusal::Conflict(format!(
+                "{database} has reached the limit of {CLASSIFIED_COLUMNS_MAX} overridden columns"
+            )));
+        }
     }
 
     Ok(vec![Event::ClassificationOverridden { database: database.clone(), classification }])
@@ -259,21 +277,24 @@ fn check_column_exists(
     database: &DatabaseKey,
     column: &ColumnRef,
 ) -> Result<(), Refusal> {
+    // Until the first scan, the columns are unknown, so any name is accepted.
     let Some(stored) = state.classifications.get(database) else { return Ok(()) };
     if stored.detected.is_empty() {
         return Ok(());
     }
-    // `decide_detection_report` sorted them.
-    if stored.detected.binary_search_by(|seen| seen.column.cmp(column)).is_ok() {
+
+    // The detected columns are stored in sorted order.
+    if stored.detected.binary_search_by(|entry| entry.column.cmp(column)).is_ok() {
         return Ok(());
     }
 
+    // The refusal suggests the most similar column, if it is close enough to be the intended one.
     let wanted = column.to_string();
-    let scored_names = stored.detected.iter().map(|seen| {
-        let name = seen.column.to_string();
+    let scored_names = stored.detected.iter().map(|entry| {
+        let name = entry.column.to_string();
         (strsim::jaro_winkler(&name, &wanted), name)
     });
-    let closest = scored_names.max_by(|(a, _), (b, _)| a.total_cmp(b));
+    let closest = scored_names.max_by(|(left, _), (right, _)| left.total_cmp(right));
     let suggestion = match closest {
         Some((similarity, name)) if similarity >= TYPO_SIMILARITY_MIN => {
             format!("did you mean {name}? ")

@@ -23,13 +23,14 @@ use crate::{GROUP_ADMINS, GROUP_DBA};
 /// The maximum number of databases.
 const DATABASES_MAX: usize = 10_000;
 
+/// Decides a command for an environment, a database or the classification of its columns.
 pub(super) fn decide(
     state: &ControlState,
-    by: CommandContext<'_>,
+    (actor, _): CommandContext<'_>,
     command: &DatabaseCommand,
 ) -> Result<Vec<Event>, Refusal> {
-    let (actor, _) = by;
     match command {
+        // Only administrators change environments and databases.
         DatabaseCommand::SetEnvironment { environment } => {
             require_group_member(state, actor, &[GROUP_ADMINS])?;
             decide_set_environment(state, environment)
@@ -43,6 +44,8 @@ pub(super) fn decide(
             let (key, _) = state.find_database(name)?;
             Ok(vec![Event::DatabaseRemoved { name: key.clone() }])
         }
+
+        // Edges report the classifications that they detect.
         DatabaseCommand::ReportClassification { database, columns } => {
             let (_, node) = require_edge_caller(state, actor)?;
             classifications::decide_detection_report(
@@ -52,6 +55,8 @@ pub(super) fn decide(
                 columns,
             )
         }
+
+        // Administrators and DBAs may correct a classification by hand.
         DatabaseCommand::OverrideClassification {
             database,
             column,
@@ -136,6 +141,7 @@ fn check_engine_settings(database: &Database) -> Result<(), Refusal> {
     }
 }
 
+/// Checks a database's settings, and returns the event that adds or changes it.
 fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>, Refusal> {
     check_length("the owner", &database.owner)?;
     require_environment(state, &database.environment)?;
@@ -159,13 +165,14 @@ fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>,
         )));
     }
 
+    // The TLS settings must be consistent with each other.
     if database.client_certificate.is_some() && database.tls == UpstreamTls::Disable {
         return Err(Refusal::Invalid(format!(
             "database {} has a client certificate, but TLS is disabled; set --tls verify-full",
             database.name
         )));
     }
-    // Anybody can get a certificate from a public CA.
+    // `verify-ca` does not check the host name, and anybody can get a certificate from a public CA.
     if database.tls == UpstreamTls::VerifyCa && !database.tags.contains_key(CA_FILE_TAG) {
         return Err(Refusal::Invalid(
             "verify-ca needs the server's CA; name its file with --tls-ca-file".to_owned(),
@@ -184,6 +191,7 @@ fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>,
         check_restricted_or_writer_role(database, kind)?;
     }
 
+    // An existing database keeps its key and its engine. Identical settings need no event.
     let key = match state.database_in_environment(&database.environment, &database.name) {
         Some((_, existing)) if existing == database => return Ok(Vec::new()),
         Some((_, existing)) if existing.engine != database.engine => {
@@ -197,11 +205,13 @@ fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>,
         None => allocate_database_key(state, database)?,
     };
 
-    let key = if key.as_str() == database.name.as_str() { None } else { Some(key) };
-    Ok(vec![Event::DatabaseSet { database: database.clone(), key }])
+    // The event records the key only if it differs from the name.
+    let recorded_key = if key.as_str() == database.name.as_str() { None } else { Some(key) };
+    Ok(vec![Event::DatabaseSet { database: database.clone(), key: recorded_key }])
 }
 
-/// Checks that a database may be added, and returns its key.
+/// Checks that a database may be added, and returns its key. The key is the database's name, or
+/// `ENVIRONMENT/NAME` if another database already has that name.
 fn allocate_database_key(
     state: &ControlState,
     database: &Database,
@@ -213,6 +223,7 @@ fn allocate_database_key(
         )));
     }
 
+    // The qualified form must be valid and unused, even if the name alone becomes the key.
     let invalid = || {
         Refusal::Invalid(format!(
             "invalid database name {name}; use a short name without `/`, and give the environment separately"
@@ -224,6 +235,7 @@ fn allocate_database_key(
         return Err(invalid());
     }
 
+    // Another environment may use the very same name, but not one that only looks the same.
     let existing_names = || state.databases.values().map(|existing| existing.name.as_str());
     if existing_names().any(|existing| existing == name) {
         return Ok(qualified_key);

@@ -48,6 +48,7 @@ pub(super) fn bootstrap_provider(
     Ok(events)
 }
 
+/// Checks that a new trust is valid, and does not conflict with the existing ones.
 fn check_trust(state: &ControlState, trust: &Trust) -> Result<(), Refusal> {
     let federation = &state.credentials.federation;
     match trust {
@@ -70,12 +71,15 @@ fn check_trust(state: &ControlState, trust: &Trust) -> Result<(), Refusal> {
             Ok(())
         }
         Trust::Mapping { provider, mapping } => {
+            // The provider must exist, and it must be possible to add the group if it is missing.
             federation.provider(provider)?;
             principals::add_missing_groups(state, &[mapping.group.clone()].into())?;
             check_text("the provider's group", &mapping.provider_group)
         }
         Trust::ScimToken { provider, hash } => {
             federation.provider(provider)?;
+
+            // A SCIM token selects its provider, so two providers cannot share one.
             if let Some((other, _)) = federation.find_provider_by_scim_token(*hash)
                 && other != provider
             {
@@ -90,6 +94,8 @@ fn check_trust(state: &ControlState, trust: &Trust) -> Result<(), Refusal> {
         Trust::Link { provider, subject, user } => {
             check_principal_kind(state, user, PrincipalKind::User)?;
             check_text("the subject", subject)?;
+
+            // An account at a provider belongs to at most one user.
             let issuer = &federation.provider(provider)?.settings.issuer.url;
             if let Some(owner) = federation.user_for_account(issuer, subject)
                 && owner != user
@@ -128,6 +134,8 @@ fn add_trust_events(
             let groups = [mapping.group.clone()].into();
             events.extend(principals::add_missing_groups(state, &groups)?);
 
+            // The members that SCIM has provisioned get the group now, unless they have since
+            // been linked to another provider.
             let federation = &state.credentials.federation;
             let provider = federation.provider(provider)?;
             let mut grants = Vec::new();
@@ -141,19 +149,20 @@ fn add_trust_events(
             }
             events.extend(replace_mappings(state, at, grants)?);
         }
-        // The new rule may be narrower than the one that it replaces.
+        // The new rule may be narrower than the one that it replaces, so the old tokens must end.
         Trust::Workload { name, .. } => {
             if let Some(replaced) = state.credentials.federation.workloads.get(name) {
                 events.push(Event::TokensEnded { id: replaced.service.clone() });
             }
         }
-        // From now on, only the provider vouches for the user.
+        // From now on, only the provider vouches for the user, so the user's earlier tokens end.
         Trust::Link { user, .. } => events.push(Event::TokensEnded { id: user.clone() }),
     }
 
     Ok(events)
 }
 
+/// Removes a trust, and withdraws the groups and the tokens that depended on it.
 pub(super) fn remove_trust(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -164,6 +173,7 @@ pub(super) fn remove_trust(
     let mut events = vec![Event::TrustRemoved { removal: removal.clone() }];
 
     match removal {
+        // The provider's users lose all of their mapped groups, and their tokens.
         TrustRemoval::Provider { name } => {
             let issuer = &federation.provider(name)?.settings.issuer.url;
             events.extend(withdraw_mapped_groups(issuer, state, at, |_| true)?);
@@ -173,6 +183,7 @@ pub(super) fn remove_trust(
                 }
             }
         }
+        // The provider's users lose the group that this mapping gave them.
         TrustRemoval::Mapping { provider, mapping } => {
             let provider = federation.provider(provider)?;
             if !provider.mappings.contains(mapping) {
@@ -182,14 +193,17 @@ pub(super) fn remove_trust(
             let issuer = &provider.settings.issuer.url;
             events.extend(withdraw_mapped_groups(issuer, state, at, |granted| granted == mapping)?);
         }
+        // If the provider has no token, there is nothing to remove.
         TrustRemoval::ScimToken { provider } => {
             if federation.provider(provider)?.directory.token.is_none() {
                 return Ok(Vec::new());
             }
         }
+        // The tokens of the rule's service end with the rule.
         TrustRemoval::Workload { name } => {
-            let rule = federation.workloads.get(name);
-            let rule = rule.ok_or_else(|| not_found("workload rule", name))?;
+            let Some(rule) = federation.workloads.get(name) else {
+                return Err(not_found("workload rule", name));
+            };
             events.push(Event::TokensEnded { id: rule.service.clone() });
         }
     }

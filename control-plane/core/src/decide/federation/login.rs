@@ -14,6 +14,7 @@ use crate::event::Event;
 use crate::state::ControlState;
 use crate::types::federation::claims::Claims;
 use crate::types::federation::provider::IdentityProvider;
+use crate::types::federation::trust::GroupMapping;
 use crate::types::federation::{ExternalAccount, no_workload_rule_refusal};
 use crate::types::identity::holders::local_part;
 use crate::types::refusal::Refusal;
@@ -24,6 +25,8 @@ const LOGIN_REVOCATION_RETENTION: DurationMs = DurationMs::from_seconds(24 * 60 
 /// The maximum length of a display name from a provider, in characters.
 const DISPLAY_NAME_CHARS_MAX: usize = 200;
 
+/// Creates or updates the user for the verified `claims` from the provider `name`, and gives the
+/// user the mapped groups. `login` is the id of a new login, or `None` for a refresh.
 pub(super) fn log_in_user(
     state: &ControlState,
     at: Timestamp,
@@ -50,25 +53,9 @@ pub(super) fn log_in_user(
         None => choose_id_for_new_account(state, name, provider, claims)?,
     };
 
-    let mut granted = mappings_allowed_by_scim(state, &id, provider.provisioned_mappings(&id));
-    // A guarded membership that only claims have confirmed ends when they no longer do.
-    let unapproved = state.credentials.federation.unapproved.get(&id);
-    granted.retain(|mapping| {
-        let is_unapproved = unapproved.is_some_and(|mappings| mappings.contains(mapping));
-        state.are_all_groups_unguarded([&mapping.group])
-            || !is_unapproved
-            || !state.needs_two_administrators()
-    });
+    let granted = mappings_at_login(state, provider, &id, claims)?;
 
-    // Provisioned groups make the claim optional.
-    let may_omit_claim = provider.directory.knows_groups_of_user(&id)
-        && claims.is_absent(&provider.settings.groups_claim);
-    match provider.matching_group_mappings(claims) {
-        Ok(claimed) => granted.extend(claimed),
-        Err(_) if may_omit_claim => {}
-        Err(refusal) => return Err(refusal),
-    }
-
+    // An existing user can log in only while enabled. A new user is created at the first login.
     let groups = groups_after_mapping(state, &id, &granted);
     let mut events = if state.principals.contains_key(&id) {
         state.resolve_actor_chain(&id)?;
@@ -77,6 +64,7 @@ pub(super) fn log_in_user(
         principals::add_principal(state, &new_user(&id, claims, groups))?
     };
 
+    // The account is logged only if it is new, or if its mappings have changed.
     let stored_account = state.credentials.federation.accounts.get(&id);
     let account = ExternalAccount { issuer: issuer.clone(), subject: subject.to_owned(), granted };
     if stored_account.is_some() {
@@ -98,7 +86,37 @@ pub(super) fn log_in_user(
     Ok(events)
 }
 
-/// Compares a user's name with the provider's, if SCIM or a link chose the user's account.
+/// Returns the group mappings that apply to the user `id`, from SCIM's groups and from `claims`.
+fn mappings_at_login(
+    state: &ControlState,
+    provider: &IdentityProvider,
+    id: &PrincipalId,
+    claims: &Claims,
+) -> Result<BTreeSet<GroupMapping>, Refusal> {
+    let mut granted = mappings_allowed_by_scim(state, id, provider.provisioned_mappings(id));
+
+    // A guarded membership that only claims have confirmed ends when they no longer do.
+    let unapproved = state.credentials.federation.unapproved.get(id);
+    granted.retain(|mapping| {
+        let is_unapproved = unapproved.is_some_and(|mappings| mappings.contains(mapping));
+        state.are_all_groups_unguarded([&mapping.group])
+            || !is_unapproved
+            || !state.needs_two_administrators()
+    });
+
+    // The groups claim is optional if SCIM has provisioned the user's groups.
+    let may_omit_claim = provider.directory.knows_groups_of_user(id)
+        && claims.is_absent(&provider.settings.groups_claim);
+    match provider.matching_group_mappings(claims) {
+        Ok(claimed) => granted.extend(claimed),
+        Err(_) if may_omit_claim => {}
+        Err(refusal) => return Err(refusal),
+    }
+    Ok(granted)
+}
+
+/// Compares a user's name with the provider's, if SCIM or a link chose the user's account. Returns
+/// the event that records a difference, or an error if the difference is not acceptable.
 ///
 /// C7: an administrator can give any name to an account of their own in these ways.
 fn check_name_matches_provider(
@@ -111,16 +129,20 @@ fn check_name_matches_provider(
     let holders = &state.credentials.holders;
     let is_linked = state.credentials.federation.linked.contains_key(id);
     let claimed_id = provider.user_id(claims).ok();
+
+    // A difference is examined only once. Unless an administrator has linked the account, that
+    // happens at the first login.
     let names_agree = claimed_id
         .as_ref()
         .is_some_and(|claimed| claimed == id || local_part(claimed) == id.name());
-    if names_agree
-        || holders.login_names.contains_key(id)
-        || (state.has_logged_in_with_sso(id) && !is_linked)
-    {
+    let is_already_examined =
+        holders.login_names.contains_key(id) || (state.has_logged_in_with_sso(id) && !is_linked);
+    if names_agree || is_already_examined {
         return Ok(None);
     }
 
+    // The account may really belong to an administrator or to a holder of a SCIM token, if it has
+    // the name of one at the provider, or no usable name.
     let administrators =
         state.principals.keys().filter(|other| state.is_member(other, &[crate::GROUP_ADMINS]));
     let mut suspect_names = holders.scim_token_holders().chain(administrators).map(local_part);
@@ -131,6 +153,9 @@ fn check_name_matches_provider(
         }
         None => true,
     };
+
+    // Under the two-administrator rule, SCIM's word is not enough for such an account, or for a
+    // user in a guarded group. An administrator must link it.
     let has_guarded_group = !state.are_all_groups_unguarded(&state.groups_of(id));
     if !is_linked && state.needs_two_administrators() && (has_guarded_group || may_hide_suspect) {
         let subject = provider.subject(claims)?;
@@ -139,7 +164,7 @@ fn check_name_matches_provider(
         )));
     }
 
-    Ok(claimed_id.map(|name| Event::LoginNameDiffered { id: id.clone(), name }))
+    Ok(claimed_id.map(|claimed| Event::LoginNameDiffered { id: id.clone(), name: claimed }))
 }
 
 /// Returns the ID for an account that has no user yet.

@@ -58,8 +58,9 @@ pub(super) fn replace_mappings<'a>(
     grants: impl IntoIterator<Item = (&'a PrincipalId, BTreeSet<GroupMapping>)>,
 ) -> Result<Vec<Event>, Refusal> {
     let mut events = Vec::new();
-    let mut demoted = BTreeSet::new();
+    let mut demoted_admins = BTreeSet::new();
     for (id, granted) in grants {
+        // A user without an account at a provider has no mappings to replace.
         let Some(account) = state.credentials.federation.accounts.get(id) else { continue };
         if account.granted == granted {
             continue;
@@ -68,22 +69,23 @@ pub(super) fn replace_mappings<'a>(
         let groups = groups_after_mapping(state, id, &granted);
         let keeps_admin_group = groups.iter().any(|group| group.as_str() == GROUP_ADMINS);
         if state.is_member(id, &[GROUP_ADMINS]) && !keeps_admin_group {
-            demoted.insert(id);
+            demoted_admins.insert(id);
         }
 
-        // A group is added once, together with its mapping.
+        // A group is added once, together with its mapping, and not again for each member.
         let changes = principals::set_groups(state, at, id, &groups)?.into_iter();
         events.extend(changes.filter(|event| !matches!(event, Event::GroupAdded { .. })));
         let account = ExternalAccount { granted, ..account.clone() };
         events.push(Event::ExternalAccountSet { id: id.clone(), account });
     }
 
+    // If any administrator is demoted, at least one user must remain an administrator.
     let is_remaining_admin = |id: &PrincipalId| {
         id.kind() == PrincipalKind::User
-            && !demoted.contains(id)
+            && !demoted_admins.contains(id)
             && state.is_member(id, &[GROUP_ADMINS])
     };
-    if demoted.is_empty() || state.principals.keys().any(is_remaining_admin) {
+    if demoted_admins.is_empty() || state.principals.keys().any(is_remaining_admin) {
         return Ok(events);
     }
     Err(Refusal::Conflict(format!(

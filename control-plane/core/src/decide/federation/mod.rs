@@ -16,15 +16,21 @@ use crate::state::ControlState;
 use crate::state::callers::require_system_caller;
 use crate::types::refusal::Refusal;
 
+/// Decides a command for federated login: a change of trust, a login or a SCIM request.
 pub(super) fn decide(
     state: &ControlState,
-    by: CommandContext<'_>,
+    context: CommandContext<'_>,
     command: &FederationCommand,
 ) -> Result<Vec<Event>, Refusal> {
-    let (actor, at) = by;
+    let (actor, at) = context;
     match command {
-        FederationCommand::AddTrust { trust } => changes::add_trust(state, by, trust),
-        FederationCommand::RemoveTrust { removal } => changes::remove_trust(state, by, removal),
+        // Administrators send these commands. The functions check their rights.
+        FederationCommand::AddTrust { trust } => changes::add_trust(state, context, trust),
+        FederationCommand::RemoveTrust { removal } => {
+            changes::remove_trust(state, context, removal)
+        }
+
+        // Only the control plane itself sends these. It has already verified any claims in them.
         FederationCommand::BootstrapProvider { name, settings, admin } => {
             require_system_caller(actor)?;
             changes::bootstrap_provider(state, at, name, settings, admin)

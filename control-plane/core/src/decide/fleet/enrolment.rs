@@ -96,6 +96,7 @@ pub(super) struct EnrolmentParams<'a> {
     pub(crate) key: EventHash,
 }
 
+/// Enrols the node `new` in the fleet, and uses up the join token with the hash `token_hash`.
 pub(super) fn enroll(
     state: &ControlState,
     at: Timestamp,
@@ -103,6 +104,8 @@ pub(super) fn enroll(
     new: &EnrolmentParams<'_>,
 ) -> Result<Vec<Event>, Refusal> {
     let EnrolmentParams { name, kind, environment, host_names, certificate_expires_at, key } = *new;
+
+    // A token is for one kind of node in one environment, and may be for one name only.
     let token = state.require_valid_join_token(token_hash, at)?;
     if token.kind != kind || token.environment.as_ref() != environment {
         return Err(Refusal::JoinToken("is for another kind of node or another environment"));
@@ -172,7 +175,8 @@ fn check_name_ownership(
     key: &EventHash,
     token: &JoinToken,
 ) -> Result<(), Refusal> {
-    let Some(known) = state.nodes.get(name) else {
+    // If no node has the name now, a node that has left may still have used it.
+    let Some(enrolled) = state.nodes.get(name) else {
         if was_name_in_other_environment(state, name, key, token.environment.as_ref()) {
             return Err(Refusal::Conflict(format!(
                 "{name} was used by a machine in another environment, and its records still carry that name; choose another name"
@@ -181,12 +185,14 @@ fn check_name_ownership(
         return check_new_node_name(state, name);
     };
 
-    if known.kind != token.kind || known.environment != token.environment {
+    if enrolled.kind != token.kind || enrolled.environment != token.environment {
         return Err(Refusal::Conflict(format!(
             "{name} is enrolled in another environment or as another kind of node; remove it with `writ edges remove {name}` first"
         )));
     }
-    if !known.is_bound_to_key(key) && token.replaces.is_none() {
+
+    // Another key can take over the name only with a token that was issued as a replacement.
+    if !enrolled.is_bound_to_key(key) && token.replaces.is_none() {
         return Err(Refusal::Conflict(format!(
             "{name} is enrolled with another key; choose another name or, if this machine replaces it, get a join token with `writ join-token … --replace {name}`"
         )));

@@ -25,13 +25,16 @@ use crate::types::refusal::Refusal;
 use crate::types::restore::HeldConfigVersion;
 use crate::types::text::check_length;
 
+/// Decides a command for the fleet of edges and lakes, and checks that the actor may send it.
 pub(super) fn decide(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     command: &FleetCommand,
 ) -> Result<Vec<Event>, Refusal> {
-    let administers = || require_group_member(state, actor, &[GROUP_ADMINS]).map(drop);
+    let check_admin = || require_group_member(state, actor, &[GROUP_ADMINS]).map(drop);
+
     match command {
+        // These commands let nodes join and leave the fleet.
         FleetCommand::IssueJoinToken { hash, kind, environment, expires_at, replaces } => {
             // An edge can forge records and approval requests, so only a person may let one in.
             require_human_admin(state, actor)?;
@@ -53,7 +56,7 @@ pub(super) fn decide(
             certificate_expires_at,
             key,
         } => {
-            let new = EnrolmentParams {
+            let params = EnrolmentParams {
                 name,
                 kind: *kind,
                 environment: environment.as_ref(),
@@ -61,7 +64,7 @@ pub(super) fn decide(
                 certificate_expires_at: *certificate_expires_at,
                 key: *key,
             };
-            enrolment::enroll(state, at, token_hash, &new)
+            enrolment::enroll(state, at, token_hash, &params)
         }
         FleetCommand::AdmitWorkload { hash, workload, members } => {
             workloads::issue_workload_join_token(state, (actor, at), *hash, workload, members)
@@ -69,7 +72,9 @@ pub(super) fn decide(
         FleetCommand::RenewNode { certificate_expires_at, key } => {
             enrolment::renew_node_certificate(state, actor, *certificate_expires_at, *key)
         }
-        FleetCommand::RemoveNode { name } => administers().and_then(|()| remove_node(state, name)),
+        FleetCommand::RemoveNode { name } => check_admin().and_then(|()| remove_node(state, name)),
+
+        // These commands handle a log that was restored from a backup, or records that diverge.
         FleetCommand::PassEpoch { node_version, node_config } => require_node_caller(state, actor)
             .map(|_| advance_epoch_past(state, at, *node_version, node_config.as_deref())),
         FleetCommand::GoOnFromCopy => {
@@ -84,15 +89,17 @@ pub(super) fn decide(
         }
         FleetCommand::ReportLogDiverged { source, reason } => require_system_caller(actor)
             .map(|()| report_control_log_divergence(state, source, reason)),
+
+        // Operators control running edges with these commands.
         FleetCommand::KillSession { target, reason } => {
             operations::kill_session(state, actor, target, reason)
         }
         FleetCommand::DrainEdge { name, deadline, reason } => {
-            administers()?;
+            check_admin()?;
             operations::drain_edge(state, at, name, *deadline, reason)
         }
         FleetCommand::ResumeEdge { name } => {
-            administers().and_then(|()| operations::resume_edge(state, name))
+            check_admin().and_then(|()| operations::resume_edge(state, name))
         }
     }
 }
@@ -102,28 +109,37 @@ fn remove_node(state: &ControlState, name: &EdgeId) -> Result<Vec<Event>, Refusa
     Ok(vec![Event::NodeRemoved { name: name.clone() }])
 }
 
-/// Advances the epoch past the one that a node holds, and reapplies the revocations in the node's
-/// configuration.
+/// After a restore from a backup, advances the epoch past the one that a node holds. If the node
+/// has sent its configuration, also reapplies the revocations and the policies in it.
 fn advance_epoch_past(
     state: &ControlState,
     at: Timestamp,
     held: HeldConfigVersion,
-    known: Option<&EdgeConfig>,
+    node_config: Option<&EdgeConfig>,
 ) -> Vec<Event> {
-    let adds_nothing = known.is_none() && state.log.lost.is_some() && held.epoch < state.epoch;
-    if adds_nothing
-        || !is_newest_version(state, at, held)
-        || needs_restore_declaration(state, at, held)
-    {
+    // Once the loss of events is recorded, an older epoch without its configuration adds nothing.
+    let is_loss_recorded = state.log.lost.is_some();
+    if is_loss_recorded && node_config.is_none() && held.epoch < state.epoch {
         return Vec::new();
     }
 
-    // Only a report with policies may supersede the reports of other edges.
-    let has_policies = known.is_some_and(|config| config.environment.is_some());
-    let event = if has_policies { held.event.unwrap_or_default() } else { Default::default() };
+    // The node's version must be newer than the log and than the reports of other nodes.
+    if !is_newest_version(state, at, held) {
+        return Vec::new();
+    }
 
-    let mut events = vec![Event::EpochPassed { node_epoch: held.epoch, event }];
-    if let Some(config) = known {
+    // C6: anybody with a copy of the keys could have signed it, so a restore must be declared.
+    if needs_restore_declaration(state, at, held) {
+        return Vec::new();
+    }
+
+    // Only a report with policies may supersede the reports of other edges. Any other report
+    // leaves the last event unknown, which is written as 0.
+    let has_policies = node_config.is_some_and(|config| config.environment.is_some());
+    let last_event = if has_policies { held.event.unwrap_or_default() } else { Default::default() };
+
+    let mut events = vec![Event::EpochPassed { node_epoch: held.epoch, event: last_event }];
+    if let Some(config) = node_config {
         events.extend(reconcile::revocation_events(state, at, config));
         events.extend(reconcile::adopt_newer_policies(state, held.signed_at, config));
     }

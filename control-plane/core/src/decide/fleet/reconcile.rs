@@ -46,6 +46,7 @@ pub(super) fn revocation_events(
         is_enabled_admin(current) && known.principals.get(id).is_some_and(is_enabled_admin)
     });
 
+    // Each principal loses what the newer configuration no longer gives it.
     let mut events = Vec::new();
     for (id, current) in state.principals.iter() {
         let Some(newer) = known.principals.get(id) else { continue };
@@ -53,6 +54,7 @@ pub(super) fn revocation_events(
             continue;
         }
 
+        // Each event that ends tokens advances the generation by one, and so does disabling.
         let id = &current.id;
         let mut generation = current.token_generation;
         if newer.disabled {
@@ -72,6 +74,7 @@ pub(super) fn revocation_events(
         }
     }
 
+    // Tokens that were revoked since the backup are revoked again.
     let expires_at = at.plus(REVOCATION_RETENTION);
     for id in known.revoked_tokens.iter() {
         if !state.credentials.tokens.revoked.contains_key(id) {
@@ -79,12 +82,14 @@ pub(super) fn revocation_events(
         }
     }
 
+    // A node that has left is removed again, unless its name now belongs to another key.
     for (name, key) in known.departed_nodes.iter() {
         if state.nodes.get(name).is_some_and(|node| node.is_bound_to_key(&EventHash(*key))) {
             events.push(Event::NodeRemoved { name: name.clone() });
         }
     }
 
+    // Columns that were tagged as sensitive since the backup get their tags back.
     for (name, columns) in &known.classifications {
         if let Some(key) = &database_key(state, known, name) {
             events.extend(classifications::adopt_sensitive_tags(state, key, columns));

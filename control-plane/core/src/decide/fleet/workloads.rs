@@ -20,16 +20,19 @@ use crate::types::hash::EventHash;
 use crate::types::refusal::Refusal;
 use crate::types::text::check_length;
 
+/// The ID of the control plane node that created the cluster.
+const FIRST_NODE_ID: u64 = 1;
 /// The lifetime of the join token. The workload uses it at once.
 const JOIN_TOKEN_LIFETIME: DurationMs = DurationMs::from_seconds(60);
 /// The staleness limit of an environment that a workload creates. It is the CLI's default.
 const STALENESS_MAX: DurationMs = DurationMs::from_seconds(60 * 60);
 
 /// Issues the join token with this hash. For an edge or a lake, it also replaces a node of the same
-/// name, so that a pod without its disk can return. `members` are the control plane's current nodes.
+/// name, so that a pod without its disk can return. `members` are the control plane's current
+/// nodes.
 ///
-/// C6: a JWT enrolls one node, and a name is at most one member. A stolen copy of the JWT is therefore
-/// useless once its pod has enrolled.
+/// C6: a JWT enrolls one node, and a name is at most one member. A stolen copy of the JWT is
+/// therefore useless once its pod has enrolled.
 pub(super) fn issue_workload_join_token(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -41,9 +44,11 @@ pub(super) fn issue_workload_join_token(
     let VerifiedWorkload { role, name, issuer, subject, issued_at } = workload.clone();
     check_length("the subject", &subject)?;
 
+    // A current member of the control plane cannot enroll again. The first node never enrolled,
+    // so it has no history.
     let history = state.credentials.workloads.get(&name);
     if let WorkloadRole::ControlPlane { first } = &role {
-        let initial_id = if first.as_ref() == Some(&name) { Some(1) } else { None };
+        let initial_id = if first.as_ref() == Some(&name) { Some(FIRST_NODE_ID) } else { None };
         let member_id = history.and_then(|history| history.member).or(initial_id);
         if let Some(id) = member_id
             && members.contains(&id)
@@ -53,6 +58,8 @@ pub(super) fn issue_workload_join_token(
             )));
         }
     }
+
+    // The JWT must be newer than the one of the latest enrollment.
     let last_issued_at = history.and_then(|history| history.last_issued_at);
     if last_issued_at.is_some_and(|last| issued_at <= last) {
         return Err(Refusal::Invalid(format!(
@@ -60,8 +67,9 @@ pub(super) fn issue_workload_join_token(
         )));
     }
 
+    // A control plane node gets an invitation to the cluster, and any other node a join token.
     let expires_at = at.plus(JOIN_TOKEN_LIFETIME);
-    let token = |kind, environment| {
+    let join_token_event = |kind, environment| {
         let replaces = Some(name.clone());
         Event::JoinTokenIssued { hash, kind, environment, expires_at, replaces }
     };
@@ -69,11 +77,11 @@ pub(super) fn issue_workload_join_token(
         WorkloadRole::ControlPlane { .. } => {
             cluster::decide(state, (actor, at), &ClusterCommand::InviteNode { hash, expires_at })?
         }
-        WorkloadRole::Lake => vec![token(NodeKind::Lake, None)],
+        WorkloadRole::Lake => vec![join_token_event(NodeKind::Lake, None)],
         WorkloadRole::Edge(environment) => {
             let mut events = Vec::new();
             events.extend(create_environment_if_missing(state, &environment)?);
-            events.push(token(NodeKind::Edge, Some(environment)));
+            events.push(join_token_event(NodeKind::Edge, Some(environment)));
             events
         }
     };

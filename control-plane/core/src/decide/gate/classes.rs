@@ -80,12 +80,14 @@ macro_rules! records_and_maintenance {
     };
 }
 
-/// Returns true if `event` needs a second administrator. `state` is the state before the whole command.
+/// Returns true if `event` needs a second administrator. `state` is the state before the whole
+/// command.
 ///
 /// C9: the match has no wildcard, so a new kind of event does not compile until it is listed.
 #[deny(clippy::wildcard_enum_match_arm)]
 pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
     match event {
+        // These events only reduce access, or record logins and the reports of nodes.
         reductions!() | logins!() | node_reports!() => false,
         // A user links only their own account, and only to a Slack app that was approved.
         slack_events!() => false,
@@ -93,15 +95,15 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
         approval_events!() | deployment_events!() | Event::AccessGranted { .. } => false,
         records_and_maintenance!() => false,
 
-        // A new principal must have no credential. An agent has its sponsor's, and a client CA may have issued one.
+        // One administrator may add only a principal without guarded groups or a credential. An
+        // agent has its sponsor's credential, and a client CA may already have issued one.
         Event::PrincipalAdded { principal } => {
-            principal.id.kind() == PrincipalKind::Agent
+            let is_agent = principal.id.kind() == PrincipalKind::Agent;
+            is_agent
                 || !state.are_all_groups_unguarded(&principal.groups)
-                || state
-                    .environments
-                    .values()
-                    .any(|environment| environment.logins.certificates.is_some())
+                || accepts_client_certificates(state)
         }
+        // Leaving a guarded group counts like joining one, because it can lift a restriction.
         Event::PrincipalGroupsSet { id, groups } => {
             !state.are_all_groups_unguarded(groups.symmetric_difference(&state.groups_of(id)))
         }
@@ -116,11 +118,12 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
             let old = state.environments.get(&environment.name);
             old.is_none_or(|old| !is_at_least_as_strict(old, environment))
         }
-        // It would lack its manual tags when it is added again.
+        // The database would lack its manual tags when it is added again.
         Event::DatabaseRemoved { name } => count_protective_tags(state, name) > 0,
         Event::ClassificationOverridden { database, classification } => {
             override_may_widen_access(state, database, classification)
         }
+        // Removing a manual tag removes its protection, unless the tag marked the text as trusted.
         Event::ClassificationReset { database, column } => {
             let manual_tag = find_column_override(state, database, column).flatten();
             manual_tag.is_some_and(|tag| tag.as_str() != TRUSTED_TEXT)
@@ -133,6 +136,7 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
             state.nodes.get(name).is_none_or(|node| node.kind != NodeKind::Edge)
         }
 
+        // These events always need a second administrator.
         Event::ClusterBootstrapped { .. }
         | Event::TokenKeyAdded { .. }
         | Event::FirstAdministratorNamed { .. }
@@ -151,6 +155,11 @@ pub(super) fn needs_second_admin(state: &ControlState, event: &Event) -> bool {
         | Event::TwoAdministratorOptionsSet { .. }
         | Event::TwoAdministratorRuleSet { enabled: false, .. } => true,
     }
+}
+
+/// Returns true if any environment accepts logins with a client certificate.
+fn accepts_client_certificates(state: &ControlState) -> bool {
+    state.environments.values().any(|environment| environment.logins.certificates.is_some())
 }
 
 /// Returns true if `event` only ends memberships whose removal a reviewer decided in `command_events`, and that lifts no restriction.

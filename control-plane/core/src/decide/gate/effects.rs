@@ -126,7 +126,8 @@ fn flatten_settings(path: &str, value: &Value) -> BTreeMap<String, String> {
     [(path.trim_start_matches("sealed_").to_owned(), text)].into()
 }
 
-/// Returns the effect of `event`, or `None` if it only accompanies another event.
+/// Describes `event` for the approver of a change. Returns `None` if it only accompanies another
+/// event.
 pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -> Option<Effect> {
     let channel_effect = |name, new| {
         let old = state.channel(name).ok().map(|entry| &entry.channel);
@@ -137,19 +138,14 @@ pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -
         Event::PoliciesApplied { files } => {
             Effect::from_description("change the policy".to_owned(), (&state.policies, files))
         }
-        Event::PrincipalAdded { principal } => {
-            let id = &principal.id;
-            let groups = &principal.groups;
-            let action = match format_groups(groups) {
-                Some(group_names) => format!("add {id} to {group_names}"),
-                None => format!("add {id}"),
-            };
-            let new = json!({ "name": principal.display_name, "groups": groups, "on_behalf_of": principal.on_behalf_of, "disabled": principal.disabled.then_some(true) });
-            Effect { action, object: id.to_string(), old: Value::Null, new }
-        }
+
+        // These events change principals.
+        Event::PrincipalAdded { principal } => effect_of_adding_principal(principal),
         Event::PrincipalGroupsSet { id, groups } => effect_of_setting_groups(state, at, id, groups),
         Event::PrincipalEnabled { id } => effect_of_enabling_principal(state, at, id),
         Event::PrincipalDisabled { id } => Effect::from_description(format!("disable {id}"), ()),
+
+        // These events change databases and environments.
         Event::ClassificationOverridden { database, classification } => {
             classification_effect(state, database, &classification.column, Some(classification))
         }
@@ -164,6 +160,8 @@ pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -
             Effect { action: format!("remove the database {name} with {tags}"), ..effect }
         }
         Event::EnvironmentSet { environment } => effect_of_setting_environment(state, environment),
+
+        // These events change single sign-on, notification channels and nodes.
         Event::TrustAdded { trust } => effect_of_adding_trust(state, trust),
         Event::TrustRemoved { removal } => effect_of_removing_trust(state, removal),
         Event::ChannelSet { channel: new } => channel_effect(&new.name, Some(new)),
@@ -174,6 +172,8 @@ pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -
         }
         Event::EdgeResumed { name } => effect_of_resuming_edge(state, name),
         Event::ApprovalRevoked { id, .. } => Effect::from_description(format!("revoke {id}"), ()),
+
+        // These events change the controls over administrators, and monitoring.
         Event::TwoAdministratorRuleSet { enabled: false, .. } => {
             Effect::from_description("turn off the two-administrator rule".to_owned(), ())
         }
@@ -185,11 +185,30 @@ pub(super) fn event_effect(state: &ControlState, at: Timestamp, event: &Event) -
         Event::DisclosureIndexSet { settings: new } => effect_of_setting_index(state, new),
         Event::ReviewSettingsSet { settings } => effect_of_setting_reviews(state, settings),
         Event::DetectionRulesSet { settings } => effect_of_setting_detections(state, settings),
+
+        // Any other event is shown only if it needs a second administrator. The change of an
+        // account is left out, because it accompanies a change of groups or trust.
         Event::ExternalAccountSet { .. } => return None,
         _ if !needs_second_admin(state, event) => return None,
         _ => effect_of_other_event(state, at, event),
     };
     Some(effect)
+}
+
+/// Returns the effect that adds `principal` with its groups.
+fn effect_of_adding_principal(principal: &writ_model::Principal) -> Effect {
+    let id = &principal.id;
+    let action = match format_groups(&principal.groups) {
+        Some(group_names) => format!("add {id} to {group_names}"),
+        None => format!("add {id}"),
+    };
+    let new = json!({
+        "name": principal.display_name,
+        "groups": principal.groups,
+        "on_behalf_of": principal.on_behalf_of,
+        "disabled": principal.disabled.then_some(true)
+    });
+    Effect { action, object: id.to_string(), old: Value::Null, new }
 }
 
 fn effect_of_other_event(state: &ControlState, at: Timestamp, event: &Event) -> Effect {
@@ -225,9 +244,10 @@ fn effect_of_setting_detections(state: &ControlState, new: &DetectionSettings) -
     )
 }
 
-/// Describes a new secret without its value, which differs when the author collects it.
+/// Describes the secret that `event` issues, or returns `None` if it issues none. The description
+/// omits the secret's value, which differs when the author collects it after the approval.
 fn describe_new_secret(state: &ControlState, at: Timestamp, event: &Event) -> Option<String> {
-    // The lifetime is rounded, because it starts again at that time.
+    // The lifetime is rounded up to whole days, because it starts again on collection.
     let validity = |end: Timestamp| {
         let days = end.since(at).0.div_ceil(DAY_MS).max(1);
         format!("valid for up to {}", pluralize(days, "day"))
@@ -325,35 +345,47 @@ fn effect_of_resuming_edge(state: &ControlState, name: &writ_model::EdgeId) -> E
     }
 }
 
+/// Returns the effect of giving `column` the manual tag in `new`, or of removing its manual tag if
+/// `new` is `None`.
 fn classification_effect(
     state: &ControlState,
     database: &DatabaseKey,
     column: &ColumnRef,
     new: Option<&ColumnClassification>,
 ) -> Effect {
-    let scanned = state.classifications.get(database);
+    // Without a manual tag, the column has the tag that the scan has detected, if any.
+    let stored = state.classifications.get(database);
     let detected =
-        scanned.and_then(|scanned| scanned.detected.iter().find(|entry| entry.column == *column));
+        stored.and_then(|stored| stored.detected.iter().find(|entry| entry.column == *column));
     let detected_tag = detected.map(|entry| tag_name(entry.tag.as_ref()));
-    let value = |tag: Option<&str>, source: &str, reason: Option<&str>| json!({ "tag": tag, "source": source, "column": column, "reason": reason });
+
+    let describe = |tag: Option<&str>, source: &str, reason: Option<&str>| {
+        json!({
+            "tag": tag,
+            "source": source,
+            "column": column,
+            "reason": reason
+        })
+    };
 
     let old = match find_column_override(state, database, column) {
-        Some(manual_tag) => value(Some(tag_name(manual_tag)), "manual", None),
-        None => value(detected_tag, "scan", None),
+        Some(manual_tag) => describe(Some(tag_name(manual_tag)), "manual", None),
+        None => describe(detected_tag, "scan", None),
     };
 
     let object = format!("{} in {database}", quote_if_needed(&column.to_string()));
     let Some(manual) = new else {
         let action = format!("remove the manual tag of {object}");
-        return Effect { action, object, old, new: value(detected_tag, "scan", None) };
+        return Effect { action, object, old, new: describe(detected_tag, "scan", None) };
     };
 
+    // An override without a tag marks the column as harmless.
     let action = match &manual.tag {
         Some(tag) => format!("tag {object} as {tag}"),
         None => format!("unmask {object}"),
     };
     let reason = if manual.reason.is_empty() { None } else { Some(manual.reason.as_str()) };
-    let new = value(Some(tag_name(manual.tag.as_ref())), "manual", reason);
+    let new = describe(Some(tag_name(manual.tag.as_ref())), "manual", reason);
     Effect { action, object, old, new }
 }
 
@@ -395,10 +427,13 @@ fn effect_of_setting_environment(state: &ControlState, new: &Environment) -> Eff
     effect
 }
 
+/// Returns the effect of adding `trust`, which may replace an existing one with the same name.
 fn effect_of_adding_trust(state: &ControlState, trust: &Trust) -> Effect {
     let federation = &state.credentials.federation;
-    let issuer =
+    // An approval is bound to the issuer, so that it does not apply if the provider is replaced.
+    let issuer_of =
         |name| federation.providers.get(name).map(|provider| &provider.settings.issuer.url);
+
     match trust {
         Trust::Provider { name, settings } => {
             let old = federation.providers.get(name).map(|provider| &provider.settings);
@@ -406,7 +441,7 @@ fn effect_of_adding_trust(state: &ControlState, trust: &Trust) -> Effect {
         }
         Trust::Mapping { provider, mapping } => {
             let new =
-                json!({ "issuer": issuer(provider), "provider_group": mapping.provider_group });
+                json!({ "issuer": issuer_of(provider), "provider_group": mapping.provider_group });
             let object = format!("mapping from {provider} to {}", mapping.group);
             Effect::from_object_change(object, None, Some(new))
         }
@@ -422,41 +457,39 @@ fn effect_of_adding_trust(state: &ControlState, trust: &Trust) -> Effect {
                 Some(account) => json!({ "issuer": account.issuer, "subject": account.subject }),
                 None => Value::Null,
             };
-            let new = json!({ "issuer": issuer(provider), "subject": subject });
+            let new = json!({ "issuer": issuer_of(provider), "subject": subject });
             let owner = describe_principal(state, user);
             let action = format!("link {owner} to an account at {provider}");
             Effect { action, object: format!("account of {user}"), old, new }
         }
         Trust::ScimToken { provider, hash: _ } => {
-            let old = federation.providers.get(provider).map(|entry| entry.directory.token);
-            Effect::from_description(
-                format!("get a new SCIM token for {provider}"),
-                (issuer(provider), old),
-            )
+            // The new token is not shown. The approval is bound to the token that it replaces.
+            let old_token = federation.providers.get(provider).map(|entry| entry.directory.token);
+            let action = format!("get a new SCIM token for {provider}");
+            Effect::from_description(action, (issuer_of(provider), old_token))
         }
     }
 }
 
+/// Returns the effect of `removal`, with the current state of the object that it removes.
 fn effect_of_removing_trust(state: &ControlState, removal: &TrustRemoval) -> Effect {
     let federation = &state.credentials.federation;
     match removal {
         TrustRemoval::Provider { name } => {
-            let old = federation
-                .providers
-                .get(name)
-                .map(|it| json!({ "issuer": it.settings.issuer.url, "mappings": it.mappings }));
+            let old = federation.providers.get(name).map(|provider| {
+                let issuer = &provider.settings.issuer.url;
+                json!({ "issuer": issuer, "mappings": provider.mappings })
+            });
             Effect::from_object_change(format!("identity provider {name}"), old, None)
         }
-        TrustRemoval::Mapping { provider, mapping } => Effect::from_object_change(
-            format!("mapping from {provider} to {}", mapping.group),
-            Some(mapping),
-            None,
-        ),
-        TrustRemoval::Workload { name } => Effect::from_object_change(
-            format!("workload rule {name}"),
-            federation.workloads.get(name),
-            None,
-        ),
+        TrustRemoval::Mapping { provider, mapping } => {
+            let object = format!("mapping from {provider} to {}", mapping.group);
+            Effect::from_object_change(object, Some(mapping), None)
+        }
+        TrustRemoval::Workload { name } => {
+            let old = federation.workloads.get(name);
+            Effect::from_object_change(format!("workload rule {name}"), old, None)
+        }
         TrustRemoval::ScimToken { provider } => {
             Effect::from_description(format!("revoke the SCIM token of {provider}"), ())
         }

@@ -22,7 +22,8 @@ use crate::command::reviews::ReviewCommand;
 use crate::event::Event;
 use crate::state::ControlState;
 
-/// Returns true if `command`, sent by a node or the system, may cause the guarded `event`.
+/// Returns true if `command`, sent by a node or the system, may cause `event`, which would
+/// otherwise need a second administrator.
 pub(super) fn is_exempt(state: &ControlState, command: &Command, event: &Event) -> bool {
     match command {
         Command::Approvals(command) => is_approval_command_exempt(command, event),
@@ -31,7 +32,7 @@ pub(super) fn is_exempt(state: &ControlState, command: &Command, event: &Event) 
         Command::Fleet(command) => is_fleet_command_exempt(command, event),
         Command::Identity(command) => is_identity_command_exempt(command, event),
 
-        // The rule is off in a new cluster.
+        // The two-administrator rule is off in a new cluster.
         Command::Bootstrap { .. } => false,
 
         // These cause no guarded event.
@@ -77,6 +78,8 @@ pub(super) fn is_exempt(state: &ControlState, command: &Command, event: &Event) 
     }
 }
 
+/// Returns true if the approval `command`, sent by a node or the system, may cause the guarded
+/// `event` without a second administrator.
 fn is_approval_command_exempt(command: &ApprovalCommand, event: &Event) -> bool {
     match command {
         // An edge masks the copies that a deployment made. It tags only columns that have no tag,
@@ -134,6 +137,8 @@ fn is_cluster_command_exempt(command: &ClusterCommand, event: &Event) -> bool {
     }
 }
 
+/// Returns true if the federation `command`, sent by the system, may cause the guarded `event`
+/// without a second administrator.
 fn is_federation_command_exempt(
     state: &ControlState,
     command: &FederationCommand,
@@ -149,7 +154,7 @@ fn is_federation_command_exempt(
         ),
         FederationCommand::Provision { .. } => may_scim_cause(state, event),
 
-        // The rule is off in a new cluster.
+        // The two-administrator rule is off in a new cluster.
         FederationCommand::BootstrapProvider { .. } => false,
 
         // These cause no guarded event.
@@ -171,6 +176,8 @@ fn may_scim_cause(state: &ControlState, event: &Event) -> bool {
     matches!(event, Event::PrincipalEnabled { .. } | Event::ExternalAccountSet { .. })
 }
 
+/// Returns true if `command`, sent by a node or the system, may cause the guarded `event` without
+/// the approval of a second administrator.
 fn is_fleet_command_exempt(command: &FleetCommand, event: &Event) -> bool {
     match command {
         // This needs a rule in the configuration file of a control plane machine.

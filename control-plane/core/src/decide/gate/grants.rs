@@ -27,6 +27,8 @@ pub(super) fn consume_grant(
     Ok(prepend_grant_use_events(state, at, id, &needed, events))
 }
 
+/// Returns `events`, preceded by the events that record the use of approval `id` for the change
+/// `needed`.
 pub(crate) fn prepend_grant_use_events(
     state: &ControlState,
     at: Timestamp,
@@ -34,9 +36,11 @@ pub(crate) fn prepend_grant_use_events(
     needed: &UnapprovedChange,
     events: Vec<Event>,
 ) -> Vec<Event> {
-    let used =
-        Event::ApprovalUsed { id: id.clone(), binding_digest: needed.digest, key: id.to_string() };
-    let mut all_events = vec![used];
+    let mut all_events = vec![Event::ApprovalUsed {
+        id: id.clone(),
+        binding_digest: needed.digest,
+        key: id.to_string(),
+    }];
 
     // Other requests to change the policy are cancelled. Otherwise they would show a wrong diff,
     // and could be used after a rollback.

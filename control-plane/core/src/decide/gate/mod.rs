@@ -29,7 +29,10 @@ pub fn needs_approval(state: &ControlState, events: &[Event]) -> bool {
     events.iter().any(is_guarded) && state.needs_two_administrators()
 }
 
-/// Returns `events`, with the use of their approval if they need one. Fails if they have none.
+/// Applies the two-administrator rule to the `events` of a command.
+///
+/// Returns `events`, with the use of their approval if they need one. Fails if they need an
+/// approval and have none.
 pub(super) fn enforce_approval(
     state: &ControlState,
     submission: &Submission,
@@ -41,33 +44,38 @@ pub(super) fn enforce_approval(
     }
 
     match actor {
+        // A principal needs a granted request for exactly this change.
         ActorName::Principal(_) => {
             let change = describe_change(state, submission, &events)?;
             grants::consume_grant(state, *at, change, events)
         }
+        // Nobody can approve a command of the system or a node, so each guarded event must have
+        // an exemption.
         ActorName::System | ActorName::Node(_) => {
-            let unlisted = events.iter().find(|event| {
-                needs_second_admin(state, event) && !exemptions::is_exempt(state, command, event)
-            });
-            match unlisted {
-                None => Ok(events),
-                Some(event) => {
-                    Err(Refusal::NotExempt { actor: actor.to_string(), event: event.kind() })
+            for event in &events {
+                let is_guarded = needs_second_admin(state, event);
+                if is_guarded && !exemptions::is_exempt(state, command, event) {
+                    return Err(Refusal::NotExempt {
+                        actor: actor.to_string(),
+                        event: event.kind(),
+                    });
                 }
             }
+            Ok(events)
         }
     }
 }
 
 /// Describes the change that `events` make, including the parts that need no approval.
-///
-/// Each event is described on the state that the earlier ones leave, so that a step cannot silently undo another.
 pub(super) fn describe_change(
     state: &ControlState,
     submission: &Submission,
     events: &[Event],
 ) -> Result<UnapprovedChange, Refusal> {
     let invalid = |error: ChainError| Refusal::Invalid(error.to_string());
+
+    // Each event is described on the state that the earlier ones leave, so that a step cannot
+    // silently undo another.
     let mut current = state.clone();
     let mut effects = Vec::new();
     let envelopes = chain_events(state, submission, events.to_vec()).map_err(invalid)?;
@@ -76,13 +84,16 @@ pub(super) fn describe_change(
         current.apply(&envelope).map_err(invalid)?;
     }
 
+    // Collect what the request needs besides the effects: the new policy, whether approvers must
+    // log in again (step-up), and the secrets that are involved.
     let mut policies = None;
     let mut proposal = Proposal::default();
     let mut step_up = state.rule_options.step_up;
     for event in events {
         match event {
             Event::PoliciesApplied { files } => policies = Some(files.clone()),
-            // This proves that somebody will be able to approve later changes.
+            // Turning step-up on needs step-up, which proves that somebody will be able to approve
+            // later changes.
             Event::TwoAdministratorOptionsSet { options } => step_up |= options.step_up,
             Event::TokenIssued { .. }
             | Event::PasswordSet { .. }
@@ -102,11 +113,13 @@ pub(super) fn describe_change(
         }
     }
 
+    // The digest binds an approval to this author and to exactly these effects.
     let digest_input = serde_json::json!([submission.actor, step_up, effects]).to_string();
+    let digest = BindingDigest(EventHash::digest(digest_input.as_bytes()).0);
+
     let values = effects::all_changed_values(&effects);
     let actions = effects.into_iter().map(|effect| effect.action).collect();
     let change = ConfigChange { actions, policies, proposal, ..ConfigChange::default() };
-    let digest = BindingDigest(EventHash::digest(digest_input.as_bytes()).0);
     let excluded_voters = members_who_may_not_approve(state, &submission.actor, events);
     Ok(UnapprovedChange { change, values, step_up, excluded_voters, digest })
 }

@@ -12,6 +12,11 @@ use crate::types::actor::ActorName;
 use crate::types::gate::{ALWAYS_GUARDED_GROUPS, RuleOptions};
 use crate::types::refusal::Refusal;
 
+/// Decides a change to the options of the two-administrator rule. An option that is `None` keeps
+/// its value.
+///
+/// `open_groups` are the groups whose members one administrator may change. With `step_up`,
+/// approvers must log in again.
 pub(crate) fn set_options(
     state: &ControlState,
     actor: &ActorName,
@@ -33,7 +38,10 @@ pub(crate) fn set_options(
             "{group} cannot be an open group, because it has rights in Writ itself"
         )));
     }
-    if options.step_up && !old.step_up && state.credentials.federation.providers.is_empty() {
+
+    let enables_step_up = options.step_up && !old.step_up;
+    let has_single_sign_on = !state.credentials.federation.providers.is_empty();
+    if enables_step_up && !has_single_sign_on {
         return Err(Refusal::Conflict(
             "step-up needs single sign-on; add a provider with `writ identity-providers add`"
                 .to_owned(),

@@ -52,16 +52,20 @@ pub(crate) fn set_rule(
     Ok([Event::TwoAdministratorRuleSet { enabled, cause }].into_iter().chain(reset).collect())
 }
 
-/// Returns the event that turns the rule on, if `events` bring a second administrator.
+/// Returns the event that turns the two-administrator rule on, if `events` bring a second
+/// administrator.
 pub(crate) fn auto_enable_event(
     state: &ControlState,
     submission: &Submission,
     events: &[Event],
 ) -> Option<Event> {
+    // The rule is already on.
     if state.needs_two_administrators() {
         return None;
     }
 
+    // A candidate is a principal that does not count as an administrator yet, but may after
+    // `events`.
     let mut candidates = Vec::new();
     for event in events {
         match event {
@@ -72,8 +76,9 @@ pub(crate) fn auto_enable_event(
                 candidates.push(id);
             }
             Event::InvitationUsed { hash, .. } => {
-                let invitation = state.credentials.invitations.get(hash);
-                candidates.extend(invitation.map(|invitation| &invitation.principal));
+                if let Some(invitation) = state.credentials.invitations.get(hash) {
+                    candidates.push(&invitation.principal);
+                }
             }
             _ => {}
         }
@@ -83,14 +88,16 @@ pub(crate) fn auto_enable_event(
         return None;
     }
 
-    // If this fails, so does the command.
+    // Apply the events to a copy of the state. An error can be ignored here, because the command
+    // itself then fails too.
     let mut after = state.clone();
     let envelopes = chain_events(state, submission, events.to_vec()).ok()?;
     for envelope in &envelopes {
         after.apply(envelope).ok()?;
     }
 
-    if !candidates.iter().any(|id| is_one_of_two_admins(&after, id)) {
+    let has_second_admin = candidates.iter().any(|id| is_one_of_two_admins(&after, id));
+    if !has_second_admin {
         return None;
     }
     Some(Event::TwoAdministratorRuleSet {

@@ -18,21 +18,26 @@ use crate::types::refusal::Refusal;
 /// The maximum number of active delegations per person.
 const DELEGATIONS_PER_PERSON_MAX: usize = 100;
 
-/// Decides the start of a delegation.
+/// Decides the start of a delegation, in which `person` lets the agent that holds `token` act for
+/// them.
 pub(super) fn start(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     token: &IssuedToken,
     Delegation { person, purpose, budget, expires_at, .. }: &Delegation,
 ) -> Result<Vec<Event>, Refusal> {
-    if *actor != ActorName::Principal(person.clone()) || person.kind() != PrincipalKind::User {
+    // Only a user can delegate, and only in their own name.
+    let is_own_delegation = *actor == ActorName::Principal(person.clone());
+    if !is_own_delegation || person.kind() != PrincipalKind::User {
         let required = "the users: only a person can delegate to an agent".to_owned();
         return Err(Refusal::Forbidden { actor: actor.to_string(), required });
     }
 
+    // The agent and the person must both exist and be enabled.
     let agent = &token.principal;
     writ_model::config::resolve_delegated_actor(state, agent, Some(person))?;
 
+    // Validate the terms of the delegation.
     let invalid = |problem: String| Err(Refusal::Invalid(problem));
     if agent.kind() != PrincipalKind::Agent {
         return invalid(format!("{agent} is not an agent; name one such as agent:assistant"));
@@ -43,13 +48,15 @@ pub(super) fn start(
     if purpose.chars().any(char::is_control) {
         return invalid("the purpose must be one line of text".to_owned());
     }
-    if *expires_at <= at || *expires_at > at.plus(LIFETIME_MAX) {
+    let is_valid_expiry = at < *expires_at && *expires_at <= at.plus(LIFETIME_MAX);
+    if !is_valid_expiry {
         return invalid("a delegation lasts at most 24 hours; choose a shorter time".to_owned());
     }
     if [budget.rows, budget.bytes, budget.statements].contains(&0) {
         return invalid("the budgets for rows, bytes and statements must be at least 1".to_owned());
     }
 
+    // Enforce the limits on the person's delegations and tokens.
     let delegations = state.active_delegations(at);
     let count = delegations.filter(|(_, active)| active.terms.person == *person).count();
     if count >= DELEGATIONS_PER_PERSON_MAX {

@@ -22,6 +22,8 @@ const INVITATIONS_MAX: usize = 10_000;
 /// The length of a login key, in bytes.
 const KEY_BYTES: usize = 32;
 
+/// Decides an invitation for user `id` to register a login key. `hash` is the hash of the
+/// invitation's secret.
 pub(super) fn invite(
     state: &ControlState,
     actor: &ActorName,
@@ -36,6 +38,7 @@ pub(super) fn invite(
         require_human_admin(state, actor)?;
     }
 
+    // The invited principal must exist, be enabled and be a user.
     principals::find_principal(state, id)?;
     state.resolve_actor_chain(id)?;
     if id.kind() != PrincipalKind::User {
@@ -47,6 +50,8 @@ pub(super) fn invite(
     if expires_at > at.plus(INVITATION_LIFETIME_MAX) {
         return Err(Refusal::Invalid("an invitation is valid for at most 7 days".to_owned()));
     }
+
+    // Expired invitations do not count toward the limit.
     let invitations = state.credentials.invitations.values();
     let outstanding = invitations.filter(|invitation| invitation.expires_at > at).count();
     if outstanding >= INVITATIONS_MAX {
@@ -66,6 +71,7 @@ pub(super) fn redeem(
     hash: EventHash,
     key: &TokenKey,
 ) -> Result<Vec<Event>, Refusal> {
+    // The invitation must still be valid, and must be for the caller.
     let Some(invitation) = state.credentials.invitations.get(&hash) else {
         return Err(Refusal::Invitation("is unknown or was already used"));
     };
@@ -79,6 +85,7 @@ pub(super) fn redeem(
         return Err(Refusal::Invitation("is for another user"));
     }
 
+    // The key must be a usable Ed25519 public key.
     if key.ed25519_public.len() != KEY_BYTES {
         return Err(Refusal::Invalid(format!("a login key must have {KEY_BYTES} bytes")));
     }
@@ -88,13 +95,17 @@ pub(super) fn redeem(
         ));
     }
 
-    state.resolve_actor_chain(&invitation.principal)?;
-    // The issuer may have been the only administrator then, and must not keep a way to act as somebody else.
+    // The user must still be enabled.
+    let user = &invitation.principal;
+    state.resolve_actor_chain(user)?;
+
+    // An administrator may have issued the invitation alone, before the two-administrator rule was
+    // turned on. They must not keep a way to act as somebody else, so such an invitation is valid
+    // only for a user who has never logged in and is in no guarded group.
     let confirmed = invitation.approved
         || invitation.issued_by == ActorName::System
         || invitation.issued_by == *actor
         || !state.needs_two_administrators();
-    let user = &invitation.principal;
     let needs_confirmation =
         state.has_ever_logged_in(user) || !state.are_all_groups_unguarded(&state.groups_of(user));
     if needs_confirmation && !confirmed {
@@ -136,6 +147,7 @@ pub(super) fn issue_service_or_agent_token(
     principals::find_principal(state, id)?;
     let chain = state.resolve_actor_chain(id)?.chain;
 
+    // The kind of the principal determines who may issue its tokens.
     match id.kind() {
         PrincipalKind::User => {
             return Err(Refusal::Invalid(format!(
@@ -155,6 +167,7 @@ pub(super) fn issue_service_or_agent_token(
                 None => {
                     require_human_admin(state, actor)?;
                 }
+                // The caller is the user whom the agent acts for.
                 Some(user) if ActorName::Principal(user.clone()) == *actor => {}
                 Some(user) => {
                     let required = format!(

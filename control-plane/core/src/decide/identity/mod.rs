@@ -25,6 +25,8 @@ use crate::{GROUP_ADMINS, GROUP_DBA};
 /// The groups whose members make decisions for others.
 const PRIVILEGED_GROUPS: [&str; 2] = [GROUP_ADMINS, GROUP_DBA];
 
+/// Returns the events of a command about principals and their credentials. Each arm, or the
+/// function that it calls, checks the caller's rights.
 pub(super) fn decide(
     state: &ControlState,
     by: CommandContext<'_>,

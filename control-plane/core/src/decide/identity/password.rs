@@ -13,6 +13,8 @@ use crate::state::ControlState;
 use crate::types::identity::password::{SEALED_KEYS_BYTES_MAX, Salt, SealedKeys};
 use crate::types::refusal::Refusal;
 
+/// Decides the addition of a password to service `id`. `keys` are the encrypted keys that were
+/// derived from the password with `salt`.
 pub(super) fn set(
     state: &ControlState,
     id: &PrincipalId,
@@ -35,6 +37,8 @@ pub(super) fn set(
 
     let environments = resolve_environments(state, environments)?;
     let existing = state.passwords.get(id);
+
+    // The new password must fit with those that the service already has.
     if let Some(existing) = existing
         && !existing.list.is_empty()
     {
@@ -51,6 +55,9 @@ pub(super) fn set(
                 )));
             }
         }
+
+        // All passwords of a service share one salt, because the client receives the salt before
+        // it authenticates.
         if existing.salt != salt {
             return Err(Refusal::Conflict(format!(
                 "another password of {id} was set concurrently; run the command again"
@@ -58,10 +65,14 @@ pub(super) fn set(
         }
     }
 
-    let number = existing.map_or(0, |existing| existing.last).saturating_add(1);
-    let id = id.clone();
-    let keys = keys.clone();
-    Ok(vec![Event::PasswordSet { id, number, salt, keys, environments }])
+    let last_number = existing.map_or(0, |passwords| passwords.last);
+    Ok(vec![Event::PasswordSet {
+        id: id.clone(),
+        number: last_number.saturating_add(1),
+        salt,
+        keys: keys.clone(),
+        environments,
+    }])
 }
 
 /// Returns the environments that a new password is for. There is no default of all environments,

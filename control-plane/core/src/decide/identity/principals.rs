@@ -59,6 +59,7 @@ pub(crate) fn add_missing_groups(
     Ok(unknown.map(|name| Event::GroupAdded { name: name.clone() }).collect())
 }
 
+/// Decides the addition of principal `new`, and of those of its groups that do not exist yet.
 pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec<Event>, Refusal> {
     check_length("the display name", &new.display_name)?;
     if !new.temporary.is_empty() {
@@ -68,10 +69,13 @@ pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec
         ));
     }
 
+    // Adding the same principal again changes nothing. The comparison ignores token revocations
+    // and temporary groups, which are not part of a principal's definition.
     let new = &Principal { token_generation: 0, temporary: Vec::new(), ..new.clone() };
     if let Some(existing) = state.principals.get(&new.id) {
-        let existing = Principal { token_generation: 0, temporary: Vec::new(), ..existing.clone() };
-        if existing == *new {
+        let definition =
+            Principal { token_generation: 0, temporary: Vec::new(), ..existing.clone() };
+        if definition == *new {
             return Ok(Vec::new());
         }
         return Err(Refusal::Conflict(format!(
@@ -88,6 +92,7 @@ pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec
         )));
     }
 
+    // Only an agent can have a sponsor, and the sponsor must exist.
     if let Some(sponsor) = &new.on_behalf_of {
         if new.id.kind() != PrincipalKind::Agent {
             return Err(Refusal::Invalid(format!(
@@ -99,6 +104,8 @@ pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec
             return Err(unknown_principal(sponsor));
         }
     }
+
+    // The control plane runs the detection rules under this name.
     if new.id.to_string() == writ_model::detection::DETECTION_PRINCIPAL {
         return Err(Refusal::Conflict(format!("the name {} is reserved; choose another", new.id)));
     }

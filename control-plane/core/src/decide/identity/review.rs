@@ -28,6 +28,7 @@ pub(super) fn decide_access_review(
         )));
     }
 
+    // Validate every account before any is disabled.
     let mut seen = BTreeSet::new();
     for account in accounts {
         let ReviewedAccount { id, groups, on_behalf_of, keep: _, note } = account;
@@ -47,6 +48,8 @@ pub(super) fn decide_access_review(
         if !seen.insert(id) {
             return Err(Refusal::Invalid(format!("{id} is in the review twice")));
         }
+
+        // The decision is valid only for the account as the reviewer saw it.
         let is_as_shown = principal.groups == *groups && principal.on_behalf_of == *on_behalf_of;
         if principal.disabled || !is_as_shown {
             return Err(Refusal::Conflict(format!(
@@ -59,15 +62,14 @@ pub(super) fn decide_access_review(
     // Two disabled accounts may be involved in the same request. Cancel it only once.
     let mut cancelled = BTreeSet::new();
     for account in accounts.iter().filter(|account| !account.keep) {
-        let disabled = principals::disable(state, &account.id)?;
-        for event in disabled {
-            let is_new = match event.approval_id() {
-                Some(id) => cancelled.insert(id.clone()),
-                None => true,
-            };
-            if is_new {
-                events.push(event);
+        for event in principals::disable(state, &account.id)? {
+            if let Some(request_id) = event.approval_id() {
+                let is_first_cancellation = cancelled.insert(request_id.clone());
+                if !is_first_cancellation {
+                    continue;
+                }
             }
+            events.push(event);
         }
     }
 

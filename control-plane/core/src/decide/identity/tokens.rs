@@ -62,7 +62,8 @@ pub(super) fn revoke(
     Ok(vec![Event::TokenRevoked { id, expires_at }])
 }
 
-/// Checks that `by` may issue another token within the limits.
+/// Checks that the issuer `by` may issue another token. One limit applies to each issuer, and one
+/// to the whole cluster.
 pub(super) fn check_token_limits(
     state: &ControlState,
     (by, at): CommandContext<'_>,
@@ -73,6 +74,7 @@ pub(super) fn check_token_limits(
         return Ok(());
     }
 
+    // Expired tokens do not count toward either limit.
     let unexpired = outstanding.values().filter(|entry| entry.token.expires_at > at);
     let mut total_count: usize = 0;
     let mut issuer_count: usize = 0;

@@ -19,6 +19,8 @@ const OPEN_PER_RULE_MAX: usize = 100;
 /// The key of that alert.
 const OVERFLOW_KEY: &str = "(too many open alerts)";
 
+/// Turns the `findings` of one detection rule into alerts. A finding repeats the rule's open alert
+/// that has the same key, or else raises a new alert.
 pub(super) fn decide_findings(
     state: &MonitoringState,
     source: &AlertSource,
@@ -31,12 +33,16 @@ pub(super) fn decide_findings(
     let mut numbers_by_key: BTreeMap<Vec<String>, u64> =
         open_alerts.map(|alert| (alert.finding.key.clone(), alert.number)).collect();
 
+    // Assign each finding to an alert number, and merge the findings that get the same number.
     let mut last_number = state.last_alert;
     let mut merged = BTreeMap::<u64, Finding>::new();
     for mut finding in findings.iter().cloned() {
-        if numbers_by_key.len() >= OPEN_PER_RULE_MAX && !numbers_by_key.contains_key(&finding.key) {
+        // Once the rule has too many open alerts, all new keys share one overflow alert.
+        let is_at_limit = numbers_by_key.len() >= OPEN_PER_RULE_MAX;
+        if is_at_limit && !numbers_by_key.contains_key(&finding.key) {
             finding.key = vec![OVERFLOW_KEY.to_owned()];
         }
+
         let number = match numbers_by_key.get(&finding.key).copied() {
             Some(number) => number,
             None => {
@@ -51,7 +57,8 @@ pub(super) fn decide_findings(
     let mut events = Vec::new();
     for (number, finding) in merged {
         let finding = Box::new(finding);
-        if number > state.last_alert {
+        let is_new_alert = number > state.last_alert;
+        if is_new_alert {
             events.push(Event::AlertRaised { number, source: source.clone(), finding });
         } else {
             events.push(Event::AlertRepeated { number, finding });

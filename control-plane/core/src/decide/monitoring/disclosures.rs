@@ -22,16 +22,18 @@ const SEARCHES_PER_HOUR_MAX: u32 = 100;
 /// The most tags, and the most services, in the settings.
 const SELECTED_MAX: usize = 1_000;
 
+/// Decides a change to the tags and services whose disclosures are indexed. Returns no event if the
+/// settings are unchanged.
 pub(super) fn decide_settings(
     state: &ControlState,
     settings: &DisclosureSettings,
 ) -> Result<Vec<Event>, Refusal> {
     let old = &*state.log.monitoring.disclosure_index;
-    if settings.tags.len().max(settings.services.len()) > SELECTED_MAX {
+    if settings.tags.len() > SELECTED_MAX || settings.services.len() > SELECTED_MAX {
         return Err(Refusal::Invalid(format!("select at most {SELECTED_MAX} tags and services")));
     }
 
-    // A misspelled name would silently index nothing.
+    // Check the names that are new, because a misspelled name would silently index nothing.
     for tag in settings.tags.difference(&old.tags) {
         check_tag_typo(state, tag)?;
     }
@@ -42,9 +44,11 @@ pub(super) fn decide_settings(
             )));
         }
         if !state.principals.contains_key(id) {
-            let name = id.to_string();
-            let list = "writ identities list";
-            return Err(Refusal::NotFound { kind: "service", name, list });
+            return Err(Refusal::NotFound {
+                kind: "service",
+                name: id.to_string(),
+                list: "writ identities list",
+            });
         }
     }
 
@@ -54,12 +58,15 @@ pub(super) fn decide_settings(
     Ok(vec![Event::DisclosureIndexSet { settings: settings.clone() }])
 }
 
+/// Checks that the caller may run `search` in the disclosure index, and returns the event that
+/// records the search.
 pub(super) fn decide_search(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
     search: &DisclosureSearch,
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
+    // The caller must have the right to search in at least one environment.
     let auditor = match actor {
         ActorName::Principal(id) if state.searchable_environments(id).next().is_some() => id,
         ActorName::Principal(_) | ActorName::Node(_) | ActorName::System => {
@@ -76,14 +83,16 @@ pub(super) fn decide_search(
         }
         // A misspelled name would look like proof that nothing was seen.
         DisclosureSearch::Exposure { principal } if !state.principals.contains_key(principal) => {
-            let name = principal.to_string();
-            let list = "writ identities list";
-            return Err(Refusal::NotFound { kind: "principal", name, list });
+            return Err(Refusal::NotFound {
+                kind: "principal",
+                name: principal.to_string(),
+                list: "writ identities list",
+            });
         }
         DisclosureSearch::Exposure { .. } => {}
     }
 
-    let searches_this_hour = current_hour(&state.log.monitoring, auditor, at).1;
+    let (_, searches_this_hour) = current_hour(&state.log.monitoring, auditor, at);
     if searches_this_hour >= SEARCHES_PER_HOUR_MAX {
         return Err(Refusal::Conflict(format!(
             "you have reached the limit of {SEARCHES_PER_HOUR_MAX} searches in an hour; try again later"

@@ -12,6 +12,7 @@ use crate::state::ControlState;
 use crate::state::callers::{require_group_member, require_system_caller};
 use crate::types::refusal::Refusal;
 
+/// Returns the events of a command about the disclosure index, the detection rules or their alerts.
 pub(super) fn decide(
     state: &ControlState,
     (actor, at): CommandContext<'_>,
@@ -35,7 +36,8 @@ pub(super) fn decide(
         MonitoringCommand::ReportFindings { source, findings, progress } => {
             require_system_caller(actor)?;
 
-            // A run whose report had an unknown outcome is repeated.
+            // A run is repeated if the outcome of its report is unknown. A report that does not
+            // advance the rule's progress is such a duplicate, and is ignored.
             if let Some(old) = state.log.monitoring.progress.get(&source.rule)
                 && let Some(new) = progress
                 && old.next_record >= new.next_record

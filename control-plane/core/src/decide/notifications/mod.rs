@@ -15,12 +15,16 @@ use crate::types::text::check_length;
 /// The maximum number of channels.
 const CHANNELS_MAX: usize = 100;
 
+/// Returns the events of a command that configures a notification channel or reports on channels
+/// and edges.
 pub(super) fn decide(
     state: &ControlState,
     (actor, _): CommandContext<'_>,
     command: &NotificationCommand,
 ) -> Result<Vec<Event>, Refusal> {
     use NotificationCommand as Command;
+
+    // Administrators configure the channels. Only the system sends reports.
     match command {
         Command::AddChannel { .. } | Command::RemoveChannel { .. } => {
             require_group_member(state, actor, &[GROUP_ADMINS])?;
@@ -28,6 +32,7 @@ pub(super) fn decide(
         _ => require_system_caller(actor)?,
     }
 
+    // A command causes an event only if it changes the state, so it is safe to repeat.
     let NotificationState { silent_edges, gaps, .. } = &state.log.notifications;
     let mut events = Vec::new();
     match command.clone() {
@@ -68,17 +73,19 @@ pub(super) fn decide(
     Ok(events)
 }
 
+/// Checks that `channel` can be added. With `replace`, it may replace a channel of the same name.
 fn check_channel(state: &ControlState, channel: &Channel, replace: bool) -> Result<(), Refusal> {
     let Channel { name, destination, filter, .. } = channel;
     check_length("the destination", destination)?;
 
     let channels = &state.log.notifications.channels;
-    if channels.contains_key(name) && !replace {
+    let exists = channels.contains_key(name);
+    if exists && !replace {
         return Err(Refusal::Conflict(format!(
             "channel {name} already exists; to change it, add --replace"
         )));
     }
-    if !channels.contains_key(name) && channels.size() >= CHANNELS_MAX {
+    if !exists && channels.size() >= CHANNELS_MAX {
         return Err(Refusal::Conflict(format!(
             "the limit of {CHANNELS_MAX} channels is reached; remove one"
         )));
@@ -87,18 +94,24 @@ fn check_channel(state: &ControlState, channel: &Channel, replace: bool) -> Resu
     // A misspelt name would silently match nothing.
     for environment in filter.environments.iter() {
         if !state.environments.contains_key(environment) {
-            let name = environment.to_string();
-            let list = "writ environments list";
-            return Err(Refusal::NotFound { kind: "environment", name, list });
+            return Err(Refusal::NotFound {
+                kind: "environment",
+                name: environment.to_string(),
+                list: "writ environments list",
+            });
         }
     }
     for group in filter.groups.iter() {
         if !state.groups.contains(group) {
-            let name = group.to_string();
-            return Err(Refusal::NotFound { kind: "group", name, list: "writ identities list" });
+            return Err(Refusal::NotFound {
+                kind: "group",
+                name: group.to_string(),
+                list: "writ identities list",
+            });
         }
     }
 
+    // A filter on groups selects by approver group, so every kind of event must have approvers.
     if !filter.groups.is_empty()
         && let Some(kind) = filter.events.iter().find(|kind| !kind.has_approvers())
     {

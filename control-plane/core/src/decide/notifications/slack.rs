@@ -10,6 +10,8 @@ use crate::types::actor::ActorName;
 use crate::types::refusal::Refusal;
 use crate::types::text::check_length;
 
+/// Returns the events of a command that links or unlinks the caller's Slack account, or records a
+/// message that was posted to Slack.
 pub(crate) fn decide(
     state: &ControlState,
     (actor, _): CommandContext<'_>,
@@ -30,11 +32,16 @@ pub(crate) fn decide(
             let id = require_person()?;
             check_length("an id", &account.workspace)?;
             check_length("an id", &account.user)?;
+
+            // The generation changes when the caller's tokens are revoked, which also invalidates
+            // the one-time code.
             if generation != token_generation(state, &id) {
                 return Err(Refusal::Conflict(
                     "the login that got this code has ended; get a new code".to_owned(),
                 ));
             }
+
+            // A Slack account can be linked to only one principal.
             if let Some((other, _)) = state.find_slack_link(&account)
                 && *other != id
             {
@@ -57,6 +64,8 @@ pub(crate) fn decide(
             check_length("an id", &message.workspace)?;
             check_length("an id", &message.conversation)?;
             check_length("an id", &message.ts)?;
+
+            // A message is recorded only while its approval request is still in the state.
             if !state.approvals.contains_key(&approval) {
                 return Ok(Vec::new());
             }

@@ -21,6 +21,7 @@ pub const ENDED_APPROVALS_KEPT_MAX: usize = 1_000;
 /// The maximum total number of sessions in the retained approvals of each kind (ended or used).
 const ENDED_WAITERS_KEPT_MAX: usize = 20_000;
 
+/// Applies an `ApprovalRequested` event, which adds a pending approval to the state.
 pub(super) fn apply_requested(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::ApprovalRequested { id, edge, request, excluded_voters, expires_at } =
         &envelope.event
@@ -47,6 +48,8 @@ pub(super) fn apply_requested(state: &mut ControlState, envelope: &EventEnvelope
         applied: None,
         slack_messages: Vec::new(),
     };
+
+    // The session that sent the statement is the first to wait for the approval.
     if request.has_statement() {
         let session = WaitingSession::from_request(edge, request);
         approval.waiters.push(Waiter::new(session, envelope.at));
@@ -130,27 +133,35 @@ pub(super) fn apply_step_advanced(
     }
 }
 
+/// Applies an `ApprovalUsed` event, which records that a granted approval was acted on.
 pub(super) fn apply_grant_used(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::ApprovalUsed { id, key, .. } = &envelope.event else { return };
     let Some(approval) = approval_mut(state, id) else { return };
+
+    // An edge reports the use for one of its waiting sessions, which `key` identifies.
     if let ActorName::Node(edge) = &envelope.actor
-        && let Some(seat) = approval.waiters.find(edge, key)
+        && let Some(waiter) = approval.waiters.find(edge, key)
     {
-        let seat = seat.clone();
-        approval.waiters.mark_used(edge, &seat.session.idempotency_key);
+        let waiter = waiter.clone();
+        approval.waiters.mark_used(edge, &waiter.session.idempotency_key);
 
         let starts_script = approval.request.script().is_some() && approval.script_run.is_none();
         if starts_script {
-            scripts::apply_started(approval, &seat);
+            scripts::apply_started(approval, &waiter);
         }
-        // C4: these approvals are for one run, however many sessions have a grant.
-        if starts_script || approval.request.subject == RequestSubject::RETRIED_STATEMENT {
+
+        // C4: a script or a retried statement is approved for one run, however many sessions have
+        // a grant.
+        let is_retried = approval.request.subject == RequestSubject::RETRIED_STATEMENT;
+        if starts_script || is_retried {
             approval
                 .waiters
                 .end_all(ApprovalStatus::Cancelled, "another session has used the approval");
         }
     }
 
+    // One use completes a configuration change or a deployment. An approval for a statement is
+    // complete only when no session waits for it any more.
     let is_config_change = approval.request.config().is_some();
     approval.applied = if is_config_change { Some((envelope.seq, envelope.epoch)) } else { None };
     if is_config_change || approval.request.deployment().is_some() {
@@ -226,41 +237,42 @@ fn may_have_running_statement(state: &ControlState, approval: &Approval, at: Tim
     })
 }
 
+/// Removes the oldest ended approvals until their number, and the number of their waiters, are
+/// within the limits. Only approvals whose status satisfies `is_among` are counted or removed.
 fn evict_oldest_over_limit(
     state: &mut ControlState,
     at: Timestamp,
     is_among: impl Fn(ApprovalStatus) -> bool,
 ) {
+    // An approval stays while its statement, its deployment or its group membership is active.
     let mut ended: Vec<(Timestamp, ApprovalId, usize)> = Vec::new();
+    let mut total_waiters: usize = 0;
     for approval in state.approvals.values() {
         let may_evict = is_among(approval.status)
             && !may_have_running_statement(state, approval, at)
             && !approval.is_deploying()
             && state.membership_granted_by(approval, at).is_none();
         if may_evict {
-            ended.push((
-                approval.requested_at,
-                approval.id.clone(),
-                approval.waiters.joined_count(),
-            ));
+            let waiter_count = approval.waiters.joined_count();
+            total_waiters += waiter_count;
+            ended.push((approval.requested_at, approval.id.clone(), waiter_count));
         }
     }
 
-    let mut seats: usize = ended.iter().map(|(_, _, seats)| *seats).sum();
-    let mut count = ended.len();
-    if count <= ENDED_APPROVALS_KEPT_MAX && seats <= ENDED_WAITERS_KEPT_MAX {
+    let mut total_approvals = ended.len();
+    if total_approvals <= ENDED_APPROVALS_KEPT_MAX && total_waiters <= ENDED_WAITERS_KEPT_MAX {
         return;
     }
 
     // The tuples start with the time of the request, so the oldest come first.
     ended.sort();
-    for (_, id, evicted_seats) in ended {
-        if count <= ENDED_APPROVALS_KEPT_MAX && seats <= ENDED_WAITERS_KEPT_MAX {
+    for (_, id, waiter_count) in ended {
+        if total_approvals <= ENDED_APPROVALS_KEPT_MAX && total_waiters <= ENDED_WAITERS_KEPT_MAX {
             return;
         }
         state.approvals.remove_mut(&id);
-        count = count.saturating_sub(1);
-        seats = seats.saturating_sub(evicted_seats);
+        total_approvals = total_approvals.saturating_sub(1);
+        total_waiters = total_waiters.saturating_sub(waiter_count);
     }
 }
 

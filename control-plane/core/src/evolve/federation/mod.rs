@@ -17,12 +17,14 @@ use crate::types::federation::trust::{Trust, TrustRemoval};
 use crate::types::federation::{ExternalAccount, Federation, account_key};
 use crate::types::hash::EventHash;
 
-/// Applies a `TrustAdded` event.
+/// Applies a `TrustAdded` event, which stores an identity provider, a rule for logging in, or the
+/// link of a user to an account at a provider.
 pub(super) fn apply_trust_added(state: &mut ControlState, trust: &Trust) {
     let federation = &mut state.credentials.federation;
     match trust.clone() {
         Trust::Provider { name, settings } => match federation.providers.get_mut(&name) {
-            Some(known) => known.settings = settings,
+            // An existing provider keeps its mappings and its directory.
+            Some(existing) => existing.settings = settings,
             None => {
                 let provider = IdentityProvider {
                     settings,
@@ -43,9 +45,14 @@ pub(super) fn apply_trust_added(state: &mut ControlState, trust: &Trust) {
         Trust::Link { provider, subject, user } => {
             let Some(provider) = federation.providers.get(&provider) else { return };
             let issuer = provider.settings.issuer.url.clone();
-            // The next login withdraws the groups that a previous account granted.
-            let granted = federation.accounts.get(&user).map(|known| known.granted.clone());
-            let account = ExternalAccount { issuer, subject, granted: granted.unwrap_or_default() };
+
+            // The groups that a previous account granted are carried over, so that the next login
+            // withdraws them.
+            let granted = match federation.accounts.get(&user) {
+                Some(previous) => previous.granted.clone(),
+                None => BTreeSet::new(),
+            };
+            let account = ExternalAccount { issuer, subject, granted };
 
             federation.linked.insert_mut(user.clone(), ());
             // C6: a login key would keep working after the provider has disabled the account.

@@ -18,14 +18,19 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
 }
 
 impl ScimDirectory {
+    /// Applies a SCIM event to the directory, and keeps the indexes of its users up to date.
     pub(crate) fn apply(&mut self, event: &Event) {
         match event {
             Event::ScimUserSet { id, user, .. } => {
+                // The new record replaces any previous one, including that of a deleted user.
                 self.remove_user(id);
                 self.deleted.remove_mut(&user.principal);
-                // `admin_override_events` also updates a deleted user, whose name may belong to a successor.
-                if !self.by_name.contains_key(&user.resource.lowercase_user_name()) {
-                    self.by_name.insert_mut(user.resource.lowercase_user_name(), id.clone());
+
+                // A name that is taken keeps its owner. `admin_override_events` also updates
+                // deleted users, whose name may now belong to another user.
+                let name = user.resource.lowercase_user_name();
+                if !self.by_name.contains_key(&name) {
+                    self.by_name.insert_mut(name, id.clone());
                 }
                 self.by_principal.insert_mut(user.principal.clone(), id.clone());
                 self.users.insert_mut(id.clone(), user.clone());
@@ -39,18 +44,26 @@ impl ScimDirectory {
                 for member in removed {
                     members.remove_mut(member);
                 }
-                self.groups
-                    .insert_mut(id.clone(), ScimGroup { resource: resource.clone(), members });
+
+                let group = ScimGroup { resource: resource.clone(), members };
+                self.groups.insert_mut(id.clone(), group);
             }
             Event::ScimResourceDeleted { id, .. } => {
+                // The id is that of a group or of a user. A deleted user's last state is kept.
                 self.groups.remove_mut(id);
                 if let Some(user) = self.users.get(id) {
                     self.deleted.insert_mut(user.principal.clone(), (id.clone(), user.clone()));
                 }
                 self.remove_user(id);
-                let joined = self.groups.iter().filter(|(_, group)| group.members.contains_key(id));
-                let group_ids: Vec<_> = joined.map(|(group_id, _)| group_id.clone()).collect();
-                for group_id in group_ids {
+
+                // The deleted resource also leaves every group that it was a member of.
+                let mut joined_group_ids = Vec::new();
+                for (group_id, group) in self.groups.iter() {
+                    if group.members.contains_key(id) {
+                        joined_group_ids.push(group_id.clone());
+                    }
+                }
+                for group_id in joined_group_ids {
                     if let Some(group) = self.groups.get_mut(&group_id) {
                         group.members.remove_mut(id);
                     }

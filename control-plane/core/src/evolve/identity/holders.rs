@@ -6,7 +6,10 @@ use crate::types::federation::trust::{Trust, TrustRemoval};
 use crate::types::identity::CredentialRegistry;
 use crate::types::identity::holders::Credential;
 
-/// Updates the record. Call this before the event changes the rest of the state.
+/// Updates the record of who has held a credential that is not their own (C4, C7). Whoever issues
+/// a credential has seen it, and so becomes one of its holders.
+///
+/// Call this before the event changes the rest of the state.
 pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
     use Credential::{LoginKey, Password, ScimToken, Token, WorkloadRule};
     let CredentialRegistry { holders, invitations, federation, .. } = &mut state.credentials;
@@ -14,19 +17,21 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
     let at = envelope.at;
 
     match &envelope.event {
-        // A delegation's requests name its person, so its token is no way to act in another's name.
+        // A delegation's token is not recorded. Its requests name the delegating person, so it is
+        // no way to act in another's name.
         Event::TokenIssued { token } if token.delegation.is_none() => {
             holders.add(&token.principal, by, Token, Some(token.expires_at))
         }
         Event::PasswordSet { id, number, .. } => holders.add(id, by, Password(*number), None),
         Event::PasswordRemoved { id, number } => holders.set_end_time(id, &Password(*number), at),
+        // The issuer of an unconfirmed invitation could have registered the login key.
         Event::InvitationUsed { hash, expires_at, confirmed: false, .. } => {
             if let Some(invitation) = invitations.get(hash) {
                 let key = LoginKey(*hash);
                 holders.add(&invitation.principal, &invitation.issued_by, key, Some(*expires_at));
             }
         }
-        // This ends the user's keys, sessions and requests.
+        // Disabling a user ends their keys, sessions and requests.
         Event::PrincipalDisabled { id } => {
             holders.remove_where(id, |credential| matches!(credential, LoginKey(_)))
         }
@@ -36,6 +41,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         Event::TrustAdded { trust } => {
             match &**trust {
                 Trust::Workload { name, rule } => {
+                    // A rule that now names another service gives no more access to the old one.
                     if let Some(old) = federation.workloads.get(name)
                         && old.service != rule.service
                     {
@@ -44,6 +50,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
                     holders.add(&rule.service, by, WorkloadRule(name.clone()), None);
                 }
                 Trust::ScimToken { provider, .. } => {
+                    // A new SCIM token replaces the provider's previous one.
                     holders.set_end_time(provider, &ScimToken, at);
                     holders.add(provider, by, ScimToken, None);
                 }

@@ -7,6 +7,7 @@ use crate::types::monitoring::alerts::{Alert, AlertClosure};
 /// The number of closed alerts that the state keeps. The log has all of them.
 const CLOSED_KEPT_MAX: usize = 500;
 
+/// Applies an event that raises, repeats or closes an alert. Any other event changes nothing.
 pub(super) fn evolve(state: &mut MonitoringState, envelope: &EventEnvelope) {
     let by = envelope.actor.clone();
     let at = envelope.at;
@@ -27,6 +28,7 @@ pub(super) fn evolve(state: &mut MonitoringState, envelope: &EventEnvelope) {
                 alert.closed = Some(AlertClosure { by, at, reason });
             }
 
+            // Only a limited number of closed alerts is kept. The one that was closed first goes.
             let mut closed = Vec::new();
             for alert in state.alerts.values() {
                 if let Some(closure) = &alert.closed {
@@ -34,9 +36,9 @@ pub(super) fn evolve(state: &mut MonitoringState, envelope: &EventEnvelope) {
                 }
             }
             if closed.len() > CLOSED_KEPT_MAX
-                && let Some((_, oldest)) = closed.iter().min()
+                && let Some((_, oldest_number)) = closed.iter().min()
             {
-                state.alerts.remove_mut(oldest);
+                state.alerts.remove_mut(oldest_number);
             }
         }
         _ => {}

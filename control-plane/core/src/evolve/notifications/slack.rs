@@ -12,7 +12,8 @@ const SINGLE_SIGN_ON_LIFETIME: DurationMs = DurationMs::from_seconds(7 * 24 * 60
 /// How long any other link works. Whoever held the login that made it is remembered for as long.
 const LOGIN_KEY_LIFETIME: DurationMs = ASSUMED_SESSION_LIFETIME;
 
-/// Applies the events of Slack, and the effects that other events have on links.
+/// Applies the events of Slack, and the effects that other events have on the links between users
+/// and their Slack accounts.
 pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
     use crate::types::federation::trust::Trust;
     let links = &mut state.log.notifications.slack_links;
@@ -20,6 +21,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
 
     match &envelope.event {
         Event::SlackAccountLinked { id, account, single_sign_on } => {
+            // The lifetime of a link depends on how the user logged in.
             let single_sign_on = *single_sign_on;
             let lifetime =
                 if single_sign_on { SINGLE_SIGN_ON_LIFETIME } else { LOGIN_KEY_LIFETIME };
@@ -27,6 +29,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
             let link = SlackLink { account: account.clone(), expires_at, single_sign_on };
             links.insert_mut(id.clone(), link);
         }
+        // A login renews a link that was made with single sign-on.
         Event::LoggedIn { id, .. } => {
             if let Some(link) = links.get_mut(id)
                 && link.single_sign_on
@@ -39,7 +42,7 @@ pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
         | Event::TokensEnded { id } => {
             links.remove_mut(id);
         }
-        // This replaces every other way to act as the user.
+        // Linking a user to a provider's account replaces every other way to act as the user.
         Event::TrustAdded { trust } => {
             if let Trust::Link { user, .. } = &**trust {
                 links.remove_mut(user);

@@ -90,6 +90,9 @@ pub(crate) fn require_eligible_voter<'a>(
     if approval.is_unconfirmed() {
         return refuse("the person that the requester acts for has not confirmed it yet");
     }
+
+    // A person has one vote, even if they hold the credentials of several principals. A vote does
+    // not count once the voter's tokens were revoked.
     let has_voted = approval.votes.iter().any(|vote| {
         state.may_be_one_person(&vote.approver, id, at)
             && state.is_voter_token_generation_current(vote)
@@ -98,6 +101,7 @@ pub(crate) fn require_eligible_voter<'a>(
         return refuse("they have already voted; another approver is required");
     }
 
+    // The steps of an approval are completed in order, so the voter must belong to the current one.
     let approvers = state.valid_approvers(approval, at);
     if let Some((_, step)) = state.first_incomplete_step(&approval.request, &approvers)
         && !state.is_member(id, &approver_group_names(&step))
@@ -139,11 +143,14 @@ fn check_approver_eligible(
         PrincipalKind::Service => return refuse("services cannot approve"),
     }
 
-    // Two approvers are two people, whoever is behind a service or agent that changes the configuration.
-    if request.config().is_none() || request.quorum < 2 {
+    // The requester may not approve. The check is unnecessary for a configuration change that needs
+    // two approvers, because two people then agree, whoever is behind the requester.
+    let is_change_with_two_approvers = request.config().is_some() && request.quorum >= 2;
+    if !is_change_with_two_approvers {
         check_not_requester(state, &approver, at, approval)?;
     }
 
+    // The approver must be in one of the groups that the request names.
     if groups.is_empty() {
         return refuse("it needs a confirmation and no approval");
     }
@@ -165,6 +172,7 @@ fn check_not_requester(
     let request = &approval.request;
     let refuse = |why| Err(Refusal::NotAnApprover(id.to_string(), why));
 
+    // The approver must not be the requester, or act for the requester.
     if approver.is_or_acts_for(&request.principal) {
         let why = if request.access().is_some() {
             "they cannot approve their own access"
@@ -178,11 +186,15 @@ fn check_not_requester(
         return refuse(why);
     }
 
+    // The same applies to everyone else who is involved: the excluded voters, and the principals
+    // that the requester acts for.
     let requester_chain =
         state.resolve_requester(request, at).map(|actor| actor.chain).unwrap_or_default();
-    let chain_ids = || requester_chain.iter().map(|principal| &principal.id);
-    let mut involved = approval.excluded_voters.iter().chain(chain_ids());
-    if involved.any(|other| approver.is_or_acts_for(other)) {
+    let mut involved: Vec<&PrincipalId> = approval.excluded_voters.iter().collect();
+    for principal in &requester_chain {
+        involved.push(&principal.id);
+    }
+    if involved.iter().any(|other| approver.is_or_acts_for(other)) {
         let why = if request.config().is_some() {
             "it is about their own access"
         } else if request.is_for_observe_mode() {
@@ -195,14 +207,19 @@ fn check_not_requester(
         return refuse(why);
     }
 
-    let requesters = || [&request.principal].into_iter().chain(&approval.excluded_voters);
-    let mut people = requesters().chain(chain_ids());
-    if people.any(|other| state.are_likely_same_user(id, other)) {
+    // One person may have two accounts. A matching name suggests this.
+    let has_same_name = state.are_likely_same_user(id, &request.principal)
+        || involved.iter().any(|other| state.are_likely_same_user(id, other));
+    if has_same_name {
         return refuse(
             "the requester has the same name and may be the same person; ask another approver",
         );
     }
-    if requesters().any(|other| state.may_be_one_person(id, other, at)) {
+
+    // One person may also have held the credentials of two principals.
+    let has_common_holder = state.may_be_one_person(id, &request.principal, at)
+        || approval.excluded_voters.iter().any(|other| state.may_be_one_person(id, other, at));
+    if has_common_holder {
         return refuse(
             "one person has held both their credentials and the requester's, and could be using them; ask another approver",
         );

@@ -16,6 +16,7 @@ impl ControlState {
         at: Timestamp,
         request: &ApprovalRequest,
     ) -> Option<&Approval> {
+        // Only a request for SQL that runs after the approval can be a duplicate.
         if !request.runs_later() {
             return None;
         }
@@ -24,13 +25,16 @@ impl ControlState {
             let earlier = &approval.request;
             let is_open = match approval.status {
                 ApprovalStatus::Pending => true,
-                // A granted statement that did not cover its repetition never will.
+                // A granted request must meet the terms that apply now. A retried statement is
+                // excluded: a grant that did not cover its repetition never will.
                 ApprovalStatus::Granted => {
                     earlier.subject != RequestSubject::RETRIED_STATEMENT
                         && find_unmet_term(self, at, approval, request).is_none()
                 }
                 _ => false,
             };
+
+            // The earlier request must be unexpired and unused, and must ask for the same thing.
             is_open
                 && approval.expires_at > at
                 && is_same_sql(earlier, request)
@@ -81,7 +85,8 @@ pub(crate) fn is_usable(approval: &Approval, at: Timestamp) -> bool {
     approval.status == ApprovalStatus::Granted && at < approval.expires_at
 }
 
-/// Returns a term of the rules that hold `request` now which `approval` does not meet.
+/// Compares an earlier `approval` with what the rules require for `request` now. Returns a message
+/// about the first requirement that it does not meet, or `None` if it meets all of them.
 pub(crate) fn find_unmet_term(
     state: &ControlState,
     at: Timestamp,
@@ -89,26 +94,38 @@ pub(crate) fn find_unmet_term(
     request: &ApprovalRequest,
 ) -> Option<&'static str> {
     let approved = &approval.request;
-    let has_slack_vote = approval.votes.iter().any(|vote| vote.slack.is_some());
-    let needs_confirmation =
-        request.confirm && (approved.template().is_none() || request.quorum == 0);
 
     let approvers = state.valid_approvers(approval, at);
     if state.first_incomplete_step(request, &approvers).is_some() {
-        Some("the rule that holds this statement requires different or additional approvers")
-    } else if request.step_up && !approved.step_up {
-        Some("the rule that holds this statement requires a fresh login by its approvers")
-    } else if needs_confirmation && !approved.confirm {
-        Some("the rule that holds this statement requires a confirmation")
-    } else if find_ticket(&request.ticket_patterns, approved).is_err() {
-        Some(
-            "the rule that holds this statement requires a ticket reference that the approval lacks",
-        )
-    } else if has_slack_vote && request.quorum > 0 && !request.approve_in_slack {
-        Some("the rule that holds this statement does not accept approvals in Slack")
-    } else {
-        None
+        return Some(
+            "the rule that holds this statement requires different or additional approvers",
+        );
     }
+    if request.step_up && !approved.step_up {
+        return Some("the rule that holds this statement requires a fresh login by its approvers");
+    }
+
+    // A request with a quorum of zero needs no votes, only a confirmation. An approved template
+    // replaces the confirmation only for a request that needs votes.
+    let needs_votes = request.quorum > 0;
+    let is_confirmation_waived = needs_votes && approved.template().is_some();
+    if request.confirm && !is_confirmation_waived && !approved.confirm {
+        return Some("the rule that holds this statement requires a confirmation");
+    }
+
+    if find_ticket(&request.ticket_patterns, approved).is_err() {
+        return Some(
+            "the rule that holds this statement requires a ticket reference that the approval lacks",
+        );
+    }
+
+    // A vote that was cast in Slack is acceptable only if the rule allows that.
+    let has_slack_vote = approval.votes.iter().any(|vote| vote.slack.is_some());
+    if needs_votes && has_slack_vote && !request.approve_in_slack {
+        return Some("the rule that holds this statement does not accept approvals in Slack");
+    }
+
+    None
 }
 
 /// Returns the ticket references for `patterns` that the requester gave: in the SQL's first comments, or else in the reason.

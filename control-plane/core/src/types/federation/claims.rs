@@ -122,6 +122,7 @@ impl ClaimConditions {
         self.0.iter().find(|(claim, wanted)| !is_met(claim, wanted)).map(|(claim, _)| &**claim)
     }
 
+    /// Checks that the conditions are well formed, and that no wildcard matches too much.
     pub(super) fn validate(&self) -> Result<(), Refusal> {
         if self.0.len() > CONDITIONS_MAX {
             return Err(Refusal::Invalid(format!("use at most {CONDITIONS_MAX} claim conditions")));
@@ -130,7 +131,9 @@ impl ClaimConditions {
         for (claim, wanted) in &self.0 {
             check_text("the name of a claim", claim)?;
             check_text("the value of a claim", wanted)?;
-            // `repo:acme*` would also match `repo:acme-evil`.
+
+            // A wildcard must come last and follow a separator. Otherwise `repo:acme*` would also
+            // match `repo:acme-evil`.
             let prefix = wanted.strip_suffix('*');
             let lacks_separator = prefix.is_some_and(|prefix| !prefix.ends_with(['/', ':']));
             let has_inner_wildcard = prefix.unwrap_or(wanted).contains('*');
@@ -140,7 +143,8 @@ impl ClaimConditions {
                 )));
             }
 
-            // `repo:*` and `project_path:*` match every customer of the platform.
+            // The prefix must have more than one component, because `repo:*` and `project_path:*`
+            // match every customer of the platform.
             let scope = prefix.and_then(|prefix| prefix.strip_suffix(':'));
             let is_too_broad = scope.is_some_and(|scope| !scope.contains([':', '/']));
             if is_too_broad {

@@ -119,18 +119,11 @@ impl IdentityProvider {
         Ok(name)
     }
 
-    /// Returns the groups in the value of a groups claim, or `None` if any part of it has an unknown form.
+    /// Returns the groups in the value of a groups claim, or `None` if any part of it has an
+    /// unknown form.
     fn parse_groups(&self, value: &Value) -> Option<Vec<ClaimedGroup>> {
-        let is_mapped = |text: &str| {
-            self.mappings.iter().any(|mapping| {
-                let group = &mapping.provider_group;
-                group_id_from_mapping(group).unwrap_or(group) == text
-            })
-        };
-        let has_mapped_part =
-            |text: &str| text.split([',', ';', '[', ']', '"']).map(str::trim).any(is_mapped);
-
         match value {
+            // An array of one string is treated like the string itself, which may be ambiguous.
             Value::Array(list) if matches!(list[..], [Value::String(_)]) => {
                 self.parse_groups(list.first()?)
             }
@@ -139,13 +132,24 @@ impl IdentityProvider {
             Value::Object(roles) if roles.values().all(is_object_of_strings) => {
                 Some(roles.keys().cloned().map(ClaimedGroup::from_text).collect())
             }
-            // This is either a list in one string, or one group that is named like such a list.
-            Value::String(text) if !is_mapped(text) && has_mapped_part(text) => None,
+            Value::String(text) if self.is_ambiguous_group_list(text) => None,
             _ => {
                 let group = ClaimedGroup::parse(value)?;
                 Some(vec![group])
             }
         }
+    }
+
+    /// Returns true if `text` has no mapping, but contains a mapped group between list separators.
+    /// It is then either a list in one string, or one group that is named like such a list.
+    fn is_ambiguous_group_list(&self, text: &str) -> bool {
+        let is_mapped = |name: &str| {
+            self.mappings.iter().any(|mapping| {
+                let group = &mapping.provider_group;
+                group_id_from_mapping(group).unwrap_or(group) == name
+            })
+        };
+        !is_mapped(text) && text.split([',', ';', '[', ']', '"']).map(str::trim).any(is_mapped)
     }
 
     /// Returns the mappings that apply to the user.
@@ -157,6 +161,8 @@ impl IdentityProvider {
         claims: &Claims,
     ) -> Result<BTreeSet<GroupMapping>, Refusal> {
         let claim = &self.settings.groups_claim;
+
+        // Without mappings the claim is not used, so it may be missing.
         if self.mappings.is_empty() {
             return Ok(BTreeSet::new());
         }
@@ -167,13 +173,17 @@ impl IdentityProvider {
         }
 
         let groups = claims.get(claim).and_then(|value| self.parse_groups(value));
-        let groups = groups.ok_or_else(|| {
-            Refusal::Login(format!("the identity provider's `{claim}` claim is not a list of groups; an administrator can change its format there, or name a nested claim with --groups-claim {claim}.NAME"))
-        })?;
+        let Some(groups) = groups else {
+            return Err(Refusal::Login(format!(
+                "the identity provider's `{claim}` claim is not a list of groups; an administrator can change its format there, or name a nested claim with --groups-claim {claim}.NAME"
+            )));
+        };
 
         let mut matching = BTreeSet::new();
         for mapping in &self.mappings {
             let value = &mapping.provider_group;
+            // A mapping refers to a group by name unless it is a UUID or starts with `id:`. The
+            // login fails if a name was probably meant as an ID.
             if groups.iter().any(|group| group.is_name_mapping_likely_an_id(value)) {
                 return Err(Refusal::Login(format!(
                     "a mapping uses {value:?} as a group's name, but the `{claim}` claim has it as an ID, or has IDs of that form; an administrator can map \"id:{value}\" instead"

@@ -164,12 +164,14 @@ impl ProviderSettings {
         self.issuer.validate()?;
         check_text("the client ID", &self.client_id)?;
         check_text("the groups claim", &self.groups_claim)?;
+
         let client_secret = self.sealed_client_secret.as_deref().unwrap_or_default();
         check_length("the client secret", client_secret)?;
         check_length("the list of scopes", &self.scopes.join(" "))?;
         let parameters = format!("{:?}", self.authorization_parameters);
         check_length("the authorization parameters", &parameters)?;
 
+        // The settings may customize the authorization request only within limits.
         for name in RESERVED_PARAMETERS.split(' ') {
             if self.authorization_parameters.contains_key(name) {
                 return Err(Refusal::Invalid(format!(
@@ -189,6 +191,8 @@ impl ProviderSettings {
         if let Some(claim) = &self.name_claim {
             check_text("the name claim", claim)?;
         }
+
+        // All Google accounts have the same issuer, so a required claim must restrict the logins.
         if self.issuer.url == GOOGLE_ISSUER && self.required_claims.0.is_empty() {
             return Err(Refusal::Invalid(
                 "anyone with a Google account could log in; add --require-claim hd=YOUR_DOMAIN"

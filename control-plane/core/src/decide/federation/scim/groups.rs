@@ -25,14 +25,16 @@ const MEMBERS_MAX: usize = 10_000;
 /// The maximum number of groups per provider.
 const GROUPS_MAX: usize = 10_000;
 
+/// Decides a SCIM request that creates, replaces, patches or deletes the group `id`.
 pub(super) fn decide(
     context: WriteContext<'_>,
     id: &String,
     write: &ScimWrite,
 ) -> Result<Vec<Event>, Refusal> {
-    let before = context.provider.directory.groups.get(id);
-    let require_group = || before.ok_or_else(|| resource_not_found(Group, id));
+    let existing = context.provider.directory.groups.get(id);
+    let require_group = || existing.ok_or_else(|| resource_not_found(Group, id));
 
+    // Every write except a deletion determines the complete new state of the group.
     let (attributes, members) = match write {
         ScimWrite::Create(body) => {
             let members = parse_members(body)?;
@@ -46,6 +48,8 @@ pub(super) fn decide(
         ScimWrite::Patch(body) => {
             let group = require_group()?;
             let operations = patch::parse(Group, body)?;
+
+            // The members are stored apart from the attributes, so they are patched separately.
             let mut members = group.members.clone();
             for operation in &operations {
                 if operation.attribute.eq_ignore_ascii_case("members") {
@@ -63,11 +67,14 @@ pub(super) fn decide(
         }
     };
 
-    let created = before.map_or(context.at, |group| group.resource.created);
+    // An existing group keeps its creation time.
+    let created = existing.map_or(context.at, |group| group.resource.created);
     let resource = ScimResource { attributes, created, modified: context.at };
-    set_group(context, id, before, ScimGroup { resource, members })
+    set_group(context, id, existing, ScimGroup { resource, members })
 }
 
+/// Returns the events that store `group` under `id`, and update the Writ groups of the affected
+/// members. `before` is the group's previous state, or `None` if it is new.
 fn set_group(
     context: WriteContext<'_>,
     id: &String,
@@ -94,10 +101,12 @@ fn set_group(
         return Err(scim_refusal("uniqueness", "another group has this displayName"));
     }
 
+    // The event lists only the changes to the members.
     let old_members = before.map(|group| group.members.clone()).unwrap_or_default();
     let mut added = members_only_in(&members, &old_members);
     let removed = members_only_in(&old_members, &members);
-    // A deleted user or a nested group must not keep the other members from changing. The answer omits it.
+    // A deleted user or a nested group must not keep the other members from changing, so it is
+    // ignored. The answer omits it.
     added.retain(|member| directory.users.contains_key(member));
 
     // A new name can change the mappings of every member.
@@ -106,6 +115,8 @@ fn set_group(
     if is_renamed {
         affected.extend(members.keys().cloned());
     }
+
+    // A write that changes neither the members nor the attributes is not logged.
     if affected.is_empty() && !is_renamed {
         return Ok(Vec::new());
     }

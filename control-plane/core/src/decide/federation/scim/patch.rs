@@ -31,42 +31,36 @@ pub(super) struct PatchOperation<'a> {
     pub(super) value: &'a Value,
 }
 
-/// Parses a request body. Operations on the attributes of other schemas are dropped.
+/// Parses the body of a PATCH request into operations on single attributes. Operations on the
+/// attributes of other schemas are dropped.
 pub(super) fn parse(kind: ResourceKind, body: &Value) -> Result<Vec<PatchOperation<'_>>, Refusal> {
-    let syntax = |detail: &str| scim_refusal("invalidSyntax", detail);
-    let operations = get_field_ignore_case(body, "Operations").and_then(Value::as_array);
-    let operations = operations.ok_or_else(|| syntax("Operations must be a list"))?;
+    let Some(operations) = get_field_ignore_case(body, "Operations").and_then(Value::as_array)
+    else {
+        return Err(scim_refusal("invalidSyntax", "Operations must be a list"));
+    };
 
+    // Each operation becomes one target for every attribute that it names.
     let mut targets = Vec::new();
     for operation in operations {
-        let name = get_field_ignore_case(operation, "op")
-            .and_then(Value::as_str)
-            .map(str::to_ascii_lowercase);
-        let action = match name.as_deref() {
-            Some("add") => PatchAction::Add,
-            Some("replace") => PatchAction::Replace,
-            Some("remove") => PatchAction::Remove,
-            _ => return Err(syntax("op must be add, replace or remove")),
-        };
-
+        let action = parse_action(operation)?;
         let value = get_field_ignore_case(operation, "value").unwrap_or(&Value::Null);
         if let Some(path) = get_field_ignore_case(operation, "path").and_then(Value::as_str) {
             targets.push((action, path, value));
             continue;
         }
 
-        // Without a path, each key of the value is one.
+        // Without a path, the value must be an object, and each of its keys is a path.
         let attributes = match value {
             Value::Object(attributes) if action != PatchAction::Remove => attributes,
             _ => return Err(scim_refusal("noTarget", "the operation needs a path")),
         };
-        for (path, value) in attributes {
-            targets.push((action, path.as_str(), value));
+        for (path, attribute_value) in attributes {
+            targets.push((action, path.as_str(), attribute_value));
         }
         // The attributes may also be nested under the URN of their schema.
         if let Some(Value::Object(nested)) = get_field_ignore_case(value, &kind.urn()) {
-            for (path, value) in nested {
-                targets.push((action, path.as_str(), value));
+            for (path, attribute_value) in nested {
+                targets.push((action, path.as_str(), attribute_value));
             }
         }
     }
@@ -82,6 +76,17 @@ pub(super) fn parse(kind: ResourceKind, body: &Value) -> Result<Vec<PatchOperati
         }
     }
     Ok(parsed)
+}
+
+/// Returns the action that an operation names in `op`, in any letter case.
+fn parse_action(operation: &Value) -> Result<PatchAction, Refusal> {
+    let name = get_field_ignore_case(operation, "op").and_then(Value::as_str);
+    match name.map(str::to_ascii_lowercase).as_deref() {
+        Some("add") => Ok(PatchAction::Add),
+        Some("replace") => Ok(PatchAction::Replace),
+        Some("remove") => Ok(PatchAction::Remove),
+        _ => Err(scim_refusal("invalidSyntax", "op must be add, replace or remove")),
+    }
 }
 
 fn parse_operation<'a>(

@@ -18,6 +18,8 @@ use crate::types::federation::scim::schema::{resource_not_found, scim_refusal};
 use crate::types::federation::scim::{ScimResource, ScimUser};
 use crate::types::refusal::Refusal;
 
+/// Decides a SCIM request that creates, replaces, patches or deletes the user `id`. The attribute
+/// `active` disables or enables the user's principal.
 pub(super) fn decide(
     context: WriteContext<'_>,
     id: &String,
@@ -39,32 +41,39 @@ pub(super) fn decide(
 
     let created = before.map_or(context.at, |user| user.resource.created);
     let mut resource = ScimResource { attributes, created, modified: context.at };
-    if directory.by_name.get(&resource.lowercase_user_name()).is_some_and(|other| other != id) {
+    let name_owner = directory.by_name.get(&resource.lowercase_user_name());
+    if name_owner.is_some_and(|owner_id| owner_id != id) {
         return Err(scim_refusal("uniqueness", "another user has this userName"));
     }
 
+    // The attribute `active` is optional.
     let active = resource.attributes.get("active").and_then(Value::as_bool);
+    let is_deactivated = active == Some(false);
     let (principal, mut events) = match before {
         Some(user) => (user.principal.clone(), Vec::new()),
-        None => find_or_create_principal(context, id, &resource, active == Some(false))?,
+        None => find_or_create_principal(context, id, &resource, is_deactivated)?,
     };
-    let is_new = !events.is_empty();
+    let is_new_principal = !events.is_empty();
 
-    // C7: somebody who returns gets back no guarded group that was assigned by hand.
-    let returning_user = if let Some(deleted) = directory.deleted.get(&principal)
+    // A deleted user who is created again is enabled again. C7: that must not give back a guarded
+    // group that was assigned by hand, so a member of one does not count as returning.
+    let returning_user = if let Some((_, deleted_user)) = directory.deleted.get(&principal)
         && context.state.are_all_groups_unguarded(&context.state.groups_of(&principal))
     {
-        Some(&deleted.1)
+        Some(deleted_user)
     } else {
         None
     };
 
-    let mut disabled_by_scim = before.or(returning_user).is_some_and(|user| user.disabled_by_scim);
-    if is_new {
-        disabled_by_scim = active == Some(false);
+    // SCIM enables only a principal that it has disabled itself, and never undoes an
+    // administrator's decision. It leaves alone a user who was linked to another provider.
+    let previous = before.or(returning_user);
+    let mut disabled_by_scim = previous.is_some_and(|user| user.disabled_by_scim);
+    if is_new_principal {
+        disabled_by_scim = is_deactivated;
     } else if context.has_account_for(&principal) {
         let wants_enabling = active == Some(true) || returning_user.is_some();
-        if active == Some(false) {
+        if is_deactivated {
             events = principals::disable(context.state, &principal)?;
             disabled_by_scim |= !events.is_empty();
         } else if wants_enabling && disabled_by_scim {
@@ -72,7 +81,9 @@ pub(super) fn decide(
             disabled_by_scim = false;
         }
     }
-    if active == Some(false) {
+
+    // If `externalId` was corrected, another principal may log in with it, and is disabled too.
+    if is_deactivated {
         events.extend(context.disable_account_owner(&resource, &principal)?);
     }
 
@@ -101,9 +112,12 @@ fn find_or_create_principal(
     let WriteContext { state, name: provider_name, provider, .. } = context;
     let issuer = provider.settings.issuer.url.clone();
     // Without an `externalId`, nobody can log in as the user until an administrator links them.
-    let subject =
-        resource.text_attribute("externalId").map_or_else(|| format!("scim:{scim_id}"), Into::into);
+    let subject = match resource.text_attribute("externalId") {
+        Some(external_id) => external_id.to_owned(),
+        None => format!("scim:{scim_id}"),
+    };
 
+    // A principal that already has this account is reused, unless another SCIM user has it.
     if let Some(id) = state.credentials.federation.user_for_account(&issuer, &subject) {
         if provider.directory.by_principal.contains_key(id) {
             return Err(scim_refusal("uniqueness", format!("{id} already has this externalId")));
@@ -111,14 +125,14 @@ fn find_or_create_principal(
         return Ok((id.clone(), Vec::new()));
     }
 
+    // Otherwise the id comes from the user name. A deleted user's id is not given out again,
+    // because this may be another person.
     let name = resource.text_attribute("userName").unwrap_or_default();
-    let id = user_id_from_name(name)
-        .map_err(|e| scim_refusal("invalidValue", format!("userName: {e}")))?;
-    let id = if provider.directory.deleted.contains_key(&id) {
-        next_unused_id(context, &id)
-    } else {
-        id
-    };
+    let mut id = user_id_from_name(name)
+        .map_err(|error| scim_refusal("invalidValue", format!("userName: {error}")))?;
+    if provider.directory.deleted.contains_key(&id) {
+        id = next_unused_id(context, &id);
+    }
     if state.principals.contains_key(&id) {
         return Err(scim_refusal(
             "uniqueness",
@@ -155,27 +169,30 @@ fn next_unused_id(context: WriteContext<'_>, first: &PrincipalId) -> PrincipalId
     numbered.find(|it| !context.state.principals.contains_key(it)).unwrap_or_else(|| first.clone())
 }
 
-/// Disables the principal and takes away its mapped groups. The principal stays, because the audit
-/// log names it.
+/// Deletes the SCIM user `id`, disables its principal and takes away its mapped groups. The
+/// principal stays, because the audit log names it.
 fn deprovision_user(
     context: WriteContext<'_>,
     id: &str,
-    known: &ScimUser,
+    scim_user: &ScimUser,
 ) -> Result<Vec<Event>, Refusal> {
-    let user = &known.principal;
-    let mut events = context.disable_account_owner(&known.resource, user)?;
-    if context.has_account_for(user) {
-        let disabled = principals::disable(context.state, user)?;
-        if !disabled.is_empty() {
+    let principal = &scim_user.principal;
+    let mut events = context.disable_account_owner(&scim_user.resource, principal)?;
+
+    // A principal that has since been linked to another provider is left alone.
+    if context.has_account_for(principal) {
+        let disable_events = principals::disable(context.state, principal)?;
+        // Recording that SCIM disabled the principal allows SCIM to enable it if the user returns.
+        if !disable_events.is_empty() {
             events.push(Event::ScimUserSet {
                 provider: context.name.clone(),
                 id: id.to_owned(),
-                user: ScimUser { disabled_by_scim: true, ..known.clone() },
+                user: ScimUser { disabled_by_scim: true, ..scim_user.clone() },
             });
         }
+        events.extend(disable_events);
 
-        events.extend(disabled);
-        let no_mappings = [(user, BTreeSet::new())];
+        let no_mappings = [(principal, BTreeSet::new())];
         let withdrawn = memberships::replace_mappings(context.state, context.at, no_mappings)?;
         events.extend(withdrawn);
     }
