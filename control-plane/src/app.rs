@@ -145,6 +145,7 @@ fn prepare_data_directory(config: &ControlPlaneConfig) -> Result<(), StartError>
     Ok(writ_node::prepare_data_directory(&config.data_dir)?)
 }
 
+/// Starts a control plane node: its replicated log, its servers and its background tasks.
 async fn start_services(
     config: ControlPlaneConfig,
     ports: ControlPlanePorts,
@@ -154,14 +155,15 @@ async fn start_services(
     prepare_data_directory(&config)?;
 
     // Bind the port first, so that a second control plane fails before it modifies anything.
-    let listen = |source| StartError::Listen { address: config.listen, source };
-    let listener = TcpListener::bind(config.listen).await.map_err(listen)?;
-    let address = listener.local_addr().map_err(listen)?;
+    let listen_error = |source| StartError::Listen { address: config.listen, source };
+    let listener = TcpListener::bind(config.listen).await.map_err(listen_error)?;
+    let address = listener.local_addr().map_err(listen_error)?;
     let (http, console) = crate::http::bind_all(&config).await?;
     let metrics = config.bind_metrics().await?;
     let admission = NodeAdmission::new(&config.enrollment, config.kubernetes.as_ref());
     let admission = admission.map_err(StartError::Enrollment)?;
 
+    // Load this node's log, keys and identity from the data directory.
     let store = Arc::new(RaftStore::open(&config.data_dir.join("raft"), ports.durability)?);
     let keys_dir = config.data_dir.join("keys");
     let keys =
@@ -169,16 +171,19 @@ async fn start_services(
     let ids = IdGenerator { random: Arc::clone(&ports.random) };
     let identity = MemberIdentity::load_or_create(&config.data_dir, &store, config.node_id, &ids)?;
     let connector = PeerConnector { keys: Arc::clone(&keys), clock: ports.clock.clone(), identity };
+
+    // Start Raft on its own threads, and create the initial state of a new cluster.
     let threads = RaftRuntime::new()?;
     let advertised = config.advertised_address(address);
-    let log =
+    let start_raft =
         raft::start(Arc::clone(&store), connector.clone(), advertised, config.election_timeout);
-    let node = threads.run(log).await?;
+    let node = threads.run(start_raft).await?;
     let raft = node.raft.clone();
-    let unchecked = node.last_unverified;
+    let last_unverified = node.last_unverified;
     let leader = Arc::new(LeaderHandle::start(node, ports.clock.clone(), ports.check_policies));
     let (ca_file, admin_token_file) = bootstrap(&config, &keys, &ids, &leader).await?;
 
+    // Start the servers and the background tasks, which share these components.
     let parts = AppComponents {
         local: Arc::new(config.local_settings()),
         fleet: Arc::default(),
@@ -201,11 +206,12 @@ async fn start_services(
     parts.spawn_background_tasks();
     parts.publish_metrics_and_ca(metrics);
     parts.spawn_key_rotation_tasks(ca_file.clone());
-    parts.spawn_log_verification(unchecked);
+    parts.spawn_log_verification(last_unverified);
     tracing::info!(%address, "the control plane is serving requests");
+
     let AppComponents { store, stop, tasks, .. } = parts;
     let closed = store.watch_closed();
-    let _threads = threads;
+
     Ok(RunningControlPlane {
         address,
         ca_file,
@@ -214,7 +220,7 @@ async fn start_services(
         closed,
         stop,
         tasks,
-        _threads,
+        _threads: threads,
     })
 }
 
@@ -272,6 +278,7 @@ impl AppComponents {
         admission: NodeAdmission,
         ca_file: &Path,
     ) -> Result<Routes, StartError> {
+        // Accept TLS connections, and track those that have not authenticated yet.
         let tls = ListenerTls::new(self.connector.clone(), self.config.host_names.clone())?;
         let ConnectionTimeouts { preface, unauthenticated, keep_alive } = self.config.timeouts;
         let unauthenticated_tracker = listener::new_unauthenticated_tracker(unauthenticated);
@@ -283,6 +290,7 @@ impl AppComponents {
             self.stop.clone(),
         );
 
+        // Build the services, and the forwarder with which a follower passes calls to the leader.
         let edges = self.build_edge_handler();
         let admin = self.build_admin_handler(&edges, ca_file);
         let cluster = self.build_cluster_handler(admission);
@@ -297,9 +305,11 @@ impl AppComponents {
             stop: self.stop.clone(),
         });
 
-        let process = self.ids.new_secret("process").into_bytes();
-        self.spawn_clone_detection(process.clone());
+        // A random id tells this process from any other that runs under the same node id.
+        let process_id = self.ids.new_secret("process").into_bytes();
+        self.spawn_clone_detection(process_id.clone());
 
+        // Every call passes through the guard before it reaches a service.
         let authenticator =
             Authenticator { leader: Arc::clone(&self.leader), keys: Arc::clone(&self.keys) };
         let handlers = Arc::new(GuardedHandlers {
@@ -307,7 +317,7 @@ impl AppComponents {
             admin: admin.into(),
             cluster: cluster.into(),
             edges: edges.into(),
-            replication: self.build_replication_handler(process).into(),
+            replication: self.build_replication_handler(process_id).into(),
         });
         let guard = CallGuard {
             handlers,
@@ -317,6 +327,7 @@ impl AppComponents {
         };
         let services = Routes::new(guard).prepare();
 
+        // SCIM and the HTTP API call the same guarded services.
         if let Some(http) = http {
             let routes = scim::router(services.clone(), Arc::clone(&self.leader), http.scheme());
             let api =
@@ -324,6 +335,7 @@ impl AppComponents {
             self.serve_http(http, routes.merge(api));
         }
 
+        // When the gRPC server ends for any reason, the whole node stops.
         let server = Server::builder()
             .http2_keepalive_interval(Some(keep_alive))
             .add_routes(services.clone());
@@ -339,8 +351,10 @@ impl AppComponents {
         Ok(services)
     }
 
-    /// Builds the service for users, and starts the task that delivers notifications.
+    /// Builds the service for users, and starts the tasks that belong to it: notifications, the
+    /// expiry of deployment leases, detections and access reviews.
     fn build_admin_handler(&self, edges: &EdgeHandler, ca_file: &Path) -> AdminHandler {
+        // The service shares its view of the fleet with the service for edges.
         let fleet = Arc::clone(&edges.fleet);
         let connections = Arc::clone(&edges.connections);
 
@@ -422,6 +436,9 @@ impl AppComponents {
     /// Builds the service for edges and lakes, and starts the tasks that push changes to them.
     fn build_edge_handler(&self) -> EdgeHandler {
         let fleet = Arc::clone(&self.fleet);
+
+        // Query numbers start at the current time, so that a reply to an earlier process is not
+        // mistaken for a reply to this one.
         let now_micros = u64::try_from((self.clock)().0).unwrap_or(0);
         let connections = Arc::new(EdgeConnections::new(now_micros));
 
@@ -433,6 +450,11 @@ impl AppComponents {
             Arc::clone(&connections),
         ));
 
+        // A node may not enroll under one of the control plane's host names, unless it runs on the
+        // same machine.
+        let own_host_names =
+            if self.config.shares_host { Vec::new() } else { self.config.host_names.clone() };
+
         EdgeHandler {
             leader: Arc::clone(&self.leader),
             keys: Arc::clone(&self.keys),
@@ -443,11 +465,7 @@ impl AppComponents {
             store: Arc::clone(&self.store),
             data_dir: self.config.data_dir.as_path().into(),
             console_url: self.config.console_url(),
-            own_host_names: if self.config.shares_host {
-                Vec::new()
-            } else {
-                self.config.host_names.clone()
-            },
+            own_host_names,
             ids: self.ids.clone(),
             stop: self.stop.clone(),
         }
@@ -555,17 +573,19 @@ impl AppComponents {
         let leader = Arc::clone(&self.leader);
         self.spawn(expire_when_due(leader));
 
+        // Stop the node as soon as Raft reports a fatal error.
         let raft = self.leader.raft().clone();
         let stop = self.stop.clone();
         self.spawn(async move {
             // C3: a node whose log cannot be written must not appear healthy. However this task
             // ends, even by a panic, the node stops.
-            let _stops = stop.drop_guard();
+            let _stop_on_exit = stop.drop_guard();
             let mut metrics = raft.metrics();
             loop {
                 let failure = metrics.borrow_and_update().running_state.clone().err();
                 if let Some(error) = failure {
-                    return tracing::error!(%error, "the replicated log failed; stopping");
+                    tracing::error!(%error, "the replicated log failed; stopping");
+                    return;
                 }
                 if metrics.changed().await.is_err() {
                     return;
@@ -573,6 +593,7 @@ impl AppComponents {
             }
         });
 
+        // Events are shipped only if a lake is configured.
         let Some(lake) = self.config.lake_ingest.clone() else { return };
         let shipper = EventShipper {
             connector: self.connector.clone(),

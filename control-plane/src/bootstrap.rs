@@ -45,10 +45,13 @@ pub(crate) async fn bootstrap(
     ids: &IdGenerator,
     leader: &LeaderHandle,
 ) -> Result<(PathBuf, PathBuf), StartError> {
-    let is_first_start =
-        leader.state().last.0 == 0 && leader.cluster_view().borrow().is_single_node();
+    // A node that has just joined a cluster also has an empty log, but it is not the only node.
+    let is_log_empty = leader.state().last.0 == 0;
+    let is_first_start = is_log_empty && leader.cluster_view().borrow().is_single_node();
     let first_login = if is_first_start { config.first_login.as_ref() } else { None };
     let (admin, provider) = first_administrator(first_login)?;
+
+    // Create the cluster with its first administrator, and with their identity provider, if any.
     if is_first_start {
         let group = GROUP_ADMINS.parse()?;
         let principal = Principal {
@@ -71,19 +74,21 @@ pub(crate) async fn bootstrap(
         leader.submit(ActorName::System, command.into()).await?;
     }
 
-    // A node that has just joined has no log yet.
+    // The keys on disk must belong to this log. A node that has just joined has no log to check.
     let state = leader.state();
-    if state.last.0 > 0 && !keys.has_token_key_in_log(&state) {
+    let has_log = state.last.0 > 0;
+    if has_log && !keys.has_token_key_in_log(&state) {
         return Err(StartError::ForeignKeys(config.data_dir.join("keys")));
     }
     keys.apply_rotations(&state)?;
 
     let admin_token_file = config.data_dir.join("admin.token");
-    // C6: the first administrator's credential. Later administrators are invited, which the log
-    // records.
+    // C6: only the first administrator gets a token in a file. Later administrators are invited,
+    // which the log records.
     if is_first_start && let Ok(admin) = leader.state().resolve_actor_chain(&admin) {
         let now = leader.now();
-        let expires_at = leader.now().plus(config.token_valid.min(TOKEN_LIFETIME_MAX));
+        let lifetime = config.token_valid.min(TOKEN_LIFETIME_MAX);
+        let expires_at = leader.now().plus(lifetime);
         let token = sign(keys, ids, &admin, Audience::ControlPlane, now, expires_at)?;
         write_owner_only_file(&admin_token_file, token.as_bytes())?;
     }

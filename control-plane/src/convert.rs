@@ -112,7 +112,8 @@ pub(crate) fn to_status(error: &SubmitError) -> Status {
     }
 }
 
-/// Converts a protobuf command. `seal` encrypts password verifiers.
+/// Converts a protobuf command. `vote_context` is used for votes and confirmations, and `seal`
+/// encrypts password verifiers.
 pub(crate) fn parse_command(
     wire: v1::Command,
     vote_context: VoteContext,
@@ -120,6 +121,7 @@ pub(crate) fn parse_command(
 ) -> Result<Command, Status> {
     use v1::command::Command as Wire;
     Ok(match require_field("command", wire.command)? {
+        // `Apply` accepts these commands too, so their conversion is shared.
         wire @ (Wire::AddPrincipal(_)
         | Wire::SetGroups(_)
         | Wire::AddEnvironment(_)
@@ -137,6 +139,7 @@ pub(crate) fn parse_command(
         Wire::VoteApproval(wire) => parse_vote(wire, vote_context)?,
         Wire::ConfirmApproval(wire) => parse_confirm(&wire, &vote_context)?,
         Wire::DrainEdge(v1::DrainEdge { id: text, deadline_ms, reason }) => {
+            // Zero means that the client gave no deadline.
             let deadline = if deadline_ms == 0 { DRAIN_DEADLINE } else { DurationMs(deadline_ms) };
             Command::Fleet(FleetCommand::DrainEdge {
                 name: parse_id("id", &text)?,

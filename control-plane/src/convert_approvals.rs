@@ -50,7 +50,7 @@ fn parse_touched_column(wire: v1::TouchedColumn) -> TouchedColumn {
     TouchedColumn { schema, relation, column, tag, written }
 }
 
-/// Converts a request from an edge.
+/// Converts an approval request that an edge sent. Fails if an id or a digest is malformed.
 pub(crate) fn parse_approval_request(wire: v1::ApprovalRequest) -> Result<ApprovalRequest, Status> {
     let subject = parse_subject(&wire)?;
     let impact = wire.impact().map(Box::new);
@@ -93,6 +93,7 @@ pub(crate) fn parse_approval_request(wire: v1::ApprovalRequest) -> Result<Approv
         earlier_steps: wire.earlier_steps.into_iter().map(to_model).collect::<Result<_, _>>()?,
         impact,
         ticket_patterns: wire.ticket_patterns,
+        // Only the control plane sets the ticket, so an edge's value is ignored.
         ticket: None,
         approve_in_slack: wire.approve_in_slack,
     })
@@ -104,6 +105,8 @@ fn rows_to_f64(rows: u64) -> f64 {
     rows as f64
 }
 
+/// Converts a request for display, without its large parts: the impact report, a deployment's
+/// plan, and the details of a configuration change.
 fn request_to_proto(request: &ApprovalRequest) -> v1::ApprovalRequest {
     let columns = request.columns.iter().map(|column| v1::TouchedColumn {
         schema: column.schema.clone(),
@@ -218,8 +221,11 @@ pub(crate) fn approval_to_proto(approval: &Approval) -> v1::Approval {
         }
     });
 
+    // Each session that shares the request has its own row estimate. The largest is shown.
     let mut request = request_to_proto(&approval.request);
     request.rows_estimate = approval.waiters.max_row_estimate().map(rows_to_f64);
+
+    // A deployment's report is sent only in the detailed form of an approval.
     let run_without_report =
         approval.run.as_deref().map(|run| DeploymentRun { report: None, ..*run });
 
@@ -294,20 +300,21 @@ fn listed_sessions(approval: &Approval) -> Vec<&Waiter> {
     start.into_iter().collect()
 }
 
-/// Converts an approval, including each of its sessions.
+/// Converts an approval with all its details, including each of its sessions.
 pub(crate) fn approval_with_sessions_to_proto(approval: &Approval) -> v1::Approval {
-    let sessions = listed_sessions(approval).into_iter().map(|seat| v1::WaitingSession {
-        session: seat.session.session.to_string(),
-        edge: seat.session.edge.to_string(),
-        client_address: seat.session.client_address.clone(),
-        application_name: seat.session.application_name.clone(),
-        status: status_to_proto(seat.status).into(),
-        requested_at_micros: seat.requested_at.0,
+    let sessions = listed_sessions(approval).into_iter().map(|waiter| v1::WaitingSession {
+        session: waiter.session.session.to_string(),
+        edge: waiter.session.edge.to_string(),
+        client_address: waiter.session.client_address.clone(),
+        application_name: waiter.session.application_name.clone(),
+        status: status_to_proto(waiter.status).into(),
+        requested_at_micros: waiter.requested_at.0,
     });
 
-    let wire = approval_to_proto(approval);
+    // Start from the summary, and add the large parts that it leaves out.
+    let summary = approval_to_proto(approval);
     let config = approval.request.config().map(|change| config_change_to_proto(approval, change));
-    let request = wire.request.map(|request| v1::ApprovalRequest {
+    let request = summary.request.map(|request| v1::ApprovalRequest {
         config,
         deployment_json: json_or_empty(approval.request.deployment()),
         ..request.with_impact(approval.request.impact.as_deref())
@@ -317,7 +324,7 @@ pub(crate) fn approval_with_sessions_to_proto(approval: &Approval) -> v1::Approv
         sessions: sessions.collect(),
         request,
         run_json: json_or_empty(approval.run.as_ref()),
-        ..wire
+        ..summary
     }
 }
 

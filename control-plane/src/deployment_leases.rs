@@ -52,6 +52,10 @@ impl DeploymentLeases {
         self.0.lock().insert(id, Instant::now());
     }
 
+    /// Returns the open deployments that must be ended, each with the reason.
+    ///
+    /// A deployment is open while it runs or still waits to start. Its client must keep renewing a
+    /// lease during that time.
     fn overdue_deployments(
         &self,
         state: &ControlState,
@@ -62,6 +66,7 @@ impl DeploymentLeases {
                 || (approval.request.deployment().is_some() && approval.status.can_expire())
         };
 
+        // Forget the leases of deployments that have ended.
         let mut renewals = self.0.lock();
         renewals.retain(|id, _| state.approvals.get(id).is_some_and(is_open));
 
@@ -77,6 +82,7 @@ impl DeploymentLeases {
                     "its token or its requester's login was revoked"
                 }
                 _ => {
+                    // A deployment that this leader has not seen before starts with a full lease.
                     let renewed_at =
                         renewals.entry(approval.id.clone()).or_insert_with(Instant::now);
                     if renewed_at.elapsed() <= LEASE_DURATION {

@@ -121,14 +121,16 @@ pub(crate) fn base_stream_name(node_id: u64) -> String {
 }
 
 impl EventShipper {
-    /// Runs until it is dropped.
+    /// Ships the log's events to the lake, and reconnects after each failure. Runs until it is
+    /// dropped.
     pub(crate) async fn run(mut self) {
         let mut backoff = RETRY_BACKOFF;
         loop {
             // L1: only the leader ships, so each event is recorded once.
             self.leader.wait_until_leader().await;
-            let before = self.cursor.chain.seq;
+            let seq_before = self.cursor.chain.seq;
 
+            // Ship until an error occurs, or until this node loses the leadership.
             let leader = Arc::clone(&self.leader);
             let shipped = tokio::select! {
                 shipped = self.connect_and_ship() => shipped,
@@ -136,19 +138,21 @@ impl EventShipper {
             };
             if let Err(reason) = shipped {
                 tracing::warn!(%reason, lake = %self.lake, "could not ship events to the lake; will try again");
-                let trouble =
+                let message =
                     format!("could not ship events to the lake at {}: {reason}", self.lake);
-                self.shipping.send_modify(|recording| recording.error = trouble);
+                self.shipping.send_modify(|status| status.error = message);
             }
 
             // Progress shows that the lake was reachable, so reset the backoff.
-            if self.cursor.chain.seq > before {
+            if self.cursor.chain.seq > seq_before {
                 backoff.reset();
             }
             backoff.wait().await;
         }
     }
 
+    /// Connects to the lake, and ships events in batches as the log grows. Returns only on an
+    /// error.
     async fn connect_and_ship(&mut self) -> Result<(), String> {
         let channel = self.connector.lake_channel(&self.lake).await?;
         let mut heads = ControlLogServiceClient::new(channel.clone());
@@ -156,34 +160,36 @@ impl EventShipper {
         self.find_lake_stream_to_resume(&mut lake).await?;
 
         let (batches, outgoing) = mpsc::channel(1);
-        let ship = lake.ship(ReceiverStream::new(outgoing));
+        let ship_call = lake.ship(ReceiverStream::new(outgoing));
         let mut state = self.leader.watch_state();
         // The lake may respond only after the first batch, so wait for its response and for new
         // events together.
         let mut acks = None;
-        tokio::pin!(ship);
+        tokio::pin!(ship_call);
 
         loop {
-            let end = state.borrow_and_update().last;
+            // Read the next batch. The store may also hold events that have not been applied yet.
+            let last_applied = state.borrow_and_update().last;
             let next = EventSeq(self.cursor.chain.seq.saturating_add(1));
             let events = self.store.read_events(next, BATCH_RECORDS_MAX);
-            let mut events = events.map_err(|e| e.to_string())?;
-            // Later events have not been applied yet.
-            events.retain(|event| event.seq <= end);
+            let mut events = events.map_err(|error| error.to_string())?;
+            events.retain(|event| event.seq <= last_applied);
 
             if events.is_empty() {
                 tokio::select! {
-                    changed = state.changed() => changed.map_err(|e| e.to_string())?,
-                    answer = &mut ship, if acks.is_none() => {
-                        let response = answer.map_err(|e| e.message().to_owned())?;
+                    changed = state.changed() => changed.map_err(|error| error.to_string())?,
+                    answer = &mut ship_call, if acks.is_none() => {
+                        let response = answer.map_err(|error| error.message().to_owned())?;
                         acks = Some(response.into_inner());
                     }
                 }
                 continue;
             }
 
-            let (last, last_hash) =
-                events.last().map(|last| (last.seq, last.hash())).unwrap_or_default();
+            // Send the batch. It extends a copy of the cursor's hash chain, because the cursor
+            // moves only once the lake has acknowledged the batch.
+            let (last_seq, last_hash) =
+                events.last().map(|event| (event.seq, event.hash())).unwrap_or_default();
             let ShippingCursor { source, mut chain } = self.cursor.clone();
             let mut records = Vec::new();
             for event in &events {
@@ -192,28 +198,31 @@ impl EventShipper {
             let batch = v1::ShipBatch { source, records };
             batches.send(batch).await.map_err(|_| "the lake closed the stream".to_owned())?;
 
+            // The lake's response to the call carries the stream of acknowledgements.
             if acks.is_none() {
-                let answer = tokio::time::timeout(COMMIT_TIMEOUT, &mut ship).await;
+                let answer = tokio::time::timeout(COMMIT_TIMEOUT, &mut ship_call).await;
                 let answer = answer.map_err(|_| "the lake does not answer".to_owned())?;
-                let response = answer.map_err(|e| e.message().to_owned())?;
+                let response = answer.map_err(|error| error.message().to_owned())?;
                 acks = Some(response.into_inner());
             }
 
+            // Wait until the lake has acknowledged the whole batch.
             let Some(acks) = &mut acks else { continue };
             while self.cursor.chain.seq < chain.seq {
                 let ack = tokio::time::timeout(COMMIT_TIMEOUT, acks.next()).await;
                 let ack = ack.map_err(|_| "the lake does not acknowledge".to_owned())?;
                 let ack = ack.ok_or("the lake closed the stream")?;
-                let v1::ShipAck { seq } = ack.map_err(|e| e.message().to_owned())?;
+                let v1::ShipAck { seq } = ack.map_err(|error| error.message().to_owned())?;
                 if seq >= chain.seq {
                     self.cursor.chain = chain;
                     self.save_progress();
                 }
             }
 
+            // Store a signed head, with which a restore can prove that these events are authentic.
             let head = log_head::sign(
                 &self.cursor.source,
-                last,
+                last_seq,
                 last_hash,
                 &self.connector.keys.current_key_set().current.config,
             );
@@ -243,10 +252,12 @@ impl EventShipper {
         let mut foreign_stream = None;
         let mut is_found = false;
 
+        // Try the streams in order until one matches this log.
         for number in 1..=STREAMS_MAX {
             let source = stream_name(&base_name, number);
             let resume = v1::ResumeRequest { source: source.clone() };
-            let reply = lake.resume(resume).await.map_err(|e| e.message().to_owned())?.into_inner();
+            let response = lake.resume(resume).await.map_err(|error| error.message().to_owned())?;
+            let reply = response.into_inner();
 
             if is_found {
                 // The stream after ours is empty, unless another copy of the log wrote to it.
@@ -255,20 +266,25 @@ impl EventShipper {
                 }
                 break;
             }
-            is_found = self.seek_to_lake_position(&source, &reply).map_err(|e| e.to_string())?;
+            is_found =
+                self.seek_to_lake_position(&source, &reply).map_err(|error| error.to_string())?;
             if !is_found {
                 foreign_stream = Some((source, reply.seq));
             }
         }
 
+        // Record the divergence in the log.
         if let Some((source, seq)) = foreign_stream {
             let reason = format!(
                 "the lake has {seq} events under {source} that another copy of the control plane's log wrote"
             );
             tracing::error!(%reason, "the event log has diverged from the lake: it was replaced, or another copy ran in its place");
-            let source = base_name.parse().map_err(|e: IdError| e.to_string())?;
+            let source = base_name.parse().map_err(|error: IdError| error.to_string())?;
             let command = Command::Fleet(fleet::FleetCommand::ReportLogDiverged { source, reason });
-            self.leader.submit(ActorName::System, command).await.map_err(|e| e.to_string())?;
+            self.leader
+                .submit(ActorName::System, command)
+                .await
+                .map_err(|error| error.to_string())?;
         }
 
         if !is_found {
@@ -281,21 +297,29 @@ impl EventShipper {
         Ok(())
     }
 
-    /// Moves to the lake's position in `source`. Returns false if that stream belongs to a
-    /// different log.
-    fn seek_to_lake_position(&mut self, source: &str, there: &v1::ResumeReply) -> io::Result<bool> {
+    /// Moves the cursor to `lake_position`, the end of the lake's stream `source`. Returns false if
+    /// that stream belongs to a different log.
+    fn seek_to_lake_position(
+        &mut self,
+        source: &str,
+        lake_position: &v1::ResumeReply,
+    ) -> io::Result<bool> {
         // The local log cannot be replaced while the process runs, so an earlier mismatch still
         // holds.
-        if self.foreign_streams.get(source) == Some(there) {
+        if self.foreign_streams.get(source) == Some(lake_position) {
             return Ok(false);
         }
 
-        let v1::ResumeReply { seq, chain } = there;
+        // The hash chain can only move forward, so it restarts for another stream or for an earlier
+        // position.
+        let v1::ResumeReply { seq, chain: lake_hash } = lake_position;
         if self.cursor.source != source || *seq < self.cursor.chain.seq {
             self.cursor =
                 ShippingCursor { source: source.to_owned(), chain: ChainState::default() };
         }
 
+        // Recompute the chain from the local events, up to the lake's position. Framing a record
+        // advances the chain.
         let local_chain = &mut self.cursor.chain;
         while local_chain.seq < *seq {
             let next = EventSeq(local_chain.seq.saturating_add(1));
@@ -309,10 +333,13 @@ impl EventShipper {
             }
         }
 
-        let is_ours = local_chain.seq == *seq && (*seq == 0 || local_chain.chain.0 == chain[..]);
+        // The stream is ours if it is empty, or if both chains have the same hash at its end.
+        let is_empty = *seq == 0;
+        let has_same_hash = local_chain.chain.0 == lake_hash[..];
+        let is_ours = local_chain.seq == *seq && (is_empty || has_same_hash);
         if !is_ours {
             self.cursor = ShippingCursor::default();
-            self.foreign_streams.insert(source.to_owned(), there.clone());
+            self.foreign_streams.insert(source.to_owned(), lake_position.clone());
         }
         Ok(is_ours)
     }

@@ -69,31 +69,42 @@ impl NodeMonitor {
         routes.route("/livez", get(async || "ok\n")).with_state(Arc::new(self))
     }
 
+    /// Returns this node's metrics in the Prometheus text format.
     fn render_metrics(&self) -> String {
         let state = self.leader.state();
         let view = self.leader.cluster_view().borrow().clone();
 
         let mut registry = Registry::with_prefix("writ_control_plane");
-        let all = &mut registry;
-        add_gauge(all, "has_leader", "1 if this node knows a leader", view.leader.is_some());
-        add_gauge(all, "is_leader", "1 if this node is the leader", view.is_leader());
-        add_gauge(all, "term", "The Raft term, which grows with each election", view.term);
-        add_gauge(all, "voters", "Voting nodes", view.voters.len());
-        add_gauge(all, "last_event", "Number of the last event in the log", state.last.0);
-        add_gauge(all, "epoch", "The configuration's epoch", state.epoch.0);
-        let backup = self.local.last_backup_micros(&self.leader) / MICROS_PER_SECOND;
-        add_gauge(all, "last_backup_timestamp_seconds", "Time of the newest backup, or 0", backup);
+        let gauges = &mut registry;
+        add_gauge(gauges, "has_leader", "1 if this node knows a leader", view.leader.is_some());
+        add_gauge(gauges, "is_leader", "1 if this node is the leader", view.is_leader());
+        add_gauge(gauges, "term", "The Raft term, which grows with each election", view.term);
+        add_gauge(gauges, "voters", "Voting nodes", view.voters.len());
+        add_gauge(gauges, "last_event", "Number of the last event in the log", state.last.0);
+        add_gauge(gauges, "epoch", "The configuration's epoch", state.epoch.0);
+        let backup_at = self.local.last_backup_micros(&self.leader) / MICROS_PER_SECOND;
+        add_gauge(
+            gauges,
+            "last_backup_timestamp_seconds",
+            "Time of the newest backup, or 0",
+            backup_at,
+        );
 
+        // Only the leader reports on replication, shipping, approvals and the fleet.
         if view.is_leader() {
-            let silent = view
-                .voters
-                .iter()
-                .filter(|id| replication_progress(self.leader.raft(), **id).is_silent);
-            add_gauge(all, "voters_silent", "Voters that do not answer the leader", silent.count());
+            let is_silent = |id: u64| replication_progress(self.leader.raft(), id).is_silent;
+            let silent_count = view.voters.iter().filter(|id| is_silent(**id)).count();
+            add_gauge(
+                gauges,
+                "voters_silent",
+                "Voters that do not answer the leader",
+                silent_count,
+            );
+
             let unshipped = state.last.0.saturating_sub(self.shipping.borrow().last_shipped);
-            add_gauge(all, "events_unshipped", "Events that the lake has not stored", unshipped);
-            self.add_approval_metrics(all, &state);
-            self.add_fleet_metrics(all, &state);
+            add_gauge(gauges, "events_unshipped", "Events that the lake has not stored", unshipped);
+            self.add_approval_metrics(gauges, &state);
+            self.add_fleet_metrics(gauges, &state);
         }
 
         let mut text = String::new();
@@ -120,8 +131,11 @@ impl NodeMonitor {
         );
     }
 
-    fn add_fleet_metrics(&self, all: &mut Registry, state: &ControlState) {
+    /// Adds the metrics about edges and lakes to `registry`.
+    fn add_fleet_metrics(&self, registry: &mut Registry, state: &ControlState) {
         let nodes = self.fleet.node_statuses(state);
+
+        // Count the nodes by kind, environment and state.
         let counts = Family::<[(&str, String); 3], Gauge>::default();
         for node in &nodes {
             let kind = if node.kind() == v1::NodeKind::Lake { "lake" } else { "edge" };
@@ -132,27 +146,31 @@ impl NodeMonitor {
                     ("environment", node.environment.clone()),
                     ("state", label.to_owned()),
                 ];
-                counts
-                    .get_or_create(&labels)
-                    .inc_by((label == node_state_label(node, state.epoch.0)).into());
+                let is_in_state = label == node_state_label(node, state.epoch.0);
+                counts.get_or_create(&labels).inc_by(is_in_state.into());
             }
         }
-        all.register("nodes", "Enrolled edges and lakes", counts);
+        registry.register("nodes", "Enrolled edges and lakes", counts);
 
+        // The remaining metrics cover only the nodes that are connected.
         let connected = || nodes.iter().filter(|node| node.connected);
         let unreached: usize = connected().map(|node| node.unreachable_databases.len()).sum();
         add_gauge(
-            all,
+            registry,
             "databases_unreached",
             "Pairs of an edge and a database that it has not reached",
             unreached,
         );
 
-        let lag = connected().map(|node| node.audit_lag_ms).max().unwrap_or(0) / 1_000;
-        add_gauge(all, "audit_lag_seconds", "Longest wait of an edge's record for the lake", lag);
-        if let Some(first) = connected().map(|node| node.certificate_expires_at_micros).min() {
+        let lag_ms = connected().map(|node| node.audit_lag_ms).max().unwrap_or(0);
+        let help = "Longest wait of an edge's record for the lake";
+        add_gauge(registry, "audit_lag_seconds", help, lag_ms / 1_000);
+
+        let earliest_expiry = connected().map(|node| node.certificate_expires_at_micros).min();
+        if let Some(expiry_micros) = earliest_expiry {
             let help = "Earliest expiry of a connected node's certificate";
-            add_gauge(all, "certificate_expiry_timestamp_seconds", help, first / MICROS_PER_SECOND);
+            let expiry_seconds = expiry_micros / MICROS_PER_SECOND;
+            add_gauge(registry, "certificate_expiry_timestamp_seconds", help, expiry_seconds);
         }
     }
 }

@@ -73,9 +73,10 @@ impl KeyRotator {
     ) -> Result<v1::KeyStatus, RotationError> {
         let keys = &self.connector.keys;
         let now = self.leader.now();
-
         let default_overlap =
             || self.leader.state().min_overlap_covering_tokens(now, self.token_valid);
+
+        // Step 1: generate the keys, and announce their public parts in the log.
         let serialized_keys = keys.generate_next_keys(now)?;
         let new_keys = keys.parse_key_generation(serialized_keys.expose())?;
         let stage = KeyCommand::Stage {
@@ -89,8 +90,9 @@ impl KeyRotator {
         let staged = loop {
             let outcome = self.submit(by.clone(), stage.clone()).await?;
             match outcome.events.last() {
-                // An earlier attempt staged other keys.
+                // An earlier attempt staged other keys, so submit the command again.
                 Some(Event::KeysStaged { token_key, .. }) if token_key.id != new_keys.token.id => {}
+                // An earlier attempt has already completed the rotation.
                 Some(Event::KeysRotated { .. }) => {
                     let nodes = self.fleet.recently_reporting_nodes(now);
                     return self.wait_for_nodes(&outcome, &nodes).await;
@@ -99,10 +101,11 @@ impl KeyRotator {
             }
         };
 
+        // Step 2: distribute the keys. Edges must know the new key before it signs a token.
         self.distribute_keys(serialized_keys.expose()).await?;
-        // Edges must know the key before it signs a token.
         self.fleet.wait_for_epoch(staged.epoch).await;
 
+        // Step 3: activate the keys. The default overlap is computed again from the latest state.
         let overlap = overlap.unwrap_or_else(default_overlap);
         let activate = KeyCommand::Activate { token_key_id: new_keys.token.id, overlap };
         self.submit_and_wait(by, activate).await
@@ -188,13 +191,16 @@ pub(crate) fn key_status(
     let members = leader.cluster_view().borrow().nodes.clone();
     let rotation = &state.log.keys;
 
-    let outdated_nodes = if rotation.version > 0 {
-        let enrolled = state.nodes.iter().map(|(name, _)| name);
-        let outdated = enrolled.filter(|name| !fleet.has_key_version(name, rotation.version));
-        outdated.map(ToString::to_string).collect()
-    } else {
-        Vec::new()
-    };
+    // After a rotation, a node is outdated until it reports a renewed certificate.
+    let mut outdated_nodes = Vec::new();
+    let has_rotated = rotation.version > 0;
+    if has_rotated {
+        for (name, _) in state.nodes.iter() {
+            if !fleet.has_key_version(name, rotation.version) {
+                outdated_nodes.push(name.to_string());
+            }
+        }
+    }
 
     v1::KeyStatus {
         rotated_at_micros: rotation.rotated_at.unwrap_or_default().0,

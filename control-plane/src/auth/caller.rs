@@ -68,8 +68,11 @@ impl Caller {
         Self::authenticate(&metadata, state, leader)
     }
 
-    /// Like [`Self::authenticate`], but also accepts a delegation's token, which is for edges. C6: an edge
-    /// could replay it, so the call must reveal nothing that the edge does not know.
+    /// Authenticates the bearer token of a call. Unlike [`Self::authenticate`], this also accepts a
+    /// delegation's token, whose audience is an edge.
+    ///
+    /// C6: an edge could replay that token, so the call must reveal nothing that the edge does not
+    /// know.
     pub(super) fn authenticate_any_token(
         metadata: &MetadataMap,
         state: &ControlState,
@@ -81,21 +84,25 @@ impl Caller {
             verifier.verify_cached(text, expected, leader.now(), leader.signature_cache())
         };
 
-        let for_control_plane = verify(&Audience::ControlPlane);
-        let token = match &for_control_plane {
-            Err(TokenError::Audience { found: edge @ Audience::Edge(_), .. }) => {
-                let for_edge = verify(edge);
-                let acts_for_nobody = for_edge
-                    .as_ref()
-                    .is_ok_and(|token| token.delegation().and_then(Delegation::acts_for).is_none());
-                // Any other token for an edge keeps its error about the audience.
-                if acts_for_nobody { for_control_plane.clone() } else { for_edge }
-            }
-            _ => for_control_plane.clone(),
-        };
+        let mut verified = verify(&Audience::ControlPlane);
 
-        let token = token.map_err(|e| Status::unauthenticated(e.to_string()))?;
-        let key_id = token::key_id(text).map_err(|e| Status::unauthenticated(e.to_string()))?;
+        // A token for an edge is verified again with that audience. If it is valid but acts for no
+        // person, it keeps the first error, which is about its audience.
+        let first_attempt = verified.clone();
+        if let Err(TokenError::Audience { found: edge @ Audience::Edge(_), .. }) = &first_attempt {
+            let for_edge = verify(edge);
+            let acts_for_nobody = match &for_edge {
+                Ok(token) => token.delegation().and_then(Delegation::acts_for).is_none(),
+                Err(_) => false,
+            };
+            if !acts_for_nobody {
+                verified = for_edge;
+            }
+        }
+
+        let token = verified.map_err(|error| Status::unauthenticated(error.to_string()))?;
+        let key_id =
+            token::key_id(text).map_err(|error| Status::unauthenticated(error.to_string()))?;
         Ok(Self { token, key_id })
     }
 

@@ -20,23 +20,29 @@ pub(crate) struct LoginCallLimit(Mutex<HashMap<(IpAddr, &'static str), Instant>>
 
 impl LoginCallLimit {
     /// Counts a call if it is a login call. Fails if the client has made too many.
+    ///
+    /// Each network has a token bucket for each method. A bucket is stored as the time at which it
+    /// is full again.
     pub(crate) fn check_rate_limit(
         &self,
         operation: &Operation,
         client: IpAddr,
         now: Instant,
     ) -> Result<(), Status> {
+        // A bucket regains one call in each interval. Other kinds of call are not limited.
         let interval = match (operation.service, operation.credential) {
             ("AdminService", Credential::Public) => Duration::from_millis(500),
             ("AdminService", Credential::InMessage) => Duration::from_millis(50),
             _ => return Ok(()),
         };
+
         let network = match client.to_canonical() {
             // All addresses of a /64 network share one counter.
             IpAddr::V6(address) => Ipv6Addr::from(u128::from(address) >> 64 << 64).into(),
             address @ IpAddr::V4(_) => address,
         };
 
+        // When there are too many buckets, forget the half that is closest to full.
         let mut counters = self.0.lock();
         if counters.len() >= COUNTERS_MAX {
             let mut times: Vec<_> = counters.values().copied().collect();
@@ -44,6 +50,8 @@ impl LoginCallLimit {
             counters.retain(|_, full_at| *full_at > median);
         }
 
+        // Each call postpones `full_at` by one interval. The bucket is empty once that time is
+        // `BURST` intervals away.
         let full_at = counters.entry((network, operation.method)).or_insert(now);
         if *full_at >= now + interval * BURST {
             return Err(Status::resource_exhausted(format!(

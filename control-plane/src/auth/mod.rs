@@ -72,10 +72,12 @@ impl Authenticator {
         let metadata = &presented.metadata;
         let certificate = presented.certificate.as_ref();
 
+        // A machine proof shows that the caller is on a machine of the control plane.
         let verify_machine =
             |purpose| machine_proofs::verify(metadata, purpose, &self.keys, self.leader.now());
 
         match operation.credential {
+            // The method's handler verifies a secret that is in the message.
             Credential::Public | Credential::InMessage => Ok(RequestSender::Anonymous),
             Credential::Token => {
                 let caller = Caller::authenticate(metadata, &state, &self.leader)?;
@@ -131,13 +133,16 @@ impl Authenticator {
         }
     }
 
-    /// Also checks a principal's groups. The log records a refused change.
+    /// Authenticates the sender, and checks that a principal is in one of the groups that
+    /// `operation` requires.
     pub(crate) async fn authorize(
         &self,
         operation: &Operation,
         presented: &PresentedCredentials,
     ) -> Result<RequestSender, Status> {
         let sender = self.authenticate(operation, presented);
+
+        // The log records a SCIM request with an invalid token.
         if operation.credential == Credential::ScimToken
             && let Err(refusal) = &sender
         {
@@ -148,6 +153,7 @@ impl Authenticator {
             && let Some(groups) = operation.groups
             && let Err(refusal) = require_member(&self.leader.state(), caller.id(), groups)
         {
+            // The log records a refused change, but not a refused read.
             let is_change = operation.routes.iter().all(|route| route.verb != "GET");
             if is_change {
                 let command = method_to_words(operation.method);
@@ -160,32 +166,40 @@ impl Authenticator {
         sender
     }
 
-    /// Returns the size limit for a request whose body is still unread. `sender` is the result of [`Self::authenticate`].
-    /// A follower refuses nobody, because it may not yet know a principal that the leader knows.
+    /// Returns the size limit for a request whose body is still unread. `sender` is the result of
+    /// [`Self::authenticate`].
+    ///
+    /// Only administrators and authenticated machines may send a request of the operation's full
+    /// size.
     pub(crate) fn request_size_limit(
         &self,
         operation: &Operation,
         sender: Result<RequestSender, Status>,
     ) -> Result<SizeLimit, Status> {
-        use RequestSender as S;
-        match sender {
-            Ok(S::Principal(caller))
-                if self.leader.state().is_member(caller.id(), &[GROUP_ADMINS]) =>
-            {
-                Ok(operation.size)
+        let may_send_full_size = match sender {
+            Ok(RequestSender::Principal(caller)) => {
+                self.leader.state().is_member(caller.id(), &[GROUP_ADMINS])
             }
-            Ok(S::Machine(_) | S::IdentityProvider | S::Node(_) | S::ControlNode) => {
-                Ok(operation.size)
+            Ok(
+                RequestSender::Machine(_)
+                | RequestSender::IdentityProvider
+                | RequestSender::Node(_)
+                | RequestSender::ControlNode,
+            ) => true,
+            Ok(RequestSender::Anonymous) => false,
+            Err(refusal) => {
+                // The leader refuses a bad token now, because an expired token would otherwise be
+                // reported as a message that is too large. A follower refuses nobody, because it
+                // may not yet know a principal that the leader knows.
+                let needs_token = operation.credential == Credential::Token;
+                if needs_token && self.leader.cluster_view().borrow().is_leader() {
+                    return Err(refusal);
+                }
+                false
             }
-            // Otherwise an expired token would be reported as a message that is too large.
-            Err(refusal)
-                if operation.credential == Credential::Token
-                    && self.leader.cluster_view().borrow().is_leader() =>
-            {
-                Err(refusal)
-            }
-            Ok(S::Principal(_) | S::Anonymous) | Err(_) => Ok(SizeLimit::Small),
-        }
+        };
+
+        if may_send_full_size { Ok(operation.size) } else { Ok(SizeLimit::Small) }
     }
 }
 

@@ -25,11 +25,11 @@ impl CallingNode {
         certificate: Option<&CertificateDer<'static>>,
         state: &ControlState,
     ) -> Result<Self, Status> {
-        let certificate = certificate.ok_or_else(|| {
-            Status::unauthenticated(
+        let Some(certificate) = certificate else {
+            return Err(Status::unauthenticated(
                 "this call requires a node certificate; enrol with a join token first",
-            )
-        })?;
+            ));
+        };
         let Some(CertificateSubject::Node(kind, name)) =
             CertificateSubject::from_certificate(certificate)
         else {
@@ -38,7 +38,8 @@ impl CallingNode {
             ));
         };
 
-        let key = EventHash(peer::public_key_digest(certificate).map_err(invalid_argument)?);
+        let key_digest = peer::public_key_digest(certificate).map_err(invalid_argument)?;
+        let key = EventHash(key_digest);
         match state.nodes.get(&name) {
             // C6: an unexpired certificate is not enough once the name has been bound to another key.
             Some(node) if node.kind == kind && node.is_bound_to_key(&key) => {

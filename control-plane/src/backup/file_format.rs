@@ -207,7 +207,9 @@ fn map_read_error(error: io::Error) -> SealError {
 }
 
 impl<R: Read> PartOpener<R> {
+    /// Reads the header of a backup, and prepares to decrypt its parts with `key`.
     pub(crate) fn new(mut file: R, key: &RecoveryKey) -> Result<Self, SealError> {
+        // The header starts with the magic bytes, the format version and the recovery key's name.
         let mut prefix = Vec::new();
         file.by_ref().take(HEADER_PREFIX_BYTES as u64).read_to_end(&mut prefix)?;
         if prefix.starts_with(DEVELOPMENT_BUILD_MAGIC) {
@@ -218,10 +220,12 @@ impl<R: Read> PartOpener<R> {
         let (format, name) = after_magic.split_first().ok_or(SealError::CutOff)?;
         match *format {
             FORMAT_VERSION => {}
+            // No release writes version 0.
             0 => return Err(SealError::Altered),
             _ => return Err(SealError::Newer),
         }
 
+        // Compare the names first, so that a wrong key is not reported as an altered file.
         let name_bytes = name.try_into().map_err(|_| SealError::CutOff)?;
         let needed = RecoveryKeyName(name_bytes);
         let given = key.recipient.name();
@@ -229,6 +233,8 @@ impl<R: Read> PartOpener<R> {
             return Err(SealError::OtherKey { needed, given });
         }
 
+        // The rest of the header is the HPKE encapsulated secret. The prefix is an input of the key
+        // derivation, so any change to it makes decryption fail.
         let mut secret = vec![0; KEY_BYTES];
         file.read_exact(&mut secret).map_err(map_read_error)?;
         let suite = DH_KEM_X25519_HKDF_SHA256_AES_256;

@@ -186,9 +186,11 @@ fn decode_next_event(end: LogEnd, record: &v1::FramedRecord) -> Option<(String, 
     Some((stored, LogEnd { links, epoch }))
 }
 
-/// Appends the lake's later events of this log to `store`, which ends at `end`. Returns the range
-/// that could not be proven, if any. Fails if the lake does not return the events, or does not
-/// return the newest ones.
+/// Appends the lake's later events of this log to `store`, which ends at `end`.
+///
+/// An event is appended only if a log head that this control plane signed proves it. Returns the
+/// range that could not be proven, if any. Fails if the lake does not return the events, or does
+/// not return the newest ones.
 pub(super) async fn recover_events(
     store: &RaftStore,
     end: LogEnd,
@@ -201,7 +203,7 @@ pub(super) async fn recover_events(
         ControlLogServiceClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
 
     let base_name = event_shipper::base_stream_name(lake.node_id);
-    let first = end.links.seq().0.saturating_add(1);
+    let first_wanted = end.links.seq().0.saturating_add(1);
     let mut unproven = None;
     let mut doubtful = None;
 
@@ -211,13 +213,16 @@ pub(super) async fn recover_events(
         let resume = v1::ResumeRequest { source: source.clone() };
         let reply = streams.resume(resume).await.map_err(RecoveryStop::from)?;
         let last_in_lake = reply.into_inner().seq;
-        if last_in_lake < first {
+        let has_later_events = last_in_lake >= first_wanted;
+        if !has_later_events {
             continue;
         }
 
+        // A stream is doubtful if it continues this log, but no signed head proves its new events.
+        // After a key rotation, the cause is that the backup lacks the key that signed the head.
         let mut reader = LakeEventReader::open_stream(&mut logs, &source, end, &nodes.keys).await?;
         let is_doubtful =
-            reader.head.0 < EventSeq(first) && reader.is_continuation_of_log().await?;
+            reader.head.0 < EventSeq(first_wanted) && reader.is_continuation_of_log().await?;
         if is_doubtful {
             let mut second_reader =
                 LakeEventReader::open_stream(&mut logs, &source, end, &nodes.keys).await?;
@@ -226,18 +231,23 @@ pub(super) async fn recover_events(
             }
         }
 
+        // Append the proven events.
         let mut last = end.links;
         loop {
             match reader.next_proven_events().await {
                 Ok(events) if events.is_empty() => break,
                 Ok(events) => {
-                    last = store.append_stored_events(last, &events).map_err(|e| e.to_string())?
+                    last = store
+                        .append_stored_events(last, &events)
+                        .map_err(|error| error.to_string())?
                 }
-                Err(RecoveryStop::Foreign(event)) if event == first => break,
+                // The stream belongs to another log from its first new event on.
+                Err(RecoveryStop::Foreign(event)) if event == first_wanted => break,
                 Err(stop) => return Err(stop.into()),
             }
         }
 
+        // Whatever else the stream holds is unproven.
         let first_missing = last.seq().0.saturating_add(1);
         let remainder = if first_missing <= last_in_lake {
             Some(UnprovenEvents { source, first: first_missing, last: last_in_lake })
@@ -245,7 +255,7 @@ pub(super) async fn recover_events(
             None
         };
 
-        let has_recovered_events = first_missing > first;
+        let has_recovered_events = first_missing > first_wanted;
         if has_recovered_events {
             // Removing the proof of the newest stream must not let an attacker select an older
             // stream.
@@ -254,10 +264,14 @@ pub(super) async fn recover_events(
             }
             return Ok(remainder);
         }
+
+        // Nothing was recovered. Remember the newest stream of each kind, and try an older one.
         if is_doubtful && doubtful.is_none() {
             doubtful = remainder.clone();
         }
-        unproven = unproven.or(remainder);
+        if unproven.is_none() {
+            unproven = remainder;
+        }
     }
 
     Ok(unproven)

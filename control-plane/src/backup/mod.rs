@@ -153,27 +153,33 @@ fn read_key_files(
     recipient: &RecoveryPublicKey,
 ) -> Result<Vec<KeyFile>, KeysError> {
     let dir = data_dir.join(KEYS_DIR);
-    let failed = |path: &Path| {
-        let path = path.to_owned();
-        move |source| KeysError::File { path, source }
-    };
 
-    let recipient = KeyFile {
+    let mut files = vec![KeyFile {
         name: RECOVERY_PUBLIC_KEY_FILE.to_owned(),
         bytes: recipient.to_hex().into_bytes(),
-    };
-    let mut files = vec![recipient];
+    }];
 
-    for entry in fs::read_dir(&dir).map_err(failed(&dir))? {
-        let path = entry.map_err(failed(&dir))?.path();
+    for entry in fs::read_dir(&dir).map_err(key_file_error(&dir))? {
+        let path = entry.map_err(key_file_error(&dir))?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        if name != RECOVERY_PUBLIC_KEY_FILE && !atomic_file::is_temporary(name) {
-            let bytes = fs::read(&path).map_err(failed(&path))?;
-            files.push(KeyFile { name: name.to_owned(), bytes });
+
+        // `recipient` takes the place of the recovery key on disk, and a temporary file is not a
+        // complete key.
+        if name == RECOVERY_PUBLIC_KEY_FILE || atomic_file::is_temporary(name) {
+            continue;
         }
+
+        let bytes = fs::read(&path).map_err(key_file_error(&path))?;
+        files.push(KeyFile { name: name.to_owned(), bytes });
     }
 
     Ok(files)
+}
+
+/// Returns a function that converts an I/O error into an error about the key file at `path`.
+fn key_file_error(path: &Path) -> impl FnOnce(std::io::Error) -> KeysError {
+    let path = path.to_owned();
+    move |source| KeysError::File { path, source }
 }
 
 /// Returns the public recovery key that earlier backups were encrypted to, if any.
@@ -216,6 +222,9 @@ impl BackupWriter {
         }
 
         let failed = |source| BackupError::Backup { path: path.to_owned(), source };
+
+        // Only the public half of an earlier recovery key is stored, so `recovery_key` is set only
+        // if the key is new.
         let previous = if renewed { None } else { load_recovery_public_key(data_dir) };
         let (recipient, recovery_key) = match previous {
             Some(recipient) => (recipient, None),
@@ -230,9 +239,9 @@ impl BackupWriter {
         let file = file.map_err(|error| failed(error.into()))?;
         let sealer = PartSealer::new(BufWriter::new(file), &recipient).map_err(failed)?;
 
-        let path = path.to_owned();
-        let last = ChainLinks::default();
-        let mut backup = Self { path, sealer, recovery_key, last };
+        // The first part of a backup holds the key files.
+        let mut backup =
+            Self { path: path.to_owned(), sealer, recovery_key, last: ChainLinks::default() };
         backup.write_part(&BackupPart { keys, ..BackupPart::default() })?;
         Ok(backup)
     }

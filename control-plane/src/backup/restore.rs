@@ -96,6 +96,8 @@ impl ClaimedDataDir {
             return Err(BackupError::NotEmpty(dir.to_owned()));
         }
 
+        // The marker file shows that a restore is unfinished, and its lock excludes a concurrent
+        // restore.
         let path = dir.join(RESTORE_MARKER_FILE);
         let marker = OpenOptions::new().write(true).create_new(!is_resuming).open(&path);
         let marker = marker.map_err(io_error_at(&path))?;
@@ -197,6 +199,7 @@ pub async fn restore(
     lake: Option<&LakeEndpoint>,
     ports: &ControlPlanePorts,
 ) -> Result<RestoreSummary, BackupError> {
+    // The first part of the backup holds the key files.
     let refused = |source: SealError| BackupError::Backup { path: path.to_owned(), source };
     let file = File::open(path).map_err(|error| refused(error.into()))?;
     let mut backup = PartOpener::new(BufReader::new(file), key).map_err(refused)?;
@@ -205,13 +208,16 @@ pub async fn restore(
     let target = ClaimedDataDir::claim(data_dir)?;
     target.write_keys(&keys)?;
 
-    let log = data_dir.join(LOG_DIR);
-    let store = Arc::new(RaftStore::open(&log, Durability::Synced)?);
+    // The other parts hold the events. Only the final part has an `end`, which is the sequence
+    // number of the last event.
+    let log_dir = data_dir.join(LOG_DIR);
+    let store = Arc::new(RaftStore::open(&log_dir, Durability::Synced)?);
     let mut last = ChainLinks::default();
     loop {
         let BackupPart { events, end, .. } = backup.read_part().map_err(refused)?;
-        last = store.append_stored_events(last, &events).map_err(io_error_at(&log))?;
-        if end > 0 {
+        last = store.append_stored_events(last, &events).map_err(io_error_at(&log_dir))?;
+        let is_final_part = end > 0;
+        if is_final_part {
             backup.expect_eof().map_err(refused)?;
             if end != last.seq().0 {
                 return Err(refused(SealError::Altered));
@@ -219,13 +225,14 @@ pub async fn restore(
             break;
         }
     }
-    store.sync().map_err(io_error_at(&log))?;
+    store.sync().map_err(io_error_at(&log_dir))?;
 
-    let mut state = replay_log(&store, &log)?;
+    let mut state = replay_log(&store, &log_dir)?;
     // The backup has no time of its own, and is at least as new as its last event.
-    let made_at = UNIX_EPOCH + Duration::from_micros(state.log.at.0.try_into().unwrap_or_default());
-    let mut unproven = None;
+    let last_event_micros = state.log.at.0.try_into().unwrap_or_default();
+    let made_at = UNIX_EPOCH + Duration::from_micros(last_event_micros);
 
+    // The keys and the log must belong to the same cluster.
     let now = (ports.clock)();
     let keys =
         Arc::new(ControlPlaneKeys::load_or_generate(&data_dir.join(KEYS_DIR), now, &ports.random)?);
@@ -233,6 +240,8 @@ pub async fn restore(
         return Err(BackupError::ForeignKeys(path.to_owned()));
     }
 
+    // Recover the events that were written after the backup.
+    let mut unproven = None;
     if let Some(lake) = lake {
         let end = LogEnd { links: last, epoch: state.epoch };
         let identity =
@@ -241,14 +250,16 @@ pub async fn restore(
         let recovered = recover_events(&store, end, &nodes, lake).await;
         let failed = |reason| BackupError::Lake { address: lake.address.clone(), reason };
         unproven = recovered.map_err(failed)?;
-        store.sync().map_err(self::io_error_at(&log))?;
-        state = replay_log(&store, &log)?;
+        store.sync().map_err(io_error_at(&log_dir))?;
+        state = replay_log(&store, &log_dir)?;
     }
 
     // This fails if the keys were rotated after the backup.
     keys.apply_rotations(&state)?;
+
+    // If later events are unknown, access that the state grants may since have been revoked.
     if lake.is_none() || unproven.is_some() {
-        revoke_stale_access(&store, &state, now).map_err(io_error_at(&log))?;
+        revoke_stale_access(&store, &state, now).map_err(io_error_at(&log_dir))?;
     }
 
     drop(store);
@@ -258,15 +269,12 @@ pub async fn restore(
     // The lake may lack the last events. Without this file, `writ cluster status` asks for it.
     let _ = crate::marker_files::declare_restore(data_dir);
 
-    let cluster = state.cluster.clone();
-    let at = state.log.at;
-    let recovered_events = state.last.0 - last.seq().0;
     Ok(RestoreSummary {
-        cluster,
+        cluster: state.cluster.clone(),
         last: state.last,
-        at,
+        at: state.log.at,
         epoch: state.epoch,
-        recovered_events,
+        recovered_events: state.last.0 - last.seq().0,
         unproven,
     })
 }

@@ -174,11 +174,12 @@ impl LakeAccess {
     }
 }
 
+/// Returns the lake's current position. Given the `previous` one, it reads only the newer records.
 async fn read_position(
     lake: &LakeReader,
-    known: Option<LakePosition>,
+    previous: Option<LakePosition>,
 ) -> Result<LakePosition, LakeError> {
-    if let Some(mut position) = known {
+    if let Some(mut position) = previous {
         // The last known record is included, so an empty answer means that the lake has lost records.
         let last = position.end.saturating_sub(1);
         let query = format!(
@@ -197,6 +198,7 @@ async fn read_position(
         }
     }
 
+    // There is no usable previous position, so the kinds of the existing records are unknown.
     let end = lake.query_number("SELECT max(lake_index) + 1 FROM records").await?.unwrap_or(0);
     Ok(LakePosition { end, kinds_known_from: end, newest: BTreeMap::new() })
 }

@@ -71,6 +71,9 @@ impl RuleTask {
         change(self.detector.statuses.lock().entry(self.rule.name.clone()).or_default())
     }
 
+    /// Runs the rule over the records that it has not examined yet, in batches, and reports its
+    /// findings. A new rule starts at the lake index `known_end`.
+    ///
     /// Fails only if the lake cannot be reached.
     async fn examine_new_records(
         &mut self,
@@ -81,11 +84,14 @@ impl RuleTask {
         let mut first = self.find_first_record(lake, &position, known_end).await?;
 
         while first < position.end {
+            // The remaining records are skipped if none has a kind that the rule reads. A rule that
+            // has failed runs anyway.
             let is_retry = self.failures_in_a_row > 0;
             if !position.may_have_records(&self.rule.record_kinds, first) && !is_retry {
                 break;
             }
 
+            // Run one batch. If it is too much for the rule, the next batch is smaller.
             let end = position.end.min(first.saturating_add(self.records_per_run));
             let records = first..=end - 1;
             let outcome = lake.run_rule(&self.rule, &records, is_retry).await;
@@ -95,6 +101,7 @@ impl RuleTask {
 
             let reported = match outcome {
                 Ok(findings) => self.report_run(findings, end).await,
+                // Try the same records again in a smaller batch, if there can be one.
                 Err(RunError::TooManyRows) if end - first > 1 => continue,
                 Err(error) => {
                     // An outage is not the rule's failure.
@@ -110,11 +117,13 @@ impl RuleTask {
                 return Ok(());
             }
 
+            // The batch succeeded, so the next one may be larger.
             first = end;
             self.failures_in_a_row = 0;
             self.records_per_run = self.records_per_run.saturating_mul(2).min(RECORDS_PER_RUN_MAX);
         }
 
+        // The rule has caught up with the lake.
         let now = self.detector.leader.now();
         self.update_status(|status| {
             status.progress.next_record = position.end;
@@ -133,9 +142,12 @@ impl RuleTask {
         let name = &self.rule.name;
         let state = self.detector.leader.state();
         let logged = &state.log.monitoring.progress;
+
+        // The progress in memory is newer than that in the log.
         let running = self.detector.statuses.lock().get(name).map(|status| status.progress.clone());
         let earlier_progress = running.or_else(|| logged.get(name).cloned());
 
+        // A new rule starts at `known_end`, or else at the first record of the last hour.
         let is_new = earlier_progress.is_none();
         let mut progress = earlier_progress.unwrap_or_default();
         if is_new {
@@ -151,12 +163,15 @@ impl RuleTask {
             self.detector.report_problem(LAKE_ALERTS, "Lake rolled back", summary.to_owned()).await;
         }
 
+        // Only the position is copied, so that the runs and failures of a logged report are not
+        // counted again.
         let first = progress.next_record.min(position.end);
-        // The counts of a logged report are not counted again.
         self.update_status(|status| {
             status.progress.next_record = first;
             status.progress.checked_at = progress.checked_at;
         });
+
+        // A starting point that differs from the earlier progress is logged at once.
         if is_new || has_lost_records {
             self.detector.log_progress(|rule| rule == name).await;
         }

@@ -48,15 +48,20 @@ pub(crate) fn verify(
     if claims.string_claim("iss") != Some(expected.issuer) {
         return Err(JwtError::Issuer);
     }
-    if !claims.claim_as_strings("aud").iter().any(|audience| audience == expected.audience) {
+    let audiences = claims.claim_as_strings("aud");
+    if !audiences.iter().any(|audience| audience == expected.audience) {
         return Err(JwtError::Audience);
     }
 
     // RFC 7519 allows fractions of a second.
     let time = |claim: &str| claims.0.get(claim)?.as_f64().map(|seconds| seconds as i64);
+
+    // A token without an expiry time counts as expired.
     if time("exp").is_none_or(|expiry| expiry <= now.seconds()) {
         return Err(JwtError::Expired);
     }
+
+    // "Not before" and "issued at" are optional, and may be ahead by the allowed clock skew.
     let latest = now.seconds().saturating_add(CLOCK_SKEW_SECONDS_MAX);
     let is_in_future = |claim: &str| time(claim).is_some_and(|start| start > latest);
     if is_in_future("nbf") || is_in_future("iat") {

@@ -70,6 +70,7 @@ impl NodeAdmission {
         token: &str,
         now: Timestamp,
     ) -> Result<VerifiedWorkload, LoginError> {
+        // The unverified claims serve only to select a rule.
         let claimed = jwt::unverified_claims(token)?;
         let issuer = claimed.string_claim("iss").unwrap_or_default();
         let subject = claimed.subject()?;
@@ -86,19 +87,28 @@ impl NodeAdmission {
         };
 
         let claims = client.verify_token(token, AUDIENCE, now).await?;
-        let name =
-            pod_name(&claims).and_then(|pod| format!("{}{pod}", rule.name_prefix).parse().ok());
-        let name = name.ok_or_else(|| {
-            LoginError::Refused(
-                "the token is not bound to a pod; use a projected service account token".to_owned(),
-            )
-        })?;
 
-        let issuer = issuer.to_owned();
-        let subject = subject.to_owned();
-        let issued_at = claims.0.get("iat").and_then(serde_json::Value::as_i64);
-        let issued_at = issued_at
-            .ok_or_else(|| LoginError::Refused("the token has no `iat` claim".to_owned()))?;
-        Ok(VerifiedWorkload { role: rule.role.clone(), name, issuer, subject, issued_at })
+        // The node is named after its pod.
+        let name = match pod_name(&claims) {
+            Some(pod) => format!("{}{pod}", rule.name_prefix).parse().ok(),
+            None => None,
+        };
+        let Some(name) = name else {
+            return Err(LoginError::Refused(
+                "the token is not bound to a pod; use a projected service account token".to_owned(),
+            ));
+        };
+
+        let Some(issued_at) = claims.0.get("iat").and_then(serde_json::Value::as_i64) else {
+            return Err(LoginError::Refused("the token has no `iat` claim".to_owned()));
+        };
+
+        Ok(VerifiedWorkload {
+            role: rule.role.clone(),
+            name,
+            issuer: issuer.to_owned(),
+            subject: subject.to_owned(),
+            issued_at,
+        })
     }
 }

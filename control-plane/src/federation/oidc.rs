@@ -79,21 +79,24 @@ impl OidcClient {
     ) -> Result<Self, LoginError> {
         let metadata = issuer.metadata().await?;
         let discovery = &metadata.discovery;
-        let no_login = || issuer.unavailable_error("it has no login for users");
-        let authorize = discovery.authorization_endpoint.clone().ok_or_else(no_login)?;
-        let token = discovery.token_endpoint.clone().ok_or_else(no_login)?;
-        issuer.check_endpoint_is_secure(&authorize)?;
 
-        let device = discovery.device_authorization_endpoint.clone();
+        // A login needs the authorization and token endpoints. The device endpoint is optional.
+        let no_login = || issuer.unavailable_error("it has no login for users");
+        let authorize_url = discovery.authorization_endpoint.clone().ok_or_else(no_login)?;
+        let token_url = discovery.token_endpoint.clone().ok_or_else(no_login)?;
+        issuer.check_endpoint_is_secure(&authorize_url)?;
+
+        let device_url = discovery.device_authorization_endpoint.clone();
         let mut oauth = oauth2::Client::new(ClientId::new(provider.settings.client_id.clone()))
-            .set_auth_uri(AuthUrl::from_url(authorize))
-            .set_token_uri(TokenUrl::from_url(token))
-            .set_device_authorization_url_option(device.map(DeviceAuthorizationUrl::from_url));
+            .set_auth_uri(AuthUrl::from_url(authorize_url))
+            .set_token_uri(TokenUrl::from_url(token_url))
+            .set_device_authorization_url_option(device_url.map(DeviceAuthorizationUrl::from_url));
 
         if let Some(secret) = secret {
+            // HTTP Basic is preferred. It is also the default if the provider lists no methods.
             let methods = &discovery.token_endpoint_auth_methods_supported;
             let has_basic =
-                methods.is_empty() || methods.iter().any(|m| m == "client_secret_basic");
+                methods.is_empty() || methods.iter().any(|name| name == "client_secret_basic");
             let method = if has_basic { AuthType::BasicAuth } else { AuthType::RequestBody };
             oauth = oauth.set_client_secret(ClientSecret::new(secret)).set_auth_type(method);
         }
@@ -114,7 +117,10 @@ impl OidcClient {
         ["openid"].into_iter().chain(usual).chain(extra).map(|s| Scope::new(s.to_owned())).collect()
     }
 
-    /// Returns the URL of the provider's login page. `secret` generates the flow's random values.
+    /// Returns the URL of the provider's login page, and the values needed to finish the login.
+    ///
+    /// With `fresh`, the provider must authenticate the user again. `secret` generates the flow's
+    /// random values.
     pub(crate) fn start_browser_flow(
         &self,
         redirect: RedirectUrl,
@@ -122,6 +128,8 @@ impl OidcClient {
         fresh: bool,
         secret: impl Fn() -> String,
     ) -> (String, BrowserFlow) {
+        // The PKCE verifier binds the authorization code to this flow, and the nonce binds the ID
+        // token to it.
         let flow =
             BrowserFlow { redirect, verifier: PkceCodeVerifier::new(secret()), nonce: secret() };
         let mut request = self
@@ -132,6 +140,7 @@ impl OidcClient {
             .set_redirect_uri(std::borrow::Cow::Owned(flow.redirect.clone()))
             .add_extra_param("nonce", flow.nonce.clone());
 
+        // Add the configured parameters. Those for a fresh login take precedence.
         let mut parameters = self.provider.settings.authorization_parameters.clone();
         if fresh {
             parameters.insert("prompt".to_owned(), "login".to_owned());
@@ -257,16 +266,18 @@ impl OidcClient {
 
         let bearer = Some(tokens.access_token().secret().as_str());
         let mut user_info: Claims = self.issuer.fetch_json(url.as_str(), bearer).await?;
+
+        // The response must be about the same user as the ID token.
         if user_info.subject()? != claims.subject()? {
-            return Err(self
-                .issuer
-                .unavailable_error("its UserInfo endpoint described another user"));
+            let problem = "its UserInfo endpoint described another user";
+            return Err(self.issuer.unavailable_error(problem));
         }
 
         // Only the signed ID token may say who the user is and how they authenticated.
-        user_info
-            .0
-            .retain(|claim, _| !["auth_time", "acr", "amr", "oid"].contains(&claim.as_str()));
+        let id_token_only = ["auth_time", "acr", "amr", "oid"];
+        user_info.0.retain(|claim, _| !id_token_only.contains(&claim.as_str()));
+
+        // Where both have a claim, the ID token's value wins.
         user_info.0.extend(claims.0);
         Ok(user_info)
     }

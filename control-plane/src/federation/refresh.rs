@@ -72,6 +72,9 @@ impl FederationService {
         tokens: &ProviderTokens,
     ) -> Result<Option<String>, LoginError> {
         let Some(provider_token) = tokens.refresh_token().cloned() else { return Ok(None) };
+
+        // Writ's refresh token is an encrypted record of the login. It includes the provider's
+        // refresh token, which must not leave the control plane unencrypted.
         let ProviderAccount { provider, issuer, subject } = account;
         let grant = RefreshGrant {
             provider,
@@ -99,16 +102,19 @@ impl FederationService {
             .open(GRANT_SEALING_PURPOSE, refresh_token)
             .ok_or_else(login_ended_error)?;
 
+        // The login has ended if it was revoked, if the user is disabled, or if all of the user's
+        // tokens were revoked, which changes their generation.
         let state = self.leader.state();
-        let via = format!("{} as {}", grant.provider, grant.principal);
+        let login_label = format!("{} as {}", grant.provider, grant.principal);
         let generation =
             state.resolve_actor_chain(&grant.principal).map(|actor| actor.token_generation());
         if generation != Ok(grant.generation) || state.is_revoked(&grant.login) {
-            return self.record_if_login_refused(&via, Err(login_ended_error())).await;
+            return self.record_if_login_refused(&login_label, Err(login_ended_error())).await;
         }
 
+        // Ask the provider whether the user may still log in.
         let renewed = self.refresh_at_provider(&mut grant).await;
-        let renewed = self.record_if_login_refused(&via, renewed).await;
+        let renewed = self.record_if_login_refused(&login_label, renewed).await;
         match renewed {
             Ok(token) => {
                 grant.token_expires_at = token.expires_at;
@@ -123,6 +129,7 @@ impl FederationService {
                 self.submit(end).await?;
                 Err(refused)
             }
+            // The failure may be temporary, so the client gets a refresh token to try again with.
             Err(temporary) => {
                 grant.was_interrupted = true;
                 // The provider may have replaced its refresh token before a later step failed.

@@ -16,6 +16,10 @@ use crate::leader::SubmitError;
 
 const CORE_SCHEMA_URN_PREFIX: &str = "urn:ietf:params:scim:schemas:core:2.0";
 
+const HTTP_OK: u16 = 200;
+const HTTP_CREATED: u16 = 201;
+const HTTP_NO_CONTENT: u16 = 204;
+
 /// A failed SCIM request.
 pub(crate) struct ScimError {
     status: u16,
@@ -87,6 +91,7 @@ impl FederationService {
         bearer: &str,
         request: ScimRequest,
     ) -> ScimResponse {
+        // The hash of the bearer token identifies the provider.
         let token = EventHash::digest(bearer.as_bytes());
         let provider = self
             .leader
@@ -96,19 +101,24 @@ impl FederationService {
             .find_provider_by_scim_token(token)
             .map(|(name, _)| name.clone());
 
-        let (command, result) = match provider {
-            Some(name) => {
-                (format!("provision from {name}"), self.route_scim_request(token, request).await)
-            }
-            None => ("provision".to_owned(), Err(ScimError::unauthorized())),
+        let command = match &provider {
+            Some(name) => format!("provision from {name}"),
+            None => "provision".to_owned(),
+        };
+        let result = match provider {
+            Some(_) => self.route_scim_request(token, request).await,
+            None => Err(ScimError::unauthorized()),
         };
 
+        // Record the requests that are invalid (400), unauthorized (401) or in conflict (409).
         if let Err(ScimError { status: 400 | 401 | 409, detail, .. }) = &result {
             self.leader.record_anonymous_refusal(command, detail).await;
         }
         result.unwrap_or_else(Into::into)
     }
 
+    /// Dispatches a SCIM request by its method and path. `token` is the hash of the provider's
+    /// bearer token.
     async fn route_scim_request(
         &self,
         token: EventHash,
@@ -117,7 +127,7 @@ impl FederationService {
         let ScimRequest { method, base_url, path, query, body } = request;
         let parse_body = || {
             serde_json::from_slice::<Value>(&body)
-                .map_err(|e| scim_refusal("invalidSyntax", e.to_string()))
+                .map_err(|error| scim_refusal("invalidSyntax", error.to_string()))
         };
         let read = |kinds: &[ResourceKind], id: &str, query| {
             self.read_resources(token, &base_url, kinds.to_vec(), id.to_owned(), query)
@@ -127,50 +137,56 @@ impl FederationService {
         let parameters: Value =
             parameters.map(|(name, value)| (name, value.into_owned())).collect();
         let query = parse_query(&parameters);
+
+        // The path is `ENDPOINT` or `ENDPOINT/ID`. An empty id stands for the whole collection.
         let path = path.trim_matches('/');
         let (endpoint, id) = path.split_once('/').unwrap_or((path, ""));
 
+        // Apart from `Users` and `Groups`, there are only a search of both and the discovery
+        // endpoints.
         let kind =
             ResourceKind::ALL.into_iter().find(|kind| endpoint == format!("{}s", kind.name()));
         let Some(kind) = kind else {
             if method.as_str() == "POST" && endpoint == ".search" {
                 let search = parse_query(&parse_body()?);
                 let resources = read(&ResourceKind::ALL, "", search).await?;
-                return Ok(response(200, &resources));
+                return Ok(response(HTTP_OK, &resources));
             }
             let description = serve_discovery(&method, &base_url, endpoint, id)?;
-            return Ok(response(200, &description));
+            return Ok(response(HTTP_OK, &description));
         };
 
+        // A read is answered at once. A write yields its HTTP status, its target and its change.
         let (status, id, write) = match (method.as_str(), id) {
             ("GET", _) => {
                 let resources = read(&[kind], id, query).await?;
-                return Ok(response(200, &resources));
+                return Ok(response(HTTP_OK, &resources));
             }
             ("POST", ".search") => {
                 let search = parse_query(&parse_body()?);
                 let resources = read(&[kind], "", search).await?;
-                return Ok(response(200, &resources));
+                return Ok(response(HTTP_OK, &resources));
             }
             ("POST", "") => {
-                (201, self.new_retry_stable_id("scim"), ScimWrite::Create(parse_body()?))
+                (HTTP_CREATED, self.new_retry_stable_id("scim"), ScimWrite::Create(parse_body()?))
             }
             ("POST", _) | (_, "") => return Err(method_not_allowed_error()),
-            ("PUT", _) => (200, id.to_owned(), ScimWrite::Replace(parse_body()?)),
+            ("PUT", _) => (HTTP_OK, id.to_owned(), ScimWrite::Replace(parse_body()?)),
             // Returning all members after each change would make a large sync quadratic.
             ("PATCH", _) if kind == ResourceKind::Group => {
-                (204, id.to_owned(), ScimWrite::Patch(parse_body()?))
+                (HTTP_NO_CONTENT, id.to_owned(), ScimWrite::Patch(parse_body()?))
             }
-            ("PATCH", _) => (200, id.to_owned(), ScimWrite::Patch(parse_body()?)),
-            ("DELETE", _) => (204, id.to_owned(), ScimWrite::Delete),
+            ("PATCH", _) => (HTTP_OK, id.to_owned(), ScimWrite::Patch(parse_body()?)),
+            ("DELETE", _) => (HTTP_NO_CONTENT, id.to_owned(), ScimWrite::Delete),
             _ => return Err(method_not_allowed_error()),
         };
 
+        // Apply the write through the log, and then return the resource as it is stored.
         let request = ScimCommand { token, kind, id: id.clone(), write };
         let command = FederationCommand::Provision { request };
         self.leader.submit(ActorName::System, command.into()).await?;
 
-        if status == 204 {
+        if status == HTTP_NO_CONTENT {
             return Ok(response(status, &Value::Null));
         }
         let resource = read(&[kind], &id, query).await?;
@@ -191,9 +207,8 @@ impl FederationService {
         let base_url = base_url.to_owned();
 
         let read = move || {
-            let (_, provider) = state
-                .credentials
-                .federation
+            let federation = &state.credentials.federation;
+            let (_, provider) = federation
                 .find_provider_by_scim_token(token)
                 .ok_or_else(ScimError::unauthorized)?;
             let reader = DirectoryReader {
@@ -202,13 +217,18 @@ impl FederationService {
                 base_url: &base_url,
                 format_time,
             };
-            Ok(match kinds[..] {
+
+            let resources = match kinds[..] {
                 [kind] if !id.is_empty() => reader.get(kind, &id, &query)?,
                 _ => reader.list(&kinds, &query)?,
-            })
+            };
+            Ok(resources)
         };
 
-        tokio::task::spawn_blocking(read).await.map_err(|e| ScimError::new(500, e.to_string()))?
+        match tokio::task::spawn_blocking(read).await {
+            Ok(result) => result,
+            Err(task_error) => Err(ScimError::new(500, task_error.to_string())),
+        }
     }
 }
 
@@ -242,7 +262,8 @@ fn parse_query(parameters: &Value) -> ScimQuery {
     }
 }
 
-/// Answers the endpoints that describe the service (RFC 7644, section 4).
+/// Answers the endpoints that describe the service (RFC 7644, section 4). An empty `id` asks for
+/// the whole endpoint.
 fn serve_discovery(
     method: &str,
     base_url: &str,
@@ -273,9 +294,12 @@ fn serve_discovery(
             "meta": discovery_meta(base_url, endpoint, endpoint),
         })),
         ("Schemas" | "ResourceTypes", "") => {
-            Ok(list_response(&descriptions, descriptions.len(), 1))
+            // All descriptions fit on one page, and SCIM counts from one.
+            let start_index = 1;
+            Ok(list_response(&descriptions, descriptions.len(), start_index))
         }
         ("Schemas" | "ResourceTypes", _) => {
+            // A schema's id is a URN, whose colons may be percent-encoded.
             let id = id.replace("%3A", ":");
             descriptions
                 .into_iter()

@@ -115,6 +115,8 @@ impl FederationService {
         Err(LoginError::Refused(format!("choose an identity provider with --provider: {names}")))
     }
 
+    /// Starts a login at `provider`. Returns what the user needs to continue, and the state that is
+    /// needed to complete the login.
     async fn start_flow(
         &self,
         provider: &ProviderName,
@@ -122,24 +124,36 @@ impl FederationService {
     ) -> Result<(LoginStart, FlowState), LoginError> {
         let client = self.oidc_client(provider).await?;
 
-        let LoginFlow::Browser { redirect, fresh } = flow else {
-            let device = client.start_device_flow().await?;
-            let complete = device.verification_uri_complete().map(|url| url.secret().clone());
-            let start = LoginStart {
-                url: complete.unwrap_or_else(|| device.verification_uri().to_string()),
-                user_code: device.user_code().secret().clone(),
-                interval_seconds: u32::try_from(device.interval().as_secs()).unwrap_or(u32::MAX),
-                ..LoginStart::default()
-            };
-            return Ok((start, FlowState::Device(device)));
-        };
+        match flow {
+            LoginFlow::Device => {
+                let device = client.start_device_flow().await?;
 
-        let redirect =
-            RedirectUrl::new(redirect).map_err(|error| LoginError::Internal(error.to_string()))?;
-        let secret = || self.ids.new_secret("writ");
-        let state = secret();
-        let (url, flow) = client.start_browser_flow(redirect, state.clone(), fresh, secret);
-        Ok((LoginStart { url, state, ..LoginStart::default() }, FlowState::Browser(flow)))
+                // The complete URL includes the user code, so the user need not type it.
+                let url = match device.verification_uri_complete() {
+                    Some(complete_url) => complete_url.secret().clone(),
+                    None => device.verification_uri().to_string(),
+                };
+                let start = LoginStart {
+                    url,
+                    user_code: device.user_code().secret().clone(),
+                    interval_seconds: u32::try_from(device.interval().as_secs())
+                        .unwrap_or(u32::MAX),
+                    ..LoginStart::default()
+                };
+                Ok((start, FlowState::Device(device)))
+            }
+            LoginFlow::Browser { redirect, fresh } => {
+                let redirect = RedirectUrl::new(redirect)
+                    .map_err(|error| LoginError::Internal(error.to_string()))?;
+                let new_secret = || self.ids.new_secret("writ");
+                let state = new_secret();
+                let (url, browser) =
+                    client.start_browser_flow(redirect, state.clone(), fresh, new_secret);
+
+                let start = LoginStart { url, state, ..LoginStart::default() };
+                Ok((start, FlowState::Browser(browser)))
+            }
+        }
     }
 
     /// Finishes a login. `code` and `issuer` are the parameters of the browser's redirect, and may
@@ -164,6 +178,10 @@ impl FederationService {
             .await
     }
 
+    /// Finishes a login at the provider, and issues Writ's tokens for it.
+    ///
+    /// `code` and `redirect_issuer` come from the browser's redirect, and the issuer is empty if
+    /// the provider sent none. A device login stays pending until the user has finished it.
     async fn complete_login_attempt(
         &self,
         attempt: LoginAttempt,
@@ -176,6 +194,7 @@ impl FederationService {
             return Err(LoginError::Refused(format!("the redirect did not come from {provider}")));
         }
 
+        // Obtain the provider's tokens.
         let client = self.client_for_issuer(&provider, &issuer).await?;
         let (tokens, nonce) = match flow {
             FlowState::Browser(flow) => {
@@ -194,6 +213,7 @@ impl FederationService {
             }
         };
 
+        // In a browser login, the ID token must repeat the nonce. A device login has no nonce.
         let claims = client.verified_id_token_claims(&tokens, self.leader.now()).await?;
         let is_for_this_login =
             |claims: &Claims| nonce.is_none() || claims.string_claim("nonce") == nonce.as_deref();
@@ -203,13 +223,16 @@ impl FederationService {
 
         let login = self.new_retry_stable_id("login");
         let authentication = claims.authentication_facts();
-        // The request for a fresh login passes through the browser, which can remove it.
+
+        // The request for a fresh login passes through the browser, which can remove it. The time
+        // of the authentication is therefore checked here.
         if authenticated_after.is_some_and(|earliest| authentication.auth_time < earliest) {
             return Err(LoginError::Refused(format!(
                 "{provider} did not authenticate you again; check that it supports max_age, and that its clock is right"
             )));
         }
 
+        // Record the login, and issue the tokens.
         let subject = claims.subject()?.to_owned();
         let actor =
             self.upsert_user(&provider, &client, claims, &tokens, Some(login.clone())).await?;
@@ -235,7 +258,8 @@ impl FederationService {
         self.oidc_client(provider).await
     }
 
-    /// Creates or updates the user with these verified claims, and returns that user.
+    /// Creates or updates the user with these verified claims, and returns that user. `login` is
+    /// the id of a new login to record, if there is one.
     pub(super) async fn upsert_user(
         &self,
         provider: &ProviderName,
@@ -248,6 +272,8 @@ impl FederationService {
         let issuer = claims.string_claim("iss").unwrap_or_default().to_owned();
         let subject = client.provider.subject(&claims)?.to_owned();
 
+        // A group is withheld if SCIM asserts it for a user who is not in it yet. The user may not
+        // log in while a withheld group could restrict their access.
         let state_before = self.leader.state();
         let linked_user = state_before.credentials.federation.user_for_account(&issuer, &subject);
         if let Some(id) = linked_user

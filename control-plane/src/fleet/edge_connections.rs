@@ -148,18 +148,19 @@ impl EdgeConnections {
     }
 
     /// Queries every process of `edge`, and waits until all have replied or [`REPLY_TIMEOUT`] has
-    /// passed.
+    /// passed. `make_query` builds the message from the query's number.
     pub(crate) async fn query_edge(
         &self,
         edge: &EdgeId,
-        make: impl Fn(u64) -> ToEdge,
+        make_query: impl Fn(u64) -> ToEdge,
     ) -> EdgeReplies {
-        let queries = self.send_queries(edge, make);
+        let queries = self.send_queries(edge, make_query);
         if queries.is_empty() {
             let problem = "is not connected to this node of the control plane".to_owned();
             return EdgeReplies { answers: Vec::new(), problem };
         }
 
+        // All processes share one deadline. One that is late or has disconnected counts as silent.
         let process_count = queries.len();
         let deadline = tokio::time::Instant::now() + REPLY_TIMEOUT;
         let mut answers = Vec::with_capacity(process_count);

@@ -83,20 +83,26 @@ impl ProcessReport {
             now_micros,
             audit_lag_ms,
         } = newer.heartbeat.clone();
-        let this = self.heartbeat;
-        let rejects = newer.rejected_epoch >= self.rejected_epoch;
+        let older = self.heartbeat;
+
+        // The reason must belong to the highest rejected epoch.
+        let reject_reason = if newer.rejected_epoch >= self.rejected_epoch {
+            newer.reject_reason.clone()
+        } else {
+            self.reject_reason
+        };
 
         Self {
             acknowledged_epoch: self.acknowledged_epoch.min(newer.acknowledged_epoch),
             rejected_epoch: self.rejected_epoch.max(newer.rejected_epoch),
-            reject_reason: if rejects { newer.reject_reason.clone() } else { self.reject_reason },
+            reject_reason,
             heartbeat: v1::EdgeHeartbeat {
-                sessions: this.sessions.saturating_add(sessions),
-                spool_bytes: this.spool_bytes.saturating_add(spool_bytes),
-                held_statements: this.held_statements.saturating_add(held_statements),
-                draining: this.draining && draining,
-                diverged: if diverged.is_empty() { this.diverged } else { diverged },
-                // New sessions go to the newer process.
+                sessions: older.sessions.saturating_add(sessions),
+                spool_bytes: older.spool_bytes.saturating_add(spool_bytes),
+                held_statements: older.held_statements.saturating_add(held_statements),
+                draining: older.draining && draining,
+                diverged: if diverged.is_empty() { older.diverged } else { diverged },
+                // These come from the newer process, because new sessions go to it.
                 epoch,
                 unreachable_databases,
                 behind_pooler,
@@ -105,8 +111,8 @@ impl ProcessReport {
                 listeners,
                 mcp_url,
                 now_micros,
-                audit_lag_ms: this.audit_lag_ms.max(audit_lag_ms),
-                last_gap_micros: this.last_gap_micros.max(last_gap_micros),
+                audit_lag_ms: older.audit_lag_ms.max(audit_lag_ms),
+                last_gap_micros: older.last_gap_micros.max(last_gap_micros),
             },
             last_seen: self.last_seen.max(newer.last_seen),
             software_version: newer.software_version.clone(),
@@ -343,11 +349,12 @@ impl FleetTracker {
     /// Returns the status of every enrolled node.
     pub(crate) fn node_statuses(&self, state: &ControlState) -> Vec<v1::EdgeStatus> {
         let mut reports = self.reports.lock();
-        // Removed nodes are forgotten here too.
+        // Forget the reports of nodes that were removed and are no longer connected.
         reports.retain(|name, live| !live.connections.is_empty() || state.nodes.contains_key(name));
 
         let mut statuses = Vec::new();
         for (name, node) in state.nodes.iter() {
+            // A node that has not reported to this process gets an empty report.
             let live = reports.get(name);
             let report = live.map(NodeReports::merged_report).unwrap_or_default();
             let main_listener = report.heartbeat.listeners.first();

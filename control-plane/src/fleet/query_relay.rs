@@ -62,7 +62,8 @@ pub(crate) struct ClaimedQuery {
 }
 
 impl QueryRelay {
-    /// Offers the query `id` to one of `edges` after the other, until one claims it. If this fails, nothing has run.
+    /// Offers the query `id` to `edges` one after the other, until one claims it. If this fails,
+    /// nothing has run.
     pub(crate) async fn find_edge(
         self: &Arc<Self>,
         connections: &EdgeConnections,
@@ -71,15 +72,19 @@ impl QueryRelay {
         mut edges: Vec<EdgeId>,
     ) -> Result<ClaimedQuery, Status> {
         edges.truncate(OFFERS_MAX);
+
+        // Register the query first, so that any of the edges can claim it.
         let (claim, mut claimed) = oneshot::channel();
         let query = OpenQuery { user: user.clone(), edges: edges.clone(), claim: Some(claim) };
         let registration = self.register(id.clone(), query)?;
 
+        // An offer stays open while later edges are asked. The wait after the last one is longer.
         let offer = ToEdge::QueryOffer(v1::QueryOffer { id });
-        for (number, edge) in (1..).zip(&edges) {
+        for (index, edge) in edges.iter().enumerate() {
             connections.send_to_edge(edge, &offer);
-            let wait =
-                if number == edges.len() { CLAIM_WAIT + LAST_CLAIM_WAIT } else { CLAIM_WAIT };
+
+            let is_last = index + 1 == edges.len();
+            let wait = if is_last { CLAIM_WAIT + LAST_CLAIM_WAIT } else { CLAIM_WAIT };
             if let Ok(Ok(call)) = tokio::time::timeout(wait, &mut claimed).await {
                 return Ok(ClaimedQuery { call, registration });
             }
@@ -131,8 +136,7 @@ impl QueryRelay {
 }
 
 impl ClaimedQuery {
-    /// Sends the job to the edge, and returns the edge's updates. Any further request cancels the statement. So does the
-    /// end of the console's call.
+    /// Sends the job to the edge, and returns the stream of the edge's updates for the console.
     pub(crate) fn run(
         self,
         job: v1::QueryJob,
@@ -143,7 +147,9 @@ impl ClaimedQuery {
         let (console, stream) = mpsc::channel(1);
 
         tokio::spawn(async move {
+            // The query stays registered for as long as this task runs.
             let _registration = registration;
+
             let instruct_edge = async {
                 // If the edge has gone, its updates end too.
                 let _ = jobs.send(Ok(job)).await;
@@ -154,6 +160,7 @@ impl ClaimedQuery {
                 let _ = jobs.send(Ok(cancellation)).await;
                 console.closed().await;
             };
+
             let forward_updates = async {
                 while let Ok(Some(update)) = updates.message().await {
                     if console.send(Ok(update)).await.is_err() {
@@ -162,6 +169,7 @@ impl ClaimedQuery {
                 }
             };
 
+            // The relay ends when the console or the edge has finished, or when this node stops.
             tokio::select! {
                 () = instruct_edge => {}
                 () = forward_updates => {}

@@ -137,22 +137,30 @@ impl Subscription {
         }
     }
 
+    /// Serves one node's connection: handles the node's messages and sends it updates, until the
+    /// connection or the subscription ends.
     pub(crate) async fn run(mut self, mut incoming: Streaming<v1::EdgeToControl>) {
         let fleet = Arc::clone(&self.fleet);
         let name = self.subscriber.name.clone();
+
+        // The node counts as connected for as long as these guards live.
         let connected = fleet.register_connection(&name, self.leader.now());
-        let (_line, mut messages) = self.connections.register(&name);
+        let (_registration, mut outgoing) = self.connections.register(&name);
+
+        // The keepalive timer and the configuration feed both fire at once, to start the exchange.
         let mut silence = pin!(tokio::time::sleep(Duration::ZERO));
         self.feed.mark_changed();
 
         loop {
-            let done = tokio::select! {
+            // Each branch yields `None` if the subscription must end.
+            let outcome = tokio::select! {
                 message = incoming.next() => match message {
                     Some(Ok(v1::EdgeToControl { message: Some(message) })) => {
-                        let is_beat = matches!(message, FromEdge::Heartbeat(_));
+                        let is_heartbeat = matches!(message, FromEdge::Heartbeat(_));
+                        // Periodic updates follow a heartbeat, so that one wakeup serves both.
                         match self.handle_message(message, &connected).await {
-                            Some(()) if is_beat => self.send_periodic_updates(silence.as_mut()).await,
-                            done => done,
+                            Some(()) if is_heartbeat => self.send_periodic_updates(silence.as_mut()).await,
+                            outcome => outcome,
                         }
                     }
                     // An unknown message from a newer version.
@@ -163,11 +171,11 @@ impl Subscription {
                     if changed.is_err() { return }
                     self.push_updates().await
                 },
-                Some(message) = messages.recv() => self.send_message(*message).await,
+                Some(message) = outgoing.recv() => self.send_message(*message).await,
                 () = &mut silence => self.send_periodic_updates(silence.as_mut()).await,
                 () = self.sender.closed() => None,
             };
-            if done.is_none() {
+            if outcome.is_none() {
                 return;
             }
         }
@@ -207,28 +215,37 @@ impl Subscription {
             key_version: _,
         } = hello;
         self.progress.hello_received = true;
-        let proven =
-            signed_epoch.as_ref().and_then(|it| self.publisher.verify_signed_epoch(it).ok());
+
+        // The node's epoch counts only if it carries this control plane's signature.
+        let proven = signed_epoch
+            .as_ref()
+            .and_then(|signed| self.publisher.verify_signed_epoch(signed).ok());
         self.progress.held_version = proven.map(ConfigSetVersion::from);
 
         let node = &self.subscriber.name;
-        let known = self.leader.state().epoch;
+        let log_epoch = self.leader.state().epoch;
         let Some(proven) = proven else {
-            if *epoch > known.0 {
-                tracing::error!(%node, %epoch, %known, "a node holds an epoch that this control plane does not know and sent no valid signature for it, so it will reject all configuration; give it a new data directory and a join token with --replace");
+            if *epoch > log_epoch.0 {
+                tracing::error!(%node, %epoch, known = %log_epoch, "a node holds an epoch that this control plane does not know and sent no valid signature for it, so it will reject all configuration; give it a new data directory and a join token with --replace");
             }
             return;
         };
 
+        // A node is ahead if the log was restored from an older copy. The node never goes back
+        // (E5), so it may be sent only later epochs.
         let Some(ahead) = self.version_ahead_of_log(&proven) else { return };
-        self.progress.min_epoch =
-            self.progress.min_epoch.max(Epoch(ahead.epoch.0.saturating_add(1)));
+        let next_epoch = Epoch(ahead.epoch.0.saturating_add(1));
+        self.progress.min_epoch = self.progress.min_epoch.max(next_epoch);
+
+        // The node may have to wait until an operator declares the restore.
         if !self.can_adopt_config(ahead).await {
             self.progress.ahead_version = Some(ahead);
             self.progress.awaits_declaration = true;
             return;
         }
 
+        // The log advances past the node's epoch, after the upload of its configuration if the
+        // node can send that.
         if !can_upload_config {
             self.advance_epoch_past(ahead, None).await;
             return;
@@ -275,10 +292,11 @@ impl Subscription {
         is_ahead.then_some(HeldConfigVersion { epoch, event, signed_at })
     }
 
-    /// Handles the configuration uploaded by a node that is ahead of the log.
-    async fn adopt_uploaded_config(&mut self, known: v1::Snapshot) {
+    /// Handles the configuration uploaded by a node that is ahead of the log. Advances the log past
+    /// the node's epoch, and reports the objects that the log has lost.
+    async fn adopt_uploaded_config(&mut self, snapshot: v1::Snapshot) {
         let keys = self.keys.current_key_set();
-        let key_id = known.signed.as_ref().map_or("", |signed| &signed.key_id);
+        let key_id = snapshot.signed.as_ref().map_or("", |signed| &signed.key_id);
         let signer = keys.config_verification_key(key_id);
         let mut store = ConfigStore::new(
             self.subscriber.environment.as_ref(),
@@ -287,7 +305,8 @@ impl Subscription {
         );
 
         // Verify that this control plane signed it. That is slow for a large configuration.
-        let task_result = tokio::task::spawn_blocking(move || store.accept_snapshot(known)).await;
+        let task_result =
+            tokio::task::spawn_blocking(move || store.accept_snapshot(snapshot)).await;
         let node = &self.subscriber.name;
         let verification = match task_result {
             Ok(verification) => verification,
@@ -311,9 +330,9 @@ impl Subscription {
             return;
         }
 
-        let missing = missing_object_names(&state, &uploaded);
         // Only the first node reports what is missing: a later one may hold items that have since
         // been removed.
+        let missing = missing_object_names(&state, &uploaded);
         let has_advanced = self.advance_epoch_past(ahead, Some(uploaded)).await;
         if !has_advanced || missing.is_empty() {
             return;
@@ -324,14 +343,16 @@ impl Subscription {
             "{node} has configuration that is missing from this log; add it again: {}",
             missing.join(", ")
         );
-        let source = node.clone();
-        let reason = truncate_reason(&reason);
-        let command = Command::Fleet(fleet::FleetCommand::ReportLogDiverged { source, reason });
+        let command = Command::Fleet(fleet::FleetCommand::ReportLogDiverged {
+            source: node.clone(),
+            reason: truncate_reason(&reason),
+        });
         if let Err(error) = self.leader.submit(ActorName::System, command).await {
             tracing::warn!(%node, %error, ?missing, "could not record the items missing from the log");
         }
     }
 
+    /// Records a node's report about itself, or passes its answer to the query that waits for it.
     fn handle_report(&mut self, message: FromEdge, connected: &NodeReporter<'_>) {
         let name = &self.subscriber.name;
         let now = self.leader.now();
@@ -392,9 +413,11 @@ impl Subscription {
         }
     }
 
-    /// Sends `Keepalive` if the `silence` timer is about to expire, offers a rejected set again when
-    /// due, and sends edges the budget usage of other edges.
+    /// Sends whatever is due: a `Keepalive`, a configuration that the node rejected earlier, and
+    /// the budget usage of other edges. Returns `None` if the subscription must end.
     async fn send_periodic_updates(&mut self, silence: Pin<&mut Sleep>) -> Option<()> {
+        // The `silence` timer expires one leeway after the interval, and a keepalive may be sent up
+        // to one leeway before the interval ends.
         let now = Instant::now();
         let is_keepalive_due = silence.deadline() <= now + 2 * KEEPALIVE_LEEWAY;
         if is_keepalive_due {
@@ -409,18 +432,23 @@ impl Subscription {
             self.send_keepalive(epoch).await?;
         }
 
+        // Once the restore that the node waits for is declared, the subscription ends. The node
+        // then connects again, and repeats its hello.
         if self.progress.awaits_declaration
             && is_restore_declared(&self.data_dir, self.leader.now())
         {
-            // The node connects again, and repeats its hello.
             return None;
         }
 
-        if self.progress.offer_again_at.is_some_and(|at| at <= self.leader.now()) {
+        // Offer the configuration again some time after the node rejected it.
+        if let Some(retry_at) = self.progress.offer_again_at
+            && retry_at <= self.leader.now()
+        {
             self.progress.offer_again_at = None;
             self.push_updates().await?;
         }
 
+        // Only edges have an environment, and only they need the budget usage.
         let Some(environment) = &self.subscriber.environment else { return Some(()) };
         let unsent_usage = self.fleet.usage_since(environment, self.progress.sent_usage);
         let Some((usage, last_sent)) = unsent_usage else { return Some(()) };
@@ -479,8 +507,10 @@ impl Subscription {
         true
     }
 
-    /// Sends the node any updates that it does not have yet.
+    /// Sends the node any updates that it does not have yet. Returns `None` if the subscription
+    /// must end.
     async fn push_updates(&mut self) -> Option<()> {
+        // The node may have been removed or replaced since it subscribed.
         let state = self.leader.state();
         let node: Option<&FleetNode> = state.nodes.get(&self.subscriber.name);
         let is_enrolled = node.is_some_and(|node| node.is_bound_to_key(&self.subscriber.key));
@@ -491,6 +521,8 @@ impl Subscription {
         }
 
         self.push_drain_status(&state).await?;
+
+        // E5: a node never goes back, so nothing more is sent until the set is new enough for it.
         let ConfigFeed { set, changes, .. } = self.feed.borrow_and_update().clone();
         let Some(set) = set else { return Some(()) };
         if set.version().epoch < self.progress.min_epoch {
@@ -498,9 +530,13 @@ impl Subscription {
         }
 
         self.push_approved_templates(changes).await?;
+
+        // The set is held back until the node has reported what it holds, and while the node is
+        // ahead of the log.
         let is_sent =
             self.progress.config_sent && self.progress.held_version == Some(set.version());
-        if is_sent || !self.progress.hello_received || self.progress.ahead_version.is_some() {
+        let is_node_ready = self.progress.hello_received && self.progress.ahead_version.is_none();
+        if is_sent || !is_node_ready {
             return Some(());
         }
 
@@ -515,6 +551,7 @@ impl Subscription {
         }
         drop(update);
 
+        // End the sessions of the principals that were revoked since the node's previous set.
         if let Some(previous_version) = &previous_version {
             for principal in set.principals_revoked_since(previous_version) {
                 let principal = principal.to_string();

@@ -38,7 +38,7 @@ struct AccessEvaluator {
 }
 
 impl AdminHandler {
-    /// Evaluates policy for the caller or, for a caller who may read the configuration, for another principal.
+    /// Describes what a principal may do in each database, by evaluating the policies.
     pub(crate) async fn access_overview(
         &self,
         caller: &Caller,
@@ -47,25 +47,28 @@ impl AdminHandler {
         let state = self.leader.state();
         let now = self.leader.now();
 
+        // The default is the caller. Asking about anybody else needs a privileged group.
         let id = match request.principal.as_str() {
             "" => caller.id().clone(),
             name => parse_id("principal", name)?,
         };
-        let is_own = id == *caller.id();
-        if !is_own {
+        let is_caller = id == *caller.id();
+        if !is_caller {
             require_member(&state, caller.id(), &APPROVAL_READERS)?;
         }
 
+        // Simulate a request by that principal. How they logged in is known only for the caller.
         let actor = state
             .resolve_actor_chain(&id)
-            .map_err(|it| Status::failed_precondition(it.to_string()))?;
-        let authentication = if is_own { caller.authentication_facts() } else { None };
+            .map_err(|error| Status::failed_precondition(error.to_string()))?;
+        let authentication = if is_caller { caller.authentication_facts() } else { None };
         let context = RequestContext {
             authentication: authentication.cloned().map(Arc::new),
             delegated: default_agent_delegation(&actor).map(Arc::new),
             ..RequestContext::at_time(now)
         };
 
+        // The evaluation covers every database, so it runs on a blocking thread.
         let policies = self.visibility.compiled_policies(&state)?;
         let evaluator = AccessEvaluator { policies, actor: actor.with_groups_at(now), context };
         let reply = tokio::task::spawn_blocking(move || evaluator.describe(&state, &request)).await;
@@ -101,11 +104,13 @@ impl AccessEvaluator {
         SimulatedSession::connect(&self.policies, actor, database, &self.context).ok()
     }
 
+    /// Describes the actor's access to one page of the databases that match the request's search.
     fn describe(
         &self,
         state: &ControlState,
         request: &v1::DescribeAccessRequest,
     ) -> v1::DescribeAccessReply {
+        // Find the matching databases that the actor may connect to.
         let search = request.search.trim().to_lowercase();
         let mut reachable = Vec::new();
         for (key, entry) in state.databases.iter() {
@@ -125,6 +130,7 @@ impl AccessEvaluator {
             (&environment.name, database.entry.name.clone())
         });
 
+        // The count covers all of them, but only the requested page is described in detail.
         let database_count = u32::try_from(reachable.len()).unwrap_or(u32::MAX);
         let page = reachable.into_iter().skip(request.skip as usize).take(DATABASES_MAX);
         let mut databases = Vec::new();
@@ -140,6 +146,8 @@ impl AccessEvaluator {
         v1::DescribeAccessReply { databases, database_count, offers: self.offers(state) }
     }
 
+    /// Describes what the actor may do in one database, or returns `None` if they may not connect.
+    /// With `with_columns`, it lists the columns that are sensitive or not fully readable.
     fn describe_database(
         &self,
         open: &OpenDatabase<'_>,
@@ -152,18 +160,20 @@ impl AccessEvaluator {
         let views = column_views(&session, columns);
         let are_masks_unknown = views.is_err();
         let views = views.unwrap_or_default();
-        let permission = |activity| match permission_for(&session, columns, activity) {
-            _ if are_masks_unknown => v1::Permission::Denied,
-            None => v1::Permission::Unspecified,
-            Some(Permission::Allowed) => v1::Permission::Allowed,
-            Some(Permission::SomeTables) => v1::Permission::SomeTables,
-            Some(Permission::NeedsApproval) => v1::Permission::NeedsApproval,
-            Some(Permission::Denied) => v1::Permission::Denied,
+        let permission = |activity| {
+            let granted = permission_for(&session, columns, activity);
+            if are_masks_unknown {
+                v1::Permission::Denied
+            } else {
+                Self::permission_to_proto(granted)
+            }
         };
 
         let mut listed_columns = Vec::new();
         for view in &views {
-            if with_columns && (view.found.tag.is_some() || view.sees != UNMASKED_LABEL) {
+            let is_sensitive = view.found.tag.is_some();
+            let is_restricted = view.sees != UNMASKED_LABEL;
+            if with_columns && (is_sensitive || is_restricted) {
                 listed_columns.push(column_view_to_proto(view));
             }
         }
@@ -183,6 +193,17 @@ impl AccessEvaluator {
             console_connect: environment.console.connect,
             console_query: environment.console.query,
         })
+    }
+
+    /// Converts a permission. `None` means that it is unknown.
+    fn permission_to_proto(permission: Option<Permission>) -> v1::Permission {
+        match permission {
+            None => v1::Permission::Unspecified,
+            Some(Permission::Allowed) => v1::Permission::Allowed,
+            Some(Permission::SomeTables) => v1::Permission::SomeTables,
+            Some(Permission::NeedsApproval) => v1::Permission::NeedsApproval,
+            Some(Permission::Denied) => v1::Permission::Denied,
+        }
     }
 
     fn offers(&self, state: &ControlState) -> Vec<v1::AccessOffer> {
@@ -205,8 +226,10 @@ impl AccessEvaluator {
             .collect()
     }
 
-    /// Returns the tags of the columns that are masked or out of reach without `group`, and unmasked with it.
+    /// Returns the tags of the columns that are masked or out of reach without `group`, and
+    /// unmasked with it.
     fn tags_unmasked_by(&self, group: &GroupName, state: &ControlState) -> Vec<String> {
+        // Compare two versions of the actor that differ only in this group.
         let mut outsider = self.actor.clone();
         let mut member = self.actor.clone();
         outsider.principal.groups.remove(group);
@@ -219,12 +242,17 @@ impl AccessEvaluator {
                 .get(key)
                 .map(|stored| stored.effective_classifications())
                 .unwrap_or_default();
+
+            // A tag that is already in the result need not be evaluated again.
             let mut columns = tagged_columns(&classifications);
             columns.retain(|tagged| !tags.contains(tagged.tag.as_str()));
 
+            // An unknown environment counts as protected.
             let environment = state.environments.get(&entry.environment);
             let is_protected = environment.is_none_or(|environment| environment.protected);
             let database = SimulatedDatabase { entry: entry.clone(), is_protected };
+
+            // The masks are `None` if that version may not connect, or if they are unknown.
             let masks_of = |actor| self.connect(actor, &database)?.masks_for_columns(&columns).ok();
             let outsider_masks = masks_of(&outsider);
             let member_masks = masks_of(&member);

@@ -41,22 +41,22 @@ impl AdminService for AdminRpcs {
         request: Request<v1::Command>,
     ) -> Result<Response<v1::SubmitReply>, Status> {
         let caller = auth::caller(&request)?;
-        let seal = |id: &PrincipalId, salt, keys: &_| {
+        let seal_password = |id: &PrincipalId, salt, keys: &_| {
             let sealed =
                 self.keys.current_key_set().password_sealer.seal(id, salt, keys, &self.ids.random);
             sealed.map_err(|_| Status::internal("could not encrypt the password keys"))
         };
 
-        let fresh: ApprovalId = parse_id("id", &self.ids.new_id("apr", self.leader.now()))?;
+        // A vote may create a follow-up request, whose id is generated in advance.
+        let follow_up: ApprovalId = parse_id("id", &self.ids.new_id("apr", self.leader.now()))?;
+        let vote_context =
+            convert::VoteContext { follow_up, authenticated_at: caller.authenticated_at() };
         let plan = convert::policy_plan(request.get_ref());
-        let command = convert::parse_command(
-            request.into_inner(),
-            convert::VoteContext { follow_up: fresh, authenticated_at: caller.authenticated_at() },
-            &seal,
-        )?;
+        let command = convert::parse_command(request.into_inner(), vote_context, &seal_password)?;
 
-        // Disabling a principal again repeats the reminders.
-        let named = match &command {
+        // The reply reminds the caller to replace the credentials that a disabled principal held.
+        // The id comes from the command, so that disabling a principal again repeats the reminders.
+        let disabled_id = match &command {
             Command::Identity(identity::IdentityCommand::DisablePrincipal { id }) => {
                 Some(id.clone())
             }
@@ -65,7 +65,7 @@ impl AdminService for AdminRpcs {
 
         let outcome = self.submit_or_request_approval(&caller, command, plan).await?;
         Ok(Response::new(v1::SubmitReply {
-            next_steps: self.credential_rotation_reminders(&outcome, named.as_ref()),
+            next_steps: self.credential_rotation_reminders(&outcome, disabled_id.as_ref()),
             ..outcome_to_submit_reply(&outcome)
         }))
     }
@@ -441,12 +441,14 @@ impl AdminService for AdminRpcs {
         let caller = auth::caller(&request)?;
         let state = self.leader.state();
 
+        // Administrators, auditors and DBAs see all environments and their databases.
         if state.is_member(caller.id(), &APPROVAL_READERS) {
             let environments = state.environments.values().map(v1::Environment::from).collect();
             let databases = state.databases.values().map(redacted_database).collect();
             return Ok(Response::new(v1::ListEnvironmentsReply { environments, databases }));
         }
 
+        // Anybody else sees only the environments that have a database which is visible to them.
         let visible_databases =
             self.visibility.visible_databases(&state, &caller, self.leader.now());
         let has_visible_database = |environment: &&Environment| {

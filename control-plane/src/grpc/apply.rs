@@ -26,6 +26,8 @@ fn prefix_error(label: &str, error: &Status) -> Status {
 }
 
 impl AdminHandler {
+    /// Makes all changes of `request` in one epoch, or none of them. A dry run only reports what
+    /// each change would do. An error about one change starts with that change's label.
     pub(crate) async fn apply_changes(
         &self,
         caller: &Caller,
@@ -38,8 +40,9 @@ impl AdminHandler {
             )));
         }
 
+        // Convert the changes to commands, and keep the label and channel target of each one.
         let mut commands = Vec::new();
-        let mut checks = Vec::new();
+        let mut labels_and_targets = Vec::new();
         let mut plan = String::new();
         for v1::Change { label, change } in changes {
             if let Some(Change::Command(command)) = &change {
@@ -49,14 +52,15 @@ impl AdminHandler {
             let (command, target) =
                 self.parse_change(change).map_err(|error| prefix_error(&label, &error))?;
             commands.push(command);
-            checks.push((label, target));
+            labels_and_targets.push((label, target));
         }
 
+        // Predict whether each command changes anything and whether it needs an approval.
         let state = self.leader.state();
         let actor = caller.actor_name();
-        let at = self.leader.log_time();
+        let log_time = self.leader.log_time();
         let mut results = Vec::new();
-        match decide_commands_in_order(&state, (&actor, at), &commands, &|_| Ok(())) {
+        match decide_commands_in_order(&state, (&actor, log_time), &commands, &|_| Ok(())) {
             Ok(events_by_command) => {
                 for events in &events_by_command {
                     results.push(v1::ChangeResult {
@@ -66,23 +70,27 @@ impl AdminHandler {
                 }
             }
             Err((index, refusal)) if dry_run => {
-                let label = checks.get(index).map_or("", |(label, _)| label);
+                let label = labels_and_targets.get(index).map_or("", |(label, _)| label);
                 return Err(prefix_error(label, &to_status(&refusal.into())));
             }
             // This may be the retry of a request that succeeded. Submitting it finds that out.
             Err(_) => {}
         }
 
-        for ((command, (label, target)), result) in commands.iter().zip(&checks).zip(&results) {
+        // Probe the servers that the changes name, so that a mistyped URL is reported at once.
+        for ((command, (label, target)), result) in
+            commands.iter().zip(&labels_and_targets).zip(&results)
+        {
             if result.has_effect {
                 let probe = self.probe_server_named_by_command(command, target.as_ref()).await;
                 probe.map_err(|error| prefix_error(label, &error))?;
             }
         }
 
+        // A dry run submits nothing, but it must still report policies that do not compile.
         let batch = Command::Batch(commands);
         if dry_run {
-            let submission = Submission { actor, at, command: batch };
+            let submission = Submission { actor, at: log_time, command: batch };
             let compilation = self
                 .leader
                 .compile_policies(&submission)

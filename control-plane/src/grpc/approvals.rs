@@ -61,11 +61,13 @@ pub(crate) fn delegation_session_approvals(
             continue;
         }
 
+        // Sessions can share an approval. Only the requested session is reported.
         for waiter in approval.waiters.iter() {
             if waiter.session.session.as_str() != wanted.session {
                 continue;
             }
 
+            // Omit the statement, its parameters and its columns.
             let mut wire = session_approval_to_proto(approval, waiter);
             let request = wire.request.get_or_insert_default();
             request.statement_text = String::new();
@@ -115,15 +117,15 @@ impl AdminHandler {
         let state = self.leader.state();
         let now = self.leader.now();
 
+        // Policy needs the user and the authentication methods (`amr`) of the user's login.
         let actor = state
             .resolve_actor_chain(caller.id())
             .map_err(|error| Status::permission_denied(error.to_string()))?;
         let user = actor.principal;
-        let amr: Vec<String> = caller
-            .authentication_facts()
-            .iter()
-            .flat_map(|facts| facts.amr.iter().cloned())
-            .collect();
+        let amr: Vec<String> = match caller.authentication_facts() {
+            Some(facts) => facts.amr.iter().cloned().collect(),
+            None => Vec::new(),
+        };
 
         let policies = self.visibility.compiled_policies(&state)?;
         let decision = policies.decide_access_request(&user, &access, now, &amr);
@@ -131,11 +133,14 @@ impl AdminHandler {
             Status::permission_denied(format!("{}; {}", denial.reason, denial.next_step))
         })?;
 
+        // The request records the permitting rule and a digest of the inputs to the decision.
         let reason = request.reason;
         let basis = state.policy_and_groups_digest(&user.id);
-        let request = Box::new(PermittedAccess { access, reason, rule, terms, basis });
+        let permitted = Box::new(PermittedAccess { access, reason, rule, terms, basis });
+
         let id = parse_id("id", &self.ids.new_id("apr", now))?;
-        self.submit_request(caller, ApprovalCommand::RequestAccess { id, request }).await
+        let command = ApprovalCommand::RequestAccess { id, request: permitted };
+        self.submit_request(caller, command).await
     }
 
     /// Requests observe mode for a service.
@@ -196,9 +201,9 @@ impl AdminHandler {
     pub(crate) fn approval_details(
         &self,
         caller: &Caller,
-        text: &str,
+        approval_id: &str,
     ) -> Result<v1::Approval, Status> {
-        let id: ApprovalId = parse_id("id", text)?;
+        let id: ApprovalId = parse_id("id", approval_id)?;
         let state = self.leader.state();
 
         // The same error for a missing approval and a hidden one, so that its existence is not
@@ -212,14 +217,18 @@ impl AdminHandler {
         let mut wire = approval_with_sessions_to_proto(approval);
         wire.unmasks = self.tags_unmasked_by_request(&state, &approval.request).unwrap_or_default();
 
+        // The old and new values of a configuration change can include connection details. They
+        // are stored encrypted, and only the author and administrators may read them.
         let may_see_values = approval.request.principal == *caller.id()
             || state.is_member(caller.id(), &[GROUP_ADMINS]);
         if may_see_values
             && let Some(request) = &mut wire.request
             && let Some(change) = &mut request.config
         {
-            let proposed = self.decrypt_proposed_command(approval);
-            let values = proposed.map(|proposed| proposed.values).unwrap_or_default();
+            let values = match self.decrypt_proposed_command(approval) {
+                Some(proposed) => proposed.values,
+                None => Vec::new(),
+            };
             change.values.clear();
             for ChangedValue { object, setting, old, new } in values {
                 change.values.push(v1::ChangedValue { object, setting, old, new });
@@ -238,27 +247,30 @@ impl AdminHandler {
         approval: &Approval,
         wire: v1::Approval,
     ) -> v1::Approval {
+        // Show the largest row estimate of all waiting sessions.
         let rows_estimate = approval.waiters.max_row_estimate();
         let request = ApprovalRequest { rows_estimate, ..approval.request.clone() };
 
+        // A caller who must still confirm the request is told nothing about voting yet.
         let voter = caller.actor_name();
         let is_pending = approval.status == ApprovalStatus::Pending;
         let caller_must_confirm = approval.is_unconfirmed() && approval.is_confirmer(&voter);
-        let is_open = is_pending && !caller_must_confirm;
+        let shows_voting = is_pending && !caller_must_confirm;
 
         let mut cannot_vote_reason = String::new();
-        if is_open
+        if shows_voting
             && let Err(refusal) =
                 state.check_voter_eligible(&voter, self.leader.log_time(), approval)
         {
             cannot_vote_reason = refusal.to_string();
         }
 
-        let at = self.leader.log_time();
+        // Find whose approval is needed next, and whether the request replaces a template.
+        let log_time = self.leader.log_time();
         let mut waits_for = Vec::new();
         let mut replacement_note = String::new();
-        if is_open {
-            let approvers = state.valid_approvers(approval, at);
+        if shows_voting {
+            let approvers = state.valid_approvers(approval, log_time);
             if let Some((_, step)) = state.first_incomplete_step(&request, &approvers) {
                 waits_for = to_strings(&step.approvers);
             }
@@ -268,11 +280,14 @@ impl AdminHandler {
             }
         }
 
-        let requesters = [&request.principal].into_iter().chain(&approval.excluded_voters);
-        let credential_holders = requesters
-            .flat_map(|requester| state.describe_credential_holders(requester, at))
-            .collect();
-        let membership = state.membership_granted_by(approval, at);
+        // Report the credentials with which another person could be acting as a requester.
+        let requesters = std::iter::once(&request.principal).chain(&approval.excluded_voters);
+        let mut credential_holders = Vec::new();
+        for requester in requesters {
+            credential_holders.extend(state.describe_credential_holders(requester, log_time));
+        }
+
+        let membership = state.membership_granted_by(approval, log_time);
         let description = if is_pending {
             summary::describe_request(&request) + &replacement_note
         } else {

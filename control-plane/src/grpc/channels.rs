@@ -51,8 +51,9 @@ fn parse_channel_filter(wire: v1::ChannelFilter) -> Result<ChannelFilter, Status
 }
 
 impl AdminHandler {
-    /// Converts a request to a command. Also returns the channel's decrypted target. If `author` is set, a webhook
-    /// without a signing key gets a new one.
+    /// Converts a request to a command. Also returns the channel's decrypted target.
+    ///
+    /// If `author` is set, a webhook without a signing key gets a new one.
     pub(crate) fn parse_channel(
         &self,
         author: Option<&PrincipalId>,
@@ -67,30 +68,17 @@ impl AdminHandler {
             && let ChannelTarget::Webhook { secret, issued_to, .. } = &mut target
             && secret.is_empty()
         {
-            let authors_secret_in = |sealed: &String| {
-                let decrypted = self.notifier.decrypt_target(&name, sealed)?;
-                let signing_secret = decrypted.signing_secret_for(author)?;
-                Some(signing_secret.to_vec())
-            };
-
-            // A repeated command must find its request.
-            let state = self.leader.state();
-            let existing = state.channel(&name).ok();
-            let secret_in_use =
-                existing.and_then(|entry| authors_secret_in(&entry.channel.sealed_target));
-            let proposed_secret = state
-                .proposed_secrets()
-                .filter_map(authors_secret_in)
-                .find(|proposed| Some(proposed) != secret_in_use.as_ref());
-            *secret = proposed_secret.unwrap_or_else(|| rand::random::<[u8; 32]>().to_vec());
+            *secret = self.new_signing_secret(&name, author);
             *issued_to = Some(author.clone());
         }
 
+        // An empty filter gets defaults for PagerDuty, because an ordinary request must not page.
         let mut wire_filter = filter.unwrap_or_default();
         if matches!(target, ChannelTarget::Pagerduty { .. }) && wire_filter.events.is_empty() {
             wire_filter.events = PAGERDUTY_DEFAULT_EVENTS.map(str::to_owned).into();
         }
 
+        // The target is stored encrypted. Only its kind and its description are readable.
         let destination = target.validate_and_describe(allow_private).map_err(invalid_argument)?;
         let sealed_target =
             self.notifier.encrypt_target(&name, &target).map_err(Status::internal)?;
@@ -104,6 +92,28 @@ impl AdminHandler {
             name,
         };
         Ok((NotificationCommand::AddChannel { channel, replace }.into(), target))
+    }
+
+    /// Returns a signing key for `author`'s webhook channel `name`, other than the key in use.
+    ///
+    /// A repeated command must match the approval request that its first attempt made. A key from
+    /// such a request is therefore preferred to a random one.
+    fn new_signing_secret(&self, name: &ChannelName, author: &PrincipalId) -> Vec<u8> {
+        let authors_secret_in = |sealed: &String| {
+            let decrypted = self.notifier.decrypt_target(name, sealed)?;
+            let signing_secret = decrypted.signing_secret_for(author)?;
+            Some(signing_secret.to_vec())
+        };
+
+        let state = self.leader.state();
+        let existing = state.channel(name).ok();
+        let secret_in_use =
+            existing.and_then(|entry| authors_secret_in(&entry.channel.sealed_target));
+        let proposed_secret = state
+            .proposed_secrets()
+            .filter_map(authors_secret_in)
+            .find(|proposed| Some(proposed) != secret_in_use.as_ref());
+        proposed_secret.unwrap_or_else(|| rand::random::<[u8; 32]>().to_vec())
     }
 
     pub(crate) async fn set_channel(
@@ -138,20 +148,22 @@ impl AdminHandler {
         })
     }
 
-    /// Tells an approver which channels get another URL from `sealed` targets. The URLs themselves are secret.
+    /// Tells an approver which channels get another URL from the encrypted targets in `sealed`.
+    /// The URLs themselves are secret.
     pub(super) fn describe_url_changes(&self, sealed: &[String]) -> Vec<ChangedValue> {
         let state = self.leader.state();
         let mut changes = Vec::new();
         for entry in state.log.notifications.channels.values() {
             let Channel { name, sealed_target, .. }: &Channel = &entry.channel;
             let decrypt_url = |sealed: &String| match self.notifier.decrypt_target(name, sealed)? {
-                // The key selects the receiver.
+                // The routing key selects the receiver, so it counts as part of the URL.
                 ChannelTarget::Pagerduty { url, routing_key } => {
                     Some(format!("{url} {routing_key}"))
                 }
                 other => other.url().ok().map(String::from),
             };
 
+            // A target decrypts only under its own channel's name, so this skips the others.
             let mut proposed_urls = sealed.iter().filter_map(decrypt_url);
             let is_changed = proposed_urls.any(|url| Some(url) != decrypt_url(sealed_target));
             if is_changed {

@@ -157,6 +157,7 @@ impl ClusterService for ClusterHandler {
         &self,
         request: Request<v1::AdmitWorkloadRequest>,
     ) -> Result<Response<v1::AdmitWorkloadReply>, Status> {
+        // The pod's token is the caller's only credential. A refusal is recorded in the log.
         let verified = self
             .admission
             .verify_pod_token(request.get_ref().token.trim(), self.leader.now())
@@ -167,11 +168,12 @@ impl ClusterService for ClusterHandler {
         }
         let workload = verified?;
 
+        // The workload receives a join token. The log stores only its hash.
         let join_token = self.keys.derive_retry_stable_secret("writ-join", &self.ids);
         let hash = EventHash::digest(join_token.as_bytes());
 
         // A join that is in progress finishes first, so that its node is among the members.
-        let _turn = self.membership_lock.lock().await;
+        let _membership_guard = self.membership_lock.lock().await;
         let members = self.leader.cluster_view().borrow().nodes.keys().copied().collect();
         let command = fleet::FleetCommand::AdmitWorkload { hash, workload, members };
         self.leader.submit(ActorName::System, command.into()).await.map_err(|e| to_status(&e))?;
@@ -219,6 +221,7 @@ impl ClusterService for ClusterHandler {
             backup::encrypt_keys(&self.local.data_dir, &recipient).map_err(invalid_argument)?;
         raft::snapshot_and_purge(self.leader.raft()).await.map_err(Status::unavailable)?;
 
+        // The address must be unused, except on a retry, whose first attempt may have taken it.
         let address_holder = nodes.iter().find(|(_, node_address)| **node_address == address);
         if retried_join.is_none()
             && let Some((id, _)) = address_holder
@@ -228,6 +231,7 @@ impl ClusterService for ClusterHandler {
             )));
         }
 
+        // Record the join, which assigns the node's id. The node starts as a Raft learner.
         let outcome = match retried_join {
             Some(outcome) => outcome,
             None => submit_join().await.map_err(|e| to_status(&e))?,
@@ -235,7 +239,9 @@ impl ClusterService for ClusterHandler {
         let id = joined_node_id(&outcome)
             .ok_or_else(|| Status::internal("no id was assigned to the node"))?;
         let node = BasicNode { addr: address };
-        self.change_membership(self.leader.raft().add_learner(id, node, false)).await?;
+        let wait_until_caught_up = false;
+        let add_learner = self.leader.raft().add_learner(id, node, wait_until_caught_up);
+        self.change_membership(add_learner).await?;
 
         let log = self.identity.log.clone();
         let founder_id = self.identity.founder_id;
@@ -268,6 +274,7 @@ impl ClusterService for ClusterHandler {
             )));
         }
 
+        // Remove the node from Raft. A voter may leave only if the others still form a quorum.
         match self.is_voter(id) {
             Ok(is_voter) => {
                 let ids = BTreeSet::from([id]);
@@ -277,15 +284,17 @@ impl ClusterService for ClusterHandler {
                 } else {
                     ChangeMembers::RemoveNodes(ids)
                 };
-                self.change_membership(self.leader.raft().change_membership(removal, false))
-                    .await?;
+
+                let retain_as_learner = false;
+                let change = self.leader.raft().change_membership(removal, retain_as_learner);
+                self.change_membership(change).await?;
             }
             // An earlier attempt changed the membership and failed before it shut the node out.
             Err(_) if self.leader.state().log.nodes.is_admitted(id) => {}
             Err(unknown_node) => return Err(unknown_node),
         }
 
-        // Last, because the change of membership may need this node's vote.
+        // Shut the node out last, because the change of membership may need its vote.
         let command = Command::Cluster(cluster::ClusterCommand::RemoveNode { id });
         self.leader.submit(caller.actor_name(), command).await.map_err(|e| to_status(&e))?;
         Ok(Response::new(v1::Empty {}))
@@ -330,19 +339,24 @@ impl ClusterService for ClusterHandler {
             )));
         }
 
-        if id != self.identity.id {
-            self.check_caught_up(id)?;
-            if self.leader.peers().last_report(id).exceeds_clock_skew() {
-                return Err(Status::failed_precondition(format!(
-                    "the clock of node {id} differs from the leader's; correct it and try again"
-                )));
-            }
-
-            // Spawned so that it completes: this request is cancelled when the node stops leading,
-            // and is then retried on the next leader.
-            let over = tokio::spawn(raft::transfer_leadership(self.leader.raft().clone(), id));
-            over.await.map_err(|e| e.to_string()).flatten().map_err(Status::unavailable)?;
+        // This node is the leader, so a transfer to it has nothing to do.
+        if id == self.identity.id {
+            return Ok(Response::new(v1::Empty {}));
         }
+
+        // The new leader must have an up-to-date log and an accurate clock.
+        self.check_caught_up(id)?;
+        if self.leader.peers().last_report(id).exceeds_clock_skew() {
+            return Err(Status::failed_precondition(format!(
+                "the clock of node {id} differs from the leader's; correct it and try again"
+            )));
+        }
+
+        // The transfer is spawned so that it completes: this request is cancelled when the node
+        // stops leading, and is then retried on the next leader.
+        let transfer = tokio::spawn(raft::transfer_leadership(self.leader.raft().clone(), id));
+        let outcome = transfer.await.map_err(|error| Status::unavailable(error.to_string()))?;
+        outcome.map_err(Status::unavailable)?;
 
         Ok(Response::new(v1::Empty {}))
     }

@@ -16,14 +16,19 @@ impl AdminHandler {
         let metrics = self.leader.raft().metrics().borrow_watched().clone();
         let ShippingStatus { last_shipped, error: lake_problem } = self.shipping.borrow().clone();
 
+        // Describe each member from its replication progress and its last report.
         let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
         let mut members = Vec::new();
         for (&id, node) in metrics.membership_config.nodes() {
             let ReplicationProgress { lag, is_silent } =
                 replication_progress(self.leader.raft(), id);
             let report = self.leader.peers().last_report(id);
+
+            // Clock skew is shown only if it is too large for the member to lead.
             let clock_ahead_ms =
                 if report.exceeds_clock_skew() { report.clock_ahead_ms } else { 0 };
+
+            // The level is the highest event format that the member's version supports.
             let is_this_node = id == metrics.id;
             let level =
                 if is_this_node { writ_control_core::LATEST_FORMAT_LEVEL } else { report.level };
@@ -44,6 +49,7 @@ impl AdminHandler {
             step_up: Some(state.rule_options.step_up),
         };
 
+        // A restore that awaits its declaration takes precedence over any recorded divergence.
         let restore_undeclared = restore::awaits_restore_declaration(&state);
         let diverged = if restore_undeclared {
             restore::UNDECLARED_RESTORE_REASON.to_owned()

@@ -38,7 +38,7 @@ fn sealing_purpose(digest: BindingDigest) -> String {
     format!("change {}", hex::encode(digest.0))
 }
 
-/// Returns the error that tells an author about their request.
+/// Returns the error that tells an author that their change awaits `approval`, and what to do next.
 fn request_status_error(
     state: &writ_control_core::ControlState,
     at: writ_model::Timestamp,
@@ -47,6 +47,8 @@ fn request_status_error(
     let Approval { id, request, .. } = approval;
     let approvers =
         if request.quorum == 1 { "another administrator" } else { "two administrators" };
+
+    // The last vote makes most changes. A command that returns a secret must run again instead.
     let applies_on_approval = request.config().is_some_and(|change| change.applies_on_approval());
     let next_step = if applies_on_approval {
         "the change then takes effect"
@@ -54,11 +56,14 @@ fn request_status_error(
         "then run this command again to get the secret"
     };
 
-    let may_vote = |id: &&writ_model::PrincipalId| {
-        state.check_voter_eligible(&ActorName::Principal((*id).clone()), at, approval).is_ok()
-    };
-    let remaining_voters = state.admins_able_to_log_in(at).filter(may_vote).count();
-    let possible_votes = remaining_voters + approval.votes.len();
+    // If the request can no longer reach its quorum, tell the author how to recover.
+    let mut possible_votes = approval.votes.len();
+    for admin in state.admins_able_to_log_in(at) {
+        let voter = ActorName::Principal(admin.clone());
+        if state.check_voter_eligible(&voter, at, approval).is_ok() {
+            possible_votes += 1;
+        }
+    }
     let recovery_hint = if possible_votes < request.quorum as usize {
         ". Too few administrators are left to approve it: run `writ cluster recover --single-administrator` on a control plane machine"
     } else {
@@ -82,8 +87,11 @@ impl AdminHandler {
     ) -> Result<CommandOutcome, Status> {
         let command = self.attach_proposed_command_to_vote(command)?;
 
-        // The diff must start from the set that the digest covers, which cannot be older than this one.
+        // Read the policies before submitting. The diff must start from the set that the change's
+        // digest covers, which cannot be older than this one.
         let policies_in_force = self.leader.state().policies.clone();
+
+        // Submit the command. Only one that lacks an approval gets past this loop.
         let mut unapproved = loop {
             let submitted = self.leader.submit(caller.actor_name(), command.clone()).await;
             let outcome = match submitted {
@@ -97,6 +105,8 @@ impl AdminHandler {
             }
         };
 
+        // The approvers of a policy change need a diff and a plan. If the same change is already
+        // pending, it keeps its plan.
         if let Some(proposed) = unapproved.change.policies.clone() {
             let state = self.leader.state();
             let pending_change = state
@@ -115,6 +125,7 @@ impl AdminHandler {
             unapproved.change.plan = plan;
         }
 
+        // Request the approval. The call fails either way, because nothing has changed yet.
         let request_id = self.request_change_approval(caller, command, unapproved).await?;
         if let Some(id) = request_id
             && let Some(approval) = self.leader.state().approvals.get(&id)
@@ -128,7 +139,9 @@ impl AdminHandler {
         Err(Status::aborted("the request was just decided; see `writ approvals list --all`"))
     }
 
-    /// Returns the result of a command. If this is the retry of a call that made a request, that depends on the request's state.
+    /// Returns the result of a command. If this is the retry of a call that made an approval
+    /// request, the result depends on the request's state.
+    ///
     /// `None` means that the command must run again, to collect its secret.
     fn resolve_retried_outcome(
         &self,
@@ -137,19 +150,20 @@ impl AdminHandler {
         let Some(id) = &outcome.awaited_approval else { return Ok(Some(outcome)) };
 
         let state = self.leader.state();
-        let ended = || {
+        let ended_error = || {
             Status::failed_precondition(format!(
                 "this call made the request {id}, which has ended; to ask again, use a new idempotency key"
             ))
         };
-        let approval = state.approvals.get(id).ok_or_else(ended)?;
+        let approval = state.approvals.get(id).ok_or_else(ended_error)?;
 
         match approval.status {
             ApprovalStatus::Pending => {
                 Err(request_status_error(&state, self.leader.log_time(), approval))
             }
+            // The last vote has already made the change, so the retry succeeds with no new events.
             ApprovalStatus::Used
-                if approval.request.config().is_some_and(|it| it.applies_on_approval()) =>
+                if approval.request.config().is_some_and(|change| change.applies_on_approval()) =>
             {
                 Ok(Some(CommandOutcome {
                     events: Vec::new(),
@@ -158,8 +172,9 @@ impl AdminHandler {
                     awaited_approval: None,
                 }))
             }
+            // The change is approved, but only the command itself can return its secret.
             ApprovalStatus::Granted | ApprovalStatus::Used => Ok(None),
-            _ => Err(ended()),
+            _ => Err(ended_error()),
         }
     }
 
@@ -192,30 +207,33 @@ impl AdminHandler {
         tokio::task::spawn_blocking(diff).await.map_err(|error| Status::internal(error.to_string()))
     }
 
-    /// Makes the request. Returns its id, or that of an equal request that is pending.
+    /// Requests an approval for `command`. Returns the id of the new request, or that of an equal
+    /// request that is pending.
     async fn request_change_approval(
         &self,
         caller: &Caller,
         command: Command,
-        mut change: Box<UnapprovedChange>,
+        mut unapproved: Box<UnapprovedChange>,
     ) -> Result<Option<ApprovalId>, Status> {
-        let mut values = std::mem::take(&mut change.values);
-        values.extend(self.describe_url_changes(&change.change.proposal.sealed_settings));
+        // Collect the old and new values that the approvers will see.
+        let mut values = std::mem::take(&mut unapproved.values);
+        values.extend(self.describe_url_changes(&unapproved.change.proposal.sealed_settings));
 
+        // The command and the values can include connection details, so they are stored encrypted.
         let proposed = ProposedCommand { command, values };
         let sealed = self
             .keys
             .current_key_set()
             .stored_values
-            .seal(&sealing_purpose(change.digest), &proposed);
-        change.change.proposal.sealed =
+            .seal(&sealing_purpose(unapproved.digest), &proposed);
+        unapproved.change.proposal.sealed =
             sealed.map_err(|_| Status::internal("could not encrypt the change"))?;
 
-        let request = ApprovalCommand::RequestChange {
-            id: parse_id("id", &self.ids.new_id("apr", self.leader.now()))?,
-            change,
-        };
-        // A retry of the command must find this request, and not run the command again after its approval.
+        let id = parse_id("id", &self.ids.new_id("apr", self.leader.now()))?;
+        let request = ApprovalCommand::RequestChange { id, change: unapproved };
+
+        // A retry of the command must find this request, and not run the command again after its
+        // approval. The request therefore takes over the command's deduplication key.
         let _ = REQUEST.try_with(RequestId::reuse_last_dedup_key);
         let outcome = self
             .leader

@@ -68,13 +68,14 @@ impl EdgeHandler {
         let CallingNode { name, key, enrolled: node } = auth::calling_node(&request)?;
         let (sender, stream) = mpsc::channel(QUEUED_MESSAGES_MAX);
         let FleetNode { kind, environment, .. } = node;
-        let who = Subscriber { name, key, kind, environment };
+        let subscriber = Subscriber { name, key, kind, environment };
 
         let Self { leader, keys, fleet, connections, publisher, store, data_dir, .. } = self;
         let services =
             SubscriptionServices { leader, keys, fleet, connections, publisher, store, data_dir };
-        let subscription = Subscription::new(&services, who, sender);
+        let subscription = Subscription::new(&services, subscriber, sender);
 
+        // The subscription runs in its own task, until it ends or the server stops.
         let stop = self.stop.clone();
         let incoming = request.into_inner();
         tokio::spawn(async move {
@@ -196,14 +197,18 @@ impl EdgeService for EdgeHandler {
         let name: EdgeId = parse_id("name", &name)?;
         let host_names = self.validate_host_names(&host_names)?;
 
-        // Signed first: a request that cannot be signed must not use up the token.
-        let signing = SigningRequest::from_pem(&csr_pem).map_err(|e| certificate_error(&e))?;
+        // Sign first, because a request that cannot be signed must not use up the token.
+        let csr = SigningRequest::from_pem(&csr_pem).map_err(|e| certificate_error(&e))?;
         let subject = CertificateSubject::Node(kind, name.clone());
         let keys = self.keys.current_key_set();
-        let signed = keys.current.ca.issue_certificate(&signing, &subject, &host_names, now);
-        let signed = signed.map_err(|e| certificate_error(&e))?;
+        let certificate = keys
+            .current
+            .ca
+            .issue_certificate(&csr, &subject, &host_names, now)
+            .map_err(|e| certificate_error(&e))?;
         let certificate_expires_at = now.plus(subject.certificate_lifetime());
 
+        // Record the node and its key in the log. This uses up the token.
         let command = Command::Fleet(fleet::FleetCommand::Enroll {
             token_hash,
             name: name.clone(),
@@ -211,45 +216,45 @@ impl EdgeService for EdgeHandler {
             environment: convert::parse_environment(&environment)?,
             host_names,
             certificate_expires_at,
-            key: signing.key_digest(),
+            key: csr.key_digest(),
         });
         let enrolled = self.submit(name, command).await?;
 
-        Ok(Response::new(self.certificate_reply(
-            &keys,
-            signed,
-            certificate_expires_at,
-            enrolled.last,
-        )))
+        let reply =
+            self.certificate_reply(&keys, certificate, certificate_expires_at, enrolled.last);
+        Ok(Response::new(reply))
     }
 
     async fn renew(
         &self,
         request: Request<v1::RenewRequest>,
     ) -> Result<Response<v1::Certificate>, Status> {
-        let (name, node, signing) = self.authenticate_renewal(&request)?;
+        let (name, node, csr) = self.authenticate_renewal(&request)?;
         let now = self.leader.now();
         let subject = CertificateSubject::Node(node.kind, name.clone());
+
+        // Omit the control plane's own names, with which the node could impersonate it to browsers.
         let host_names: Vec<String> =
             node.host_names.iter().filter(|name| !self.is_own_host_name(name)).cloned().collect();
 
         let keys = self.keys.current_key_set();
-        let signed = keys.current.ca.issue_certificate(&signing, &subject, &host_names, now);
-        let signed = signed.map_err(|e| certificate_error(&e))?;
+        let certificate = keys
+            .current
+            .ca
+            .issue_certificate(&csr, &subject, &host_names, now)
+            .map_err(|e| certificate_error(&e))?;
         let certificate_expires_at = now.plus(subject.certificate_lifetime());
 
+        // Record the key and the new expiry in the log before the node receives the certificate.
         let command = Command::Fleet(fleet::FleetCommand::RenewNode {
             certificate_expires_at,
-            key: signing.key_digest(),
+            key: csr.key_digest(),
         });
         let renewed = self.submit(name, command).await?;
 
-        Ok(Response::new(self.certificate_reply(
-            &keys,
-            signed,
-            certificate_expires_at,
-            renewed.last,
-        )))
+        let reply =
+            self.certificate_reply(&keys, certificate, certificate_expires_at, renewed.last);
+        Ok(Response::new(reply))
     }
 
     type SubscribeStream = WatchStream<v1::ControlToEdge>;
@@ -281,6 +286,7 @@ impl EdgeService for EdgeHandler {
         let claimed_id = wire.claimed_approval.clone();
         let request = Box::new(convert_approvals::parse_approval_request(wire)?);
 
+        // The edge either asks for a new approval or claims a granted template or script.
         let command = if claimed_id.is_empty() {
             let id = convert::parse_id("id", &self.ids.new_id("apr", self.leader.now()))?;
             approvals::ApprovalCommand::RequestApproval { id, request: request.clone() }
@@ -290,6 +296,8 @@ impl EdgeService for EdgeHandler {
         };
         self.submit(edge.clone(), command.into()).await?;
 
+        // Find the approval that the session now waits on. If no session waits, the request is
+        // matched with the open request that it repeats.
         let state = self.leader.state();
         let waiting = state.find_waiter(&edge, &request.idempotency_key, None);
         let is_granted = waiting.is_some_and(|(_, waiter)| waiter.session.is_claim);

@@ -130,6 +130,7 @@ impl AdminHandler {
         })
     }
 
+    /// Converts a federation setting from its wire form, and validates the names in it.
     fn parse_trust(&self, wire: v1::FederationSetting) -> Result<Trust, Status> {
         Ok(match require_field("trust", wire.kind)? {
             Kind::Provider(provider) => self.parse_provider(provider)?,
@@ -160,6 +161,7 @@ impl AdminHandler {
         })
     }
 
+    /// Converts an identity provider from its wire form, and encrypts its client secret.
     fn parse_provider(&self, wire: v1::IdentityProvider) -> Result<Trust, Status> {
         let v1::IdentityProvider {
             name,
@@ -177,10 +179,15 @@ impl AdminHandler {
 
         let issuer = parse_issuer(issuer)?;
         let defaults = ProviderSettings::new(issuer.url.clone(), client_id);
-        let seal = |secret: String| self.sso.seal_client_secret(&defaults, &secret);
+        let sealed_client_secret = match non_empty(client_secret) {
+            Some(secret) => Some(self.sso.seal_client_secret(&defaults, &secret)?),
+            None => None,
+        };
+
+        // On the wire, an empty string means that the setting is absent.
         let settings = ProviderSettings {
             issuer,
-            sealed_client_secret: non_empty(client_secret).map(seal).transpose()?,
+            sealed_client_secret,
             scopes,
             omitted_scopes,
             authorization_parameters,
@@ -234,6 +241,7 @@ pub(crate) fn list_trusts(federation: &Federation) -> v1::FederationSettings {
     v1::FederationSettings { settings: trusts }
 }
 
+/// Converts a federation setting to its wire form. A provider's client secret is never included.
 fn trust_to_proto(trust: Trust) -> v1::FederationSetting {
     let wire_issuer = |TokenIssuer { url, ca_pem }| {
         Some(v1::TokenIssuer { url, ca_pem: ca_pem.unwrap_or_default() })

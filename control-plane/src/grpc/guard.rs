@@ -70,12 +70,16 @@ fn refuse(status: Status) -> GrpcResponseFuture {
 }
 
 impl CallGuard {
+    /// Applies the rate limit and the size limit to `request`, and starts the call on this node or
+    /// on the leader. Returns the future response.
     fn admit_and_route_request(
         &self,
         mut request: http::Request<Body>,
     ) -> Result<GrpcResponseFuture, Status> {
         let operation = operations::find(request.uri().path()).ok_or_else(unknown_method_error)?;
         let authenticator = &self.handlers.authenticator;
+
+        // A call that is not local may have been forwarded by another node on a client's behalf.
         let is_local = operation.routing == Routing::Local;
         if !is_local {
             self.forwarder.identify_client(&mut request)?;
@@ -86,7 +90,7 @@ impl CallGuard {
         let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
         let peer = connection.and_then(|connection| connection.get_ref().remote_addr());
 
-        // The node that received a forwarded call has counted it.
+        // Apply the rate limit, unless the node that forwarded the call has already done so.
         let original_client = request.extensions().get::<OriginalClient>();
         let is_forwarded = original_client.is_some_and(|client| client.relayed);
         if !is_forwarded {
@@ -103,10 +107,10 @@ impl CallGuard {
             }
         }
 
+        // Only an authenticated connection may stay open. A delegation's token does not count.
         if let Some(address) = peer
             && self.unauthenticated.contains(address)
         {
-            // Only an authenticated connection may stay open.
             let may_stay_open = match authenticate() {
                 Ok(RequestSender::Principal(caller)) => caller.delegation().is_none(),
                 Ok(RequestSender::Machine(_)) => true,
@@ -117,7 +121,8 @@ impl CallGuard {
             }
         }
 
-        // A local call is authorized before its body is read.
+        // Choose the size limit. A local call is authorized before its body is read. For any other
+        // call that allows a large body, the limit depends on the sender.
         let size = if is_local || operation.size == SizeLimit::Small {
             operation.size
         } else {

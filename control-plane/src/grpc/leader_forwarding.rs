@@ -117,6 +117,8 @@ impl OriginalClient {
             return Err(Status::permission_denied(format!("node {id} was removed")));
         }
 
+        // The header has the form `LOG CERTIFICATE`, where the client's certificate is in
+        // hexadecimal and may be empty. It is ignored unless a control plane node sent it.
         let client = if is_from_node && let Some(header) = forwarded_header {
             let text = header.to_str().unwrap_or_default();
             let certificate_hex = match text.split_once(' ') {
@@ -240,6 +242,7 @@ impl LeaderForwarder {
     }
 
     /// Serves `request` with `service` if this node is the leader, and forwards it otherwise.
+    /// `bytes_max` limits a request body that is buffered.
     pub(crate) fn serve_or_forward<S>(
         self: &Arc<Self>,
         mut service: S,
@@ -250,30 +253,37 @@ impl LeaderForwarder {
     where
         S: LocalService,
     {
-        let relay = Arc::clone(self);
+        let forwarder = Arc::clone(self);
         let is_stream = routing == Routing::LeaderStream;
+
+        // The only node of a cluster has nobody to forward to.
         if self.view.borrow().is_single_node() {
             return Box::pin(async move {
+                // A client may retry a call that has a request id, so that call is deduplicated.
                 let is_retryable_call = !is_stream && request_id(request.headers()).is_some();
                 let answer = if is_retryable_call {
-                    let served = relay.serve_single_node(&mut service, request, bytes_max).await;
+                    let served =
+                        forwarder.serve_single_node(&mut service, request, bytes_max).await;
                     Ok(served.unwrap_or_else(Status::into_http))
                 } else {
                     service.call(request).await
                 };
 
                 // While the response streams, other nodes may join and take over leadership.
-                let leader_change = relay.wait_for_leader_change(relay.connector.identity.id);
+                let leader_change =
+                    forwarder.wait_for_leader_change(forwarder.connector.identity.id);
                 answer.map(|answer| abort_response_when(answer, leader_change, Arc::default()))
             });
         }
 
         Box::pin(async move {
-            let answer = relay.route_to_leader(service, request, routing, bytes_max).await;
+            let answer = forwarder.route_to_leader(service, request, routing, bytes_max).await;
             Ok(answer.unwrap_or_else(Status::into_http))
         })
     }
 
+    /// Has the leader answer `request`, and retries if leadership changes. If this node is the
+    /// leader, `service` answers. `bytes_max` limits the body of a request that is not a stream.
     async fn route_to_leader<S>(
         &self,
         mut service: S,
@@ -286,6 +296,8 @@ impl LeaderForwarder {
     {
         let (mut parts, body) = request.into_parts();
         let client = parts.extensions.get::<OriginalClient>().cloned().unwrap_or_default();
+
+        // Buffer the body, so that it can be sent again. A stream can be sent only once.
         let mut request_body = if routing == Routing::LeaderStream {
             ForwardedBody::Stream(Some(body))
         } else {
@@ -293,6 +305,8 @@ impl LeaderForwarder {
             ForwardedBody::Whole(bytes)
         };
 
+        // Choose how long to wait for a leader. The wait is short if this node can answer by
+        // itself, or if the client sent a request id and will retry on another node.
         let may_serve_locally = routing == Routing::LeaderOrLocal && !client.relayed;
         let has_request_id = request_id(&parts.headers).is_some();
         let timeout = if may_serve_locally {
@@ -304,14 +318,15 @@ impl LeaderForwarder {
         };
         let deadline = Instant::now() + timeout;
 
+        // Every attempt carries the same request id, so that the leader can recognize a retry.
         if !has_request_id {
             let new_id = http::HeaderValue::from_str(&self.ids.new_secret("req"))
                 .map_err(|_| Status::internal("could not create a request id"))?;
             parts.headers.insert(REQUEST_ID_HEADER, new_id);
         }
-        let digest = match &request_body {
+        let dedup_key = match &request_body {
             ForwardedBody::Whole(body) => request_dedup_key(&parts, &client, body),
-            // A stream is never retried.
+            // A stream is never retried, so its key is random.
             ForwardedBody::Stream(_) => {
                 RequestDigest::from_hasher(Sha256::new_with_prefix(self.ids.new_secret("stream")))
             }
@@ -322,46 +337,49 @@ impl LeaderForwarder {
                 &mut service,
                 &parts,
                 &mut request_body,
-                &digest,
+                &dedup_key,
                 &client,
                 deadline,
             )
             .await;
-        if !may_serve_locally || !is_retryable(&answer) {
+        let falls_back_to_local = may_serve_locally && is_retryable(&answer);
+        if !falls_back_to_local {
             return Ok(answer);
         }
 
         // No leader replied, so this node answers.
         parts.extensions.insert(NoLeaderMarker);
         let request = http::Request::from_parts(parts, request_body.clone_or_take_body());
-        Ok(self.serve_locally(&mut service, request, &digest).await)
+        Ok(self.serve_locally(&mut service, request, &dedup_key).await)
     }
 
-    /// Tries successive leaders until one replies or `give_up` is reached.
+    /// Tries successive leaders until one replies or `deadline` is reached. `dedup_key` identifies
+    /// the request across the attempts.
     async fn retry_until_leader_replies<S>(
         &self,
         service: &mut S,
         parts: &http::request::Parts,
         request_body: &mut ForwardedBody,
-        id: &RequestDigest,
+        dedup_key: &RequestDigest,
         client: &OriginalClient,
-        give_up: Instant,
+        deadline: Instant,
     ) -> http::Response<Body>
     where
         S: LocalService,
     {
         let mut outcome = RetryOutcome::default();
         loop {
-            let leader = match self.wait_for_leader(give_up, client.relayed).await {
+            let leader = match self.wait_for_leader(deadline, client.relayed).await {
                 Ok(leader) => leader,
                 Err(status) => return outcome.final_response(status.into_http()),
             };
 
+            // Send the request. If the leader changes before it answers, the outcome is unknown.
             let request =
                 http::Request::from_parts(parts.clone(), request_body.clone_or_take_body());
             let attempt = async {
                 if leader == self.connector.identity.id {
-                    self.serve_as_leader(service, request, id).await
+                    self.serve_as_leader(service, request, dedup_key).await
                 } else {
                     self.forward_to_leader(leader, client, request).await
                 }
@@ -371,6 +389,8 @@ impl LeaderForwarder {
                 () = self.wait_for_leader_change(leader) => unknown_outcome_status().into_http(),
             };
 
+            // This answer is final. Its body is cut off if this node stops, or if the leader
+            // changes, because a former leader's data may be stale.
             if !is_retryable(&answer) {
                 let leader_change = self.wait_for_leader_change(leader);
                 let stop = self.stop.clone();
@@ -383,7 +403,7 @@ impl LeaderForwarder {
             outcome.record_failure(&answer);
             let is_stream = matches!(request_body, ForwardedBody::Stream(_));
             // The forwarding node retries a relayed request itself, and a stream is never retried.
-            if client.relayed || is_stream || Instant::now() >= give_up {
+            if client.relayed || is_stream || Instant::now() >= deadline {
                 return outcome.final_response(answer);
             }
             tokio::time::sleep(RETRY_DELAY).await;
@@ -399,17 +419,22 @@ impl LeaderForwarder {
         wait_until(self.view.clone(), another)
     }
 
-    /// Waits for a leader and returns its id. Returns this node only once it has applied all writes
-    /// acknowledged before its term.
-    async fn wait_for_leader(&self, give_up: Instant, relayed: bool) -> Result<u64, Status> {
+    /// Waits until `deadline` for a leader and returns its id. Returns this node only once it has
+    /// applied all writes acknowledged before its term.
+    ///
+    /// `relayed` is true if another node forwarded the request. It is then not forwarded again.
+    async fn wait_for_leader(&self, deadline: Instant, relayed: bool) -> Result<u64, Status> {
         let mut view_updates = self.view.clone();
         loop {
             let view = view_updates.borrow_and_update().clone();
             if view.is_leader() {
+                // An earlier confirmation in this term holds while a majority keeps responding.
                 let is_caught_up = self.caught_up_term.load(Ordering::Relaxed) == view.term;
                 if is_caught_up && has_recent_quorum(&self.raft) {
                     return Ok(view.own_id);
                 }
+
+                // Otherwise, a majority must confirm that this node still leads.
                 if let Some(confirmed_term) = self.confirm_leadership().await {
                     self.caught_up_term.store(confirmed_term, Ordering::Relaxed);
                     if confirmed_term == view.term {
@@ -423,9 +448,11 @@ impl LeaderForwarder {
             }
 
             // The forwarding node retries with its own view of the leader.
-            if relayed || Instant::now() >= give_up {
+            if relayed || Instant::now() >= deadline {
                 return Err(no_leader_error(&view));
             }
+
+            // Check again when the view changes, or after a short delay.
             let _ = tokio::time::timeout(RETRY_DELAY, view_updates.changed()).await;
         }
     }
@@ -520,16 +547,19 @@ impl LeaderForwarder {
         let address =
             address.ok_or_else(|| Status::unavailable(format!("node {id} has no address")))?;
 
+        // Drop connections that use an outdated certificate. Requests in flight keep using them.
         let mut channels = self.channels.lock();
-        // Requests in flight keep using the connections that are dropped here.
-        channels.retain(|open| self.connector.is_certificate_stamp_current(&open.stamp));
-        for open in channels.iter() {
-            let is_to_node = open.node_id == id && open.address == address;
-            if is_to_node && Arc::strong_count(&open.in_flight) <= REQUESTS_PER_CONNECTION {
-                return Ok((open.channel.clone(), Arc::clone(&open.in_flight)));
+        channels.retain(|pooled| self.connector.is_certificate_stamp_current(&pooled.stamp));
+
+        // Reuse a connection if possible. Each request in flight holds a clone of `in_flight`.
+        for pooled in channels.iter() {
+            let is_to_node = pooled.node_id == id && pooled.address == address;
+            if is_to_node && Arc::strong_count(&pooled.in_flight) <= REQUESTS_PER_CONNECTION {
+                return Ok((pooled.channel.clone(), Arc::clone(&pooled.in_flight)));
             }
         }
 
+        // No connection to the node has spare capacity, so open another one.
         let stamp = self.connector.current_certificate_stamp();
         let channel = self.connector.channel(id, &address).map_err(Status::unavailable)?;
         let in_flight = Arc::new(());

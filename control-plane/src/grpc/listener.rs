@@ -97,27 +97,29 @@ fn admit_connection(
     stream: TlsStream<TcpStream>,
     address: SocketAddr,
     keys: &ControlPlaneKeys,
-    strangers: &Arc<UnauthenticatedConnections>,
+    unauthenticated: &Arc<UnauthenticatedConnections>,
     preface_timeout: Duration,
 ) -> Option<AcceptedTlsStream> {
-    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+    let (_, tls_connection) = stream.get_ref();
+    let chain = tls_connection.peer_certificates().unwrap_or_default().to_vec();
     let stream = PrefaceTimeout::new(stream, preface_timeout);
 
+    // A connection with a trusted certificate stays open for as long as that trust lasts.
     if keys.current_key_set().is_chain_trusted(&chain) {
-        return Some(EvictableConnection::new_authenticated(
-            stream.with_shutdown(keys.wait_until_distrusted(chain)),
-        ));
+        let stream = stream.with_shutdown(keys.wait_until_distrusted(chain));
+        return Some(EvictableConnection::new_authenticated(stream));
     }
 
-    if let Some(CertificateSubject::ControlPlane(id)) =
-        chain.first().and_then(CertificateSubject::from_certificate)
-    {
+    // A control plane node must have a trusted certificate.
+    let subject = chain.first().and_then(CertificateSubject::from_certificate);
+    if let Some(CertificateSubject::ControlPlane(id)) = subject {
         tracing::warn!(%address, "refused node {id}: its certificate is from a CA that has been replaced");
         return None;
     }
 
-    // This includes an edge that missed a rotation. It has time to renew its certificate.
-    Some(strangers.register(stream, address))
+    // Any other client has a limited time to authenticate. This includes an edge that missed a
+    // rotation, which can use that time to renew its certificate.
+    Some(unauthenticated.register(stream, address))
 }
 
 /// Accepts connections until `stop`. Only connections that complete the TLS handshake reach the
@@ -125,11 +127,13 @@ fn admit_connection(
 pub(crate) fn accept_connections(
     listener: TcpListener,
     mut tls: ListenerTls,
-    strangers: Arc<UnauthenticatedConnections>,
+    unauthenticated: Arc<UnauthenticatedConnections>,
     preface_timeout: Duration,
     stop: CancellationToken,
 ) -> ReceiverStream<io::Result<AcceptedTlsStream>> {
     let (sender, admitted_streams) = mpsc::channel(QUEUED_CONNECTIONS_MAX);
+
+    // Unfinished handshakes may use only a fraction of the process's file descriptors.
     let open_files_max = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let handshakes_max =
         (open_files_max / HANDSHAKE_FD_LIMIT_DIVISOR).min(CONCURRENT_HANDSHAKES_MAX);
@@ -154,9 +158,10 @@ pub(crate) fn accept_connections(
             let _ = socket.set_nodelay(true);
             let handshake = handshakes.run_handshake(tls.acceptor().accept(socket));
             let sender = sender.clone();
-            let strangers = Arc::clone(&strangers);
+            let unauthenticated = Arc::clone(&unauthenticated);
             let keys = Arc::clone(&tls.connector.keys);
 
+            // Each handshake has its own task, so that a slow client does not delay the others.
             tokio::spawn(async move {
                 let Some(handshake_result) = handshake.await else {
                     tracing::debug!("a TLS handshake took too long");
@@ -171,7 +176,7 @@ pub(crate) fn accept_connections(
                 };
 
                 let admitted =
-                    admit_connection(stream, address, &keys, &strangers, preface_timeout);
+                    admit_connection(stream, address, &keys, &unauthenticated, preface_timeout);
                 if let Some(stream) = admitted {
                     let _ = sender.send(Ok(stream)).await;
                 }

@@ -22,27 +22,33 @@ const DEFAULT_INVITATION_LIFETIME: DurationMs = DurationMs::from_seconds(24 * 60
 /// The key id of every login key in proofs.
 const LOGIN_KEY_ID: &str = "login";
 impl AdminHandler {
+    /// Issues an invitation for the principal that `request` names.
     pub(crate) async fn invite_person(
         &self,
         request: tonic::Request<v1::InviteRequest>,
     ) -> Result<v1::InviteReply, Status> {
         let v1::InviteRequest { principal, valid_ms } = request.get_ref().clone();
         let principal: PrincipalId = parse_id("principal", &principal)?;
+
+        // A request that proves access to a control plane machine for this principal has no caller.
         let caller = match request.extensions().get() {
             Some(RequestSender::Machine(invited)) if *invited == principal => None,
             _ => Some(auth::caller(&request)?),
         };
 
+        // Only the sender receives the invitation. The log stores its hash.
         let invitation = self.keys.derive_retry_stable_secret("writ-invitation", &self.ids);
         let hash = EventHash::digest(invitation.as_bytes());
-        let valid = if valid_ms == 0 { DEFAULT_INVITATION_LIFETIME } else { DurationMs(valid_ms) };
-        let expires_at = self.leader.log_time().plus(valid);
+        let lifetime =
+            if valid_ms == 0 { DEFAULT_INVITATION_LIFETIME } else { DurationMs(valid_ms) };
+        let expires_at = self.leader.log_time().plus(lifetime);
         let command = Command::Identity(identity::IdentityCommand::Invite {
             hash,
             principal: principal.clone(),
             expires_at,
         });
 
+        // A caller may need an approval. A request from the machine is submitted as the system.
         let outcome = match caller {
             Some(caller) => {
                 self.submit_or_request_approval(&caller, command, String::new()).await?
@@ -52,11 +58,13 @@ impl AdminHandler {
             }
         };
 
+        // A retried call must report the expiry that its first attempt logged.
+        let expires_at = outcome.invitation_or_token_expiry().unwrap_or(expires_at);
         Ok(v1::InviteReply {
             invitation,
             cluster: Some(self.local.cluster_address(&self.leader, &self.keys)),
             name: invitation_name(&hash),
-            expires_at_micros: outcome.invitation_or_token_expiry().unwrap_or(expires_at).0,
+            expires_at_micros: expires_at.0,
         })
     }
 

@@ -34,6 +34,7 @@ impl MonitoringRpcs {
         Ok(Response::new(outcome_to_submit_reply(&outcome)))
     }
 
+    /// Converts an alert to its wire form, as `caller` sees it. Absent values become empty or zero.
     fn alert_to_proto(&self, caller: &Caller, alert: &Alert) -> v1::Alert {
         let Alert { number, source, finding, raised_at, closed } = alert;
         let Finding {
@@ -43,13 +44,14 @@ impl MonitoringRpcs {
             involved,
             environment,
             database,
-            at,
+            at: last_seen_at,
             count,
             records,
             sessions,
         } = finding;
         let closure = closed.as_ref();
 
+        // For an open alert, tell the caller in advance why closing it would be refused.
         let state = self.0.leader.state();
         let actor = caller.actor_name();
         let now = self.0.leader.log_time();
@@ -71,7 +73,7 @@ impl MonitoringRpcs {
             environment: environment.as_ref().map(ToString::to_string).unwrap_or_default(),
             database: database.clone().unwrap_or_default(),
             raised_at_micros: raised_at.0,
-            last_seen_at_micros: at.0,
+            last_seen_at_micros: last_seen_at.0,
             count: *count,
             records: records.iter().copied().collect(),
             sessions: to_strings(sessions),
@@ -103,8 +105,9 @@ impl MonitoringService for MonitoringRpcs {
         request: Request<v1::DisclosureSearchRequest>,
     ) -> Reply<v1::DisclosureSearchReply> {
         let caller = auth::caller(&request)?;
-        // A retry is recognized by its whole request, so it cannot get digests for other values without a record.
         let v1::DisclosureSearchRequest { values, principal, reason } = request.into_inner();
+
+        // A search asks either who saw the given values or whose data a principal saw.
         let search = if principal.is_empty() {
             DisclosureSearch::Disclosed { value_count: values.len() }
         } else if values.is_empty() {
@@ -120,8 +123,11 @@ impl MonitoringService for MonitoringRpcs {
             ));
         }
 
+        // Log the search before revealing any digest. A retry is recognized by its whole request,
+        // so it cannot get digests for other values without a record.
         self.submit(&caller, MonitoringCommand::RecordSearch { search, reason }).await?;
 
+        // Each environment has its own key, so the values get one set of digests for each.
         let state = self.0.leader.state();
         let keys = self.0.keys.current_key_set();
         let mut environments = Vec::new();
@@ -136,8 +142,9 @@ impl MonitoringService for MonitoringRpcs {
                 };
                 digests.push(digest.to_string());
             }
-            environments
-                .push(v1::EnvironmentDigests { environment: environment.to_string(), digests });
+
+            let environment = environment.to_string();
+            environments.push(v1::EnvironmentDigests { environment, digests });
         }
 
         let settings = &*state.log.monitoring.disclosure_index;

@@ -16,6 +16,8 @@ use crate::grpc::admin_handler::AdminHandler;
 use crate::operations::READERS;
 use crate::reviews::Examination;
 
+/// Lists the review items that the caller may see. `all` includes the closed items, and
+/// `with_usage` adds when each open item's membership was last needed.
 pub(super) async fn list(
     admin: &AdminHandler,
     caller: &Caller,
@@ -25,6 +27,7 @@ pub(super) async fn list(
     let reviews = &state.log.reviews;
     let sees_all = state.is_member(caller.id(), &READERS);
 
+    // Members of `READERS` see every item. Other callers see the items that they review.
     let mut listed = Vec::new();
     let mut lists_open_item = false;
     for (id, group, item) in reviews.items() {
@@ -39,14 +42,16 @@ pub(super) async fn list(
     }
     listed.sort_by_key(|(id, group, _)| (*group, *id));
 
+    // Examining the usage can take seconds, and it concerns only open items.
     let needs_usage = with_usage && lists_open_item;
     let examination = if needs_usage { admin.reviews.examine().await } else { None };
-    let usage_problem = match examination.as_ref().map(|examination| &examination.usage) {
-        Some(Err(problem)) => problem.clone(),
+    let usage_problem = match &examination {
+        Some(examination) => examination.usage.as_ref().err().cloned().unwrap_or_default(),
         None if needs_usage => "Writ is still replaying the members' statements".to_owned(),
-        Some(Ok(_)) | None => String::new(),
+        None => String::new(),
     };
 
+    // Convert the selected items to their wire form.
     let mut writer = ItemWriter {
         state: &state,
         caller: (caller.id(), admin.leader.log_time()),
@@ -95,6 +100,8 @@ impl<'a> ItemWriter<'a> {
         members.iter().all(|it| state.check_may_review(it, at, id, group).is_err())
     }
 
+    /// Converts the review item for the membership of `id` in `group` to its wire form, as the
+    /// caller sees it. Absent values become empty or zero.
     fn write_item(
         &mut self,
         id: &'a PrincipalId,
@@ -102,15 +109,18 @@ impl<'a> ItemWriter<'a> {
         item: &'a ReviewItem,
     ) -> v1::ReviewItem {
         let state = self.state;
-        let (caller, at) = self.caller;
+        let (caller, now) = self.caller;
         let decision = item.decision.as_ref();
         let status = state.review_status(id, item);
 
+        // A waiting item is in the caller's inbox if the caller may decide it and it is not left to
+        // other reviewers.
         let reviewer = ActorName::Principal(caller.clone());
-        let refusal = state.check_may_review(&reviewer, at, id, group).err();
+        let refusal = state.check_may_review(&reviewer, now, id, group).err();
         let is_in_callers_inbox =
             status == ItemStatus::Waiting && refusal.is_none() && self.is_for_caller(id, group);
 
+        // An open item shows its current usage. Otherwise, the usage comes from the decision.
         let finding = match self.examination {
             Some(examination) if status.is_open() => examination.find(id, group),
             _ => None,
@@ -120,6 +130,11 @@ impl<'a> ItemWriter<'a> {
             None => decision.and_then(|decision| decision.usage),
         };
         let provider = state.provider_of_membership(id, group);
+
+        let why_caller_cannot_decide = match refusal {
+            Some(refusal) => refusal.to_string(),
+            None => String::new(),
+        };
 
         v1::ReviewItem {
             principal: id.to_string(),
@@ -137,9 +152,7 @@ impl<'a> ItemWriter<'a> {
             decided_at_micros: decision.map_or(0, |decision| decision.at.0),
             note: decision.map(|decision| decision.note.clone()).unwrap_or_default(),
             is_in_callers_inbox,
-            why_caller_cannot_decide: refusal
-                .map(|refusal| refusal.to_string())
-                .unwrap_or_default(),
+            why_caller_cannot_decide,
         }
     }
 }

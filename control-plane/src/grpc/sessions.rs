@@ -67,11 +67,12 @@ fn can_edge_have_session(state: &ControlState, edge: &EdgeId, session: &v1::Live
         || state.databases.values().all(|it| it.name != name)
 }
 
+/// Combines the replies of one edge into one list, with only the sessions that `visibility` allows.
 fn merge_edge_replies(
     state: &ControlState,
     edge: &EdgeId,
     replies: EdgeReplies,
-    sight: &SessionVisibility,
+    visibility: &SessionVisibility,
 ) -> v1::EdgeSessions {
     let EdgeReplies { answers, problem } = replies;
     let mut merged = v1::EdgeSessions { edge: edge.to_string(), problem, ..Default::default() };
@@ -81,8 +82,9 @@ fn merge_edge_replies(
         let v1::LiveSessions { number: _, sessions, omitted_sessions } = reply;
 
         for session in sessions {
-            let is_visible = sight.sees_all
-                || sight.owned_databases_at_edge(state, edge).contains(&session.database);
+            let is_visible = visibility.sees_all
+                || visibility.owned_databases_at_edge(state, edge).contains(&session.database);
+            // The edge is not trusted to report only sessions of its own environment.
             if is_visible && can_edge_have_session(state, edge, &session) {
                 merged.sessions.push(session);
             }
@@ -141,6 +143,8 @@ impl AdminHandler {
         let v1::KillSessionRequest { session, reason } = request;
         let state = self.leader.state();
         let visibility = session_visibility(&state, caller.id());
+
+        // The request does not say which edge has the session, so ask all of them.
         let edges = edges_to_query(&state, "")?;
         let replies = self.query_live_sessions(&edges, &session, &visibility).await;
 
@@ -148,10 +152,18 @@ impl AdminHandler {
         // both.
         let mut outcome = None;
         for reply in &replies {
-            let Some(live) = reply.sessions.first() else { continue };
+            let Some(live_session) = reply.sessions.first() else { continue };
             let result = self
-                .kill_session_at_edge(caller, &session, &reason, reply.edge.clone(), live.clone())
+                .kill_session_at_edge(
+                    caller,
+                    &session,
+                    &reason,
+                    reply.edge.clone(),
+                    live_session.clone(),
+                )
                 .await;
+
+            // The first success is reported, unless any kill fails.
             if outcome.is_none() || result.is_err() {
                 outcome = Some(result);
             }
@@ -160,6 +172,8 @@ impl AdminHandler {
         outcome.unwrap_or_else(|| Err(session_not_found(&session, &replies)))
     }
 
+    /// Records the kill of `session` in the log, then orders `edge` to end it. `live` is the
+    /// session as that edge reported it.
     async fn kill_session_at_edge(
         &self,
         caller: &Caller,
@@ -175,6 +189,7 @@ impl AdminHandler {
             database: parse_id("database", &live.database)?,
         };
 
+        // Record the kill first. The order and the reply both carry the number of this event.
         let edge_id = target.edge.clone();
         let command =
             Command::Fleet(fleet::FleetCommand::KillSession { target, reason: reason.to_owned() });
@@ -182,6 +197,7 @@ impl AdminHandler {
             self.leader.submit(caller.actor_name(), command).await.map_err(|e| to_status(&e))?;
         let event = outcome.last.0;
 
+        // Send the order to the edge, which answers whether it found the session.
         let ended_by = caller.id().to_string();
         let make_order = |number| {
             let session = session.to_owned();
@@ -198,6 +214,7 @@ impl AdminHandler {
             return Ok(v1::KillSessionReply { edge, session: Some(live), event });
         }
 
+        // Either the session had already ended, or there was a problem in asking the edge.
         let problem = &replies.problem;
         let message = if problem.is_empty() {
             format!("session {session} ended on its own before it could be killed (event {event})")

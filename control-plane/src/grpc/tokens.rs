@@ -53,6 +53,8 @@ impl AdminHandler {
     ) -> Result<v1::IssueTokenReply, Status> {
         let v1::IssueTokenRequest { principal, valid_ms, audience } = request;
         let mut state = self.leader.state();
+
+        // The token is for the caller, unless the request names another principal.
         let target: PrincipalId = if principal.is_empty() {
             caller.id().clone()
         } else {
@@ -65,14 +67,16 @@ impl AdminHandler {
             check_token_exchange(caller, &audience)?;
         }
 
-        let now = self.leader.now();
         // C6: only a token issued to a service may outlive its issuer's session.
+        let now = self.leader.now();
         let may_outlive_caller = !is_for_caller && target.kind() == PrincipalKind::Service;
         let latest_expiry = if may_outlive_caller {
             now.plus(TOKEN_LIFETIME_MAX)
         } else {
             caller.token_expires_at()
         };
+
+        // The default lifetime is shortened to fit, but an explicit one that is too long fails.
         let expires_at = match *valid_ms {
             0 => now.plus(self.token_valid).min(latest_expiry),
             valid_ms => now.plus(DurationMs(valid_ms)),
@@ -84,6 +88,7 @@ impl AdminHandler {
             )));
         }
 
+        // Only a token for another principal is recorded in the log.
         let mut issued = IssuedToken {
             id: self.ids.new_id("tok", now),
             principal: target,
@@ -95,6 +100,7 @@ impl AdminHandler {
             (issued, state) = self.record_token(caller, issued).await?;
         }
 
+        // Build the claims from the recorded values, and sign them.
         let IssuedToken { id: token_id, principal: target, audience, expires_at, .. } = issued;
         let audience: Audience = audience.parse().map_err(invalid_argument)?;
         let actor = state

@@ -27,7 +27,8 @@ pub(crate) struct DatabaseVisibility {
 }
 
 impl DatabaseVisibility {
-    /// Returns the databases that `caller` may see.
+    /// Returns the databases that `caller` may see. An administrator sees them in full. Anyone else
+    /// sees a redacted form of those that policy lets them connect to.
     pub(crate) fn visible_databases(
         &self,
         state: &ControlState,
@@ -35,32 +36,48 @@ impl DatabaseVisibility {
         now: Timestamp,
     ) -> Vec<v1::Database> {
         let actor = &caller.actor().clone().with_groups_at(now);
-        let all = state.databases.values().filter(|it| caller.can_see_environment(&it.environment));
-        if caller.delegation().is_none() && state.is_member(&actor.principal.id, &[GROUP_ADMINS]) {
-            return all.map(Into::into).collect();
+        let databases = state
+            .databases
+            .values()
+            .filter(|database| caller.can_see_environment(&database.environment));
+
+        // A delegation does not get an administrator's view.
+        let is_admin =
+            caller.delegation().is_none() && state.is_member(&actor.principal.id, &[GROUP_ADMINS]);
+        if is_admin {
+            return databases.map(Into::into).collect();
         }
 
         // C5: fail closed if the policies do not compile.
         let Ok(policies) = self.compiled_policies(state) else { return Vec::new() };
+
+        // Policy is evaluated as if the caller were connecting now with a native client.
+        let delegated = caller
+            .delegation()
+            .map(|delegation| Arc::new(DelegatedContext::new(delegation.clone())));
         let context = RequestContext {
             now,
             client_address: None,
             application_name: String::new(),
             authentication: caller.authentication_facts().cloned().map(Arc::new),
-            delegated: caller.delegation().cloned().map(|it| Arc::new(DelegatedContext::new(it))),
+            delegated,
             channel: SessionChannel::Native,
             usage: Usage::default(),
             rows_expected: None,
             rows_undone: None,
         };
 
-        let may_connect = |database: &&Database| {
+        let mut visible = Vec::new();
+        for database in databases {
+            // A database in an unknown environment counts as protected.
             let environment = state.environments.get(&database.environment);
-            let is_protected = environment.is_none_or(|it| it.protected);
+            let is_protected = environment.is_none_or(|environment| environment.protected);
             let subject = PolicySubject { actor, database, is_protected, epoch: state.epoch };
-            matches!(policies.decide_connect(&subject, &context).verdict, Verdict::Allow)
-        };
-        all.filter(may_connect).map(redacted_database).collect()
+            if matches!(policies.decide_connect(&subject, &context).verdict, Verdict::Allow) {
+                visible.push(redacted_database(database));
+            }
+        }
+        visible
     }
 
     /// Lists the rules in force.

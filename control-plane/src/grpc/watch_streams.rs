@@ -48,27 +48,29 @@ pub(crate) struct StreamAuthorization {
 async fn wait_for_change<T>(
     state: &mut watch::Receiver<Arc<ControlState>>,
     sender: &WatchSender<T>,
-    ends: Option<Instant>,
+    token_expires_at: Option<Instant>,
     stop: &CancellationToken,
 ) -> bool {
-    let over = async {
-        match ends {
-            Some(ends) => tokio::time::sleep_until(ends).await,
+    // Without an expiry time, this future never completes.
+    let token_expired = async {
+        match token_expires_at {
+            Some(deadline) => tokio::time::sleep_until(deadline).await,
             None => std::future::pending().await,
         }
     };
 
+    // A reader that is still connected is told why the stream ends, if its queue has room.
     tokio::select! {
         changed = state.changed() => changed.is_ok(),
         () = sender.closed() => false,
-        () = over => {
-            let over = Status::unauthenticated("your token has expired; run `writ login`, then try again");
-            let _ = sender.try_send(Err(over));
+        () = token_expired => {
+            let status = Status::unauthenticated("your token has expired; run `writ login`, then try again");
+            let _ = sender.try_send(Err(status));
             false
         }
         () = stop.cancelled() => {
-            let gone = Status::unavailable("the control plane is stopping; connect again");
-            let _ = sender.try_send(Err(gone));
+            let status = Status::unavailable("the control plane is stopping; connect again");
+            let _ = sender.try_send(Err(status));
             false
         }
     }
@@ -84,7 +86,7 @@ pub(crate) struct WaiterKey {
 /// Streams an approval as one session sees it: the current status, then each change until it is
 /// final. Other sessions joining or leaving do not count as changes.
 pub(crate) fn stream_waiter_status(
-    mut place: WaiterKey,
+    mut waiter_key: WaiterKey,
     mut state: watch::Receiver<Arc<ControlState>>,
     stop: CancellationToken,
 ) -> WatchStream<v1::Approval> {
@@ -92,10 +94,13 @@ pub(crate) fn stream_waiter_status(
     tokio::spawn(async move {
         let mut sent_progress: Option<(ApprovalId, ApprovalStatus, usize)> = None;
         loop {
+            // The stream ends if the session is no longer among the waiters of any approval.
             let current = Arc::clone(&state.borrow_and_update());
-            let found = current.find_waiter(&place.edge, &place.key, Some(&place.id));
-            let Some((approval, waiter)) = found else { return };
+            let waiting =
+                current.find_waiter(&waiter_key.edge, &waiter_key.key, Some(&waiter_key.id));
+            let Some((approval, waiter)) = waiting else { return };
 
+            // Send an update only if the approval, the status or the number of votes has changed.
             let vote_count = count_votes_and_confirmations(approval);
             let progress = (approval.id.clone(), waiter.status, vote_count);
             if sent_progress.as_ref() != Some(&progress) {
@@ -104,7 +109,8 @@ pub(crate) fn stream_waiter_status(
                 if !is_sent || waiter.status.is_final() {
                     return;
                 }
-                place.id = approval.id.clone();
+                // The next search starts at the approval in which the session was last seen.
+                waiter_key.id = approval.id.clone();
                 sent_progress = Some(progress);
             }
 
@@ -117,11 +123,11 @@ pub(crate) fn stream_waiter_status(
     ReceiverStream::new(stream)
 }
 
-/// Streams the approvals that `visible` accepts: first the pending ones, then each change.
+/// Streams the approvals that `is_visible` accepts: first the pending ones, then each change.
 pub(crate) fn stream_approvals(
     mut state: watch::Receiver<Arc<ControlState>>,
-    visible: impl Fn(&ControlState, &Approval) -> bool + Send + 'static,
-    right: StreamAuthorization,
+    is_visible: impl Fn(&ControlState, &Approval) -> bool + Send + 'static,
+    authorization: StreamAuthorization,
     stop: CancellationToken,
 ) -> WatchStream<v1::Approval> {
     let (sender, stream) = mpsc::channel(QUEUED_MESSAGES_MAX);
@@ -129,23 +135,28 @@ pub(crate) fn stream_approvals(
         let mut last_progress: BTreeMap<ApprovalId, (ApprovalStatus, usize, u32)> = BTreeMap::new();
         let mut is_first_pass = true;
         loop {
+            // Permissions can be revoked while the stream is open, so check them on every pass.
             let current = Arc::clone(&state.borrow_and_update());
-            if let Err(refusal) = (right.check)(&current) {
+            if let Err(refusal) = (authorization.check)(&current) {
                 let _ = sender.send(Err(refusal)).await;
                 return;
             }
 
+            // Collect the approvals whose progress differs from that of the last pass.
             let mut updates = Vec::new();
-            for approval in
-                current.approvals.values().filter(|approval| visible(&current, approval))
-            {
-                let waiting_count = approval.waiters.count_with_status(ApprovalStatus::Pending);
+            for approval in current.approvals.values() {
+                if !is_visible(&current, approval) {
+                    continue;
+                }
+
                 // When many sessions join, report each doubling of their number rather than each
                 // session.
+                let waiting_count = approval.waiters.count_with_status(ApprovalStatus::Pending);
                 let doublings = waiting_count.checked_ilog2().unwrap_or_default();
-                let progress =
-                    (approval.status, count_votes_and_confirmations(approval), doublings);
+                let vote_count = count_votes_and_confirmations(approval);
+                let progress = (approval.status, vote_count, doublings);
 
+                // The first pass remembers every approval but sends only the pending ones.
                 let previous_progress = last_progress.insert(approval.id.clone(), progress);
                 let is_wanted = !is_first_pass || approval.status == ApprovalStatus::Pending;
                 if is_wanted && previous_progress != Some(progress) {
@@ -159,9 +170,10 @@ pub(crate) fn stream_approvals(
                 }
             }
 
+            // Forget the approvals that no longer exist, and wait for the next state.
             last_progress.retain(|id, _| current.approvals.contains_key(id));
             is_first_pass = false;
-            if !wait_for_change(&mut state, &sender, Some(right.expires_at), &stop).await {
+            if !wait_for_change(&mut state, &sender, Some(authorization.expires_at), &stop).await {
                 return;
             }
         }
@@ -187,21 +199,23 @@ pub(crate) struct EventStreamParams {
 pub(crate) fn stream_events(
     EventStreamParams { store, from, follow, reader, permit }: EventStreamParams,
     mut state: watch::Receiver<Arc<ControlState>>,
-    right: StreamAuthorization,
+    authorization: StreamAuthorization,
     stop: CancellationToken,
 ) -> WatchStream<v1::Event> {
     let (sender, stream) = mpsc::channel(QUEUED_EVENTS_MAX);
     tokio::spawn(async move {
+        // The stream counts against the reader's limit until this task ends.
         let _permit = permit;
-        let mut next = EventSeq(from.0.max(1));
+        let mut next_seq = EventSeq(from.0.max(1));
         loop {
+            // Permissions can be revoked while the stream is open, so check them for every page.
             let current = Arc::clone(&state.borrow_and_update());
-            if let Err(refusal) = (right.check)(&current) {
+            if let Err(refusal) = (authorization.check)(&current) {
                 let _ = sender.send(Err(refusal)).await;
                 return;
             }
 
-            let mut page = match store.read_events(next, PAGE_EVENTS) {
+            let mut page = match store.read_events(next_seq, PAGE_EVENTS) {
                 Ok(page) => page,
                 Err(error) => {
                     let _ = sender.send(Err(Status::internal(error.to_string()))).await;
@@ -211,6 +225,7 @@ pub(crate) fn stream_events(
             // Later events must be authorized against a later state.
             page.retain(|envelope| envelope.seq <= current.last);
 
+            // Only administrators see the locations of databases in the events.
             let is_admin = current.is_member(&reader, &[GROUP_ADMINS]);
             for envelope in &page {
                 let mut event = event_to_proto(envelope);
@@ -220,16 +235,17 @@ pub(crate) fn stream_events(
                 if sender.send(Ok(event)).await.is_err() {
                     return;
                 }
-                next = EventSeq(envelope.seq.0.saturating_add(1));
+                next_seq = EventSeq(envelope.seq.0.saturating_add(1));
             }
 
+            // An empty page means that the reader has caught up with the log.
             if !page.is_empty() {
                 continue;
             }
             if !follow {
                 return;
             }
-            if !wait_for_change(&mut state, &sender, Some(right.expires_at), &stop).await {
+            if !wait_for_change(&mut state, &sender, Some(authorization.expires_at), &stop).await {
                 return;
             }
         }
@@ -244,6 +260,7 @@ pub(crate) fn stream_stored_events(
     end: EventSeq,
     stop: CancellationToken,
 ) -> WatchStream<v1::StoredEvents> {
+    // Pages are large, so only one is queued at a time.
     let (sender, stream) = mpsc::channel(1);
     tokio::spawn(async move {
         let mut last_sent = EventSeq(0);

@@ -52,18 +52,21 @@ async fn handle_request(State(gateway): State<ScimGateway>, request: Request) ->
 }
 
 impl ScimGateway {
+    /// Passes a SCIM request to the gRPC service, and returns the service's answer.
     async fn forward_to_grpc(self, request: Request) -> Result<v1::ScimResponse, ScimError> {
         let (head, body) = request.into_parts();
+
         // Only the token is passed on, so that a client cannot set this cluster's own headers.
-        let token = head.headers.get(header::AUTHORIZATION).cloned();
-        let metadata = MetadataMap::from_headers(
-            token.map(|it| (header::AUTHORIZATION, it)).into_iter().collect(),
-        );
+        let mut headers = axum::http::HeaderMap::new();
+        if let Some(token) = head.headers.get(header::AUTHORIZATION) {
+            headers.insert(header::AUTHORIZATION, token.clone());
+        }
+        let metadata = MetadataMap::from_headers(headers);
 
         // Without a valid token the body is not read, and the call only records the refusal.
-        let is_known = has_scim_token(&metadata, &self.leader.state());
+        let has_valid_token = has_scim_token(&metadata, &self.leader.state());
         let mut message = v1::ScimRequest::default();
-        if is_known {
+        if has_valid_token {
             let too_large =
                 |_| ScimError::new(413, "the request is too large; send fewer members at once");
             let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok());
@@ -78,10 +81,13 @@ impl ScimGateway {
 
         let mut client =
             AdminServiceClient::new(self.admin).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-        let reply =
-            client.scim(tonic::Request::from_parts(metadata, Default::default(), message)).await;
+        let grpc_request = tonic::Request::from_parts(metadata, Default::default(), message);
+        let reply = client.scim(grpc_request).await;
+        if !has_valid_token {
+            return Err(ScimError::unauthorized());
+        }
+
         match reply {
-            _ if !is_known => Err(ScimError::unauthorized()),
             Ok(reply) => Ok(reply.into_inner()),
             Err(status) if status.code() == tonic::Code::Unauthenticated => {
                 Err(ScimError::unauthorized())

@@ -128,11 +128,12 @@ pub(crate) struct BatchWriter {
 /// Decides one command on `head`. Returns its outcome, its chained events and the resulting state.
 fn decide_one(
     head: &Arc<ControlState>,
-    waiting: &QueuedCommand,
-    known_to_all: &PeerFeatureLevel,
+    queued: &QueuedCommand,
+    peer_level: &PeerFeatureLevel,
 ) -> Result<(CommandOutcome, Vec<EventEnvelope>, Arc<ControlState>), SubmitError> {
-    let submission = &waiting.submission;
-    let check_policies = |_: &[PolicyFile]| match &waiting.policy_check {
+    // The policies were compiled before the command was queued, so the check returns that result.
+    let submission = &queued.submission;
+    let check_policies = |_: &[PolicyFile]| match &queued.policy_check {
         Some(result) => result.clone(),
         None => Err("the policies were not compiled".to_owned()),
     };
@@ -143,28 +144,31 @@ fn decide_one(
         chain_events(head, submission, events.clone())?
     };
 
+    // The log's format level may rise only as far as all other nodes support.
     if let Some(first) = envelopes.first()
         && let Event::LevelRaised { level, .. } = &first.event
     {
-        known_to_all.check_level_raise(*level, &submission.command)?;
+        peer_level.check_level_raise(*level, &submission.command)?;
     }
 
     // Apply to a copy that shares all unchanged data, so that an error leaves no partial command
     // behind.
-    let mut next = Arc::clone(head);
+    let mut next_state = Arc::clone(head);
     for envelope in &envelopes {
-        Arc::make_mut(&mut next).apply(envelope)?;
+        Arc::make_mut(&mut next_state).apply(envelope)?;
     }
 
+    // For a change request, report the pending approval, which may have existed already.
     let awaited_approval = match &submission.command {
         Command::Approvals(ApprovalCommand::RequestChange { change, .. }) => {
-            let pending = next.find_pending_config_change(change.digest, submission.at);
+            let pending = next_state.find_pending_config_change(change.digest, submission.at);
             pending.map(|approval| approval.id.clone())
         }
         _ => None,
     };
-    let outcome = CommandOutcome { events, last: next.last, epoch: next.epoch, awaited_approval };
-    Ok((outcome, envelopes, next))
+    let outcome =
+        CommandOutcome { events, last: next_state.last, epoch: next_state.epoch, awaited_approval };
+    Ok((outcome, envelopes, next_state))
 }
 
 /// C6: checks that the sender of a retried request is still authorized. A change made by the
@@ -189,7 +193,7 @@ fn decide_batch(
     state: Arc<ControlState>,
     clock: &LogClock,
     remembered: &OutcomeLookup,
-    known_to_all: &PeerFeatureLevel,
+    peer_level: &PeerFeatureLevel,
     waiting: &mut VecDeque<QueuedCommand>,
 ) -> DecidedBatch {
     let batch = EventBatch { after: state.last, events: Vec::new(), dedup_entries: Vec::new() };
@@ -201,12 +205,15 @@ fn decide_batch(
         let Some(mut queued) = waiting.pop_front() else { break };
         queued.submission.at = clock.time(decided.head.log.at);
 
-        let is_keyed = queued.dedup_key.as_deref().and_then(split_dedup_key).is_some();
+        // Count the leading commands that depend on neither the events nor the idempotency keys
+        // of this batch.
+        let has_idempotency_key = queued.dedup_key.as_deref().and_then(split_dedup_key).is_some();
         let are_all_independent = decided.independent_count == decided.commands.len();
-        if decided.batch.events.is_empty() && !is_keyed && are_all_independent {
+        if decided.batch.events.is_empty() && !has_idempotency_key && are_all_independent {
             decided.independent_count += 1;
         }
 
+        // A retry gets the result of its first attempt, provided that it is still authorized.
         let dedup_key = queued.dedup_key.clone();
         if let Some(key) = &dedup_key
             && let Some(previous) = decided.previous_result(key, remembered)
@@ -216,7 +223,7 @@ fn decide_batch(
             continue;
         }
 
-        let (outcome, events, head) = match decide_one(&decided.head, &queued, known_to_all) {
+        let (outcome, events, head) = match decide_one(&decided.head, &queued, peer_level) {
             Ok(decision) => decision,
             Err(error) => {
                 decided.commands.push((queued, Err(error)));
@@ -224,9 +231,10 @@ fn decide_batch(
             }
         };
 
-        // A client may retry much later, when a command that changed nothing would change something.
+        // Remember the result for retries. With an idempotency key this applies even if nothing
+        // changed: the client may retry much later, when the command would change something.
         if let Some(request) = dedup_key
-            && (!events.is_empty() || is_keyed)
+            && (!events.is_empty() || has_idempotency_key)
         {
             decided.batch.dedup_entries.push(DedupEntry {
                 request,
@@ -237,6 +245,7 @@ fn decide_batch(
             });
         }
 
+        // The next command is decided on the state that this one leaves.
         batch_bytes += events.iter().map(|event| event.stored_json().len()).sum::<usize>();
         decided.batch.events.extend(events);
         decided.head = head;
@@ -247,11 +256,12 @@ fn decide_batch(
 }
 
 impl BatchWriter {
-    /// Runs until all senders of `queue` are dropped.
+    /// Decides and commits queued commands in batches, until all senders of `queue` are dropped.
     pub(crate) async fn run(self, mut queue: mpsc::Receiver<QueuedCommand>) {
         let mut waiting = VecDeque::new();
         let mut attempts = 0;
         loop {
+            // Take new commands only when the earlier ones are done. Zero means a closed queue.
             if waiting.is_empty() {
                 let mut received = Vec::new();
                 let received_count = queue.recv_many(&mut received, BATCH_COMMANDS_MAX).await;
@@ -261,6 +271,8 @@ impl BatchWriter {
                 waiting.extend(received);
             }
 
+            // The closure owns its inputs, because it may run on another thread. It also returns
+            // the commands that did not fit in the batch.
             let state = Arc::clone(&self.state.borrow());
             let clock = Arc::clone(&self.clock);
             let remembered = self.outcomes.clone();
@@ -272,7 +284,8 @@ impl BatchWriter {
                 (decided, waiting)
             };
 
-            // Deciding on a hundred thousand columns is slow, and Raft needs the runtime's threads.
+            // Deciding can be slow, and Raft needs the runtime's threads. Only a single quick
+            // command is therefore decided on this thread.
             let result = if is_quick {
                 catch_unwind(AssertUnwindSafe(decide_next_batch)).ok()
             } else {
@@ -287,6 +300,8 @@ impl BatchWriter {
             };
             waiting = undecided;
 
+            // If another batch was applied first, these commands return to the front of the queue
+            // and are decided again.
             let is_last_attempt = attempts == ATTEMPTS_MAX;
             let Some(superseded) = self.commit_and_reply(decided, is_last_attempt).await else {
                 attempts = 0;
@@ -300,14 +315,17 @@ impl BatchWriter {
     }
 
     /// Commits a batch, then replies to its commands. If the batch was superseded, returns the
-    /// commands so that they are decided again.
+    /// commands so that they are decided again. On the last attempt, they fail instead.
     async fn commit_and_reply(
         &self,
         decided: DecidedBatch,
-        is_last: bool,
+        is_last_attempt: bool,
     ) -> Option<Vec<QueuedCommand>> {
         let DecidedBatch { batch, head, commands, independent_count } = decided;
-        let written = if batch.events.is_empty() && batch.dedup_entries.is_empty() {
+
+        // A batch with nothing to record needs no Raft entry.
+        let is_empty = batch.events.is_empty() && batch.dedup_entries.is_empty();
+        let written = if is_empty {
             Ok(ApplyOutcome::Done)
         } else {
             self.prepared.put(head);
@@ -316,7 +334,7 @@ impl BatchWriter {
 
         let failure = match written {
             Ok(ApplyOutcome::Done) => None,
-            Ok(ApplyOutcome::Superseded) if !is_last => {
+            Ok(ApplyOutcome::Superseded) if !is_last_attempt => {
                 return Some(commands.into_iter().map(|(queued, _)| queued).collect());
             }
             Ok(ApplyOutcome::Superseded) => Some(SubmitError::Unavailable(
@@ -325,6 +343,8 @@ impl BatchWriter {
             Err(error) => Some(error),
         };
 
+        // If the commit failed, an answer is still valid for a command that was decided on
+        // committed state and changed nothing.
         for (index, (queued, mut answer)) in commands.into_iter().enumerate() {
             let has_events = answer.as_ref().is_ok_and(|outcome| !outcome.events.is_empty());
             let depends_on_commit = index >= independent_count || has_events;

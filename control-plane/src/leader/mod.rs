@@ -61,6 +61,7 @@ impl LeaderHandle {
         let (queue, commands) = mpsc::channel(QUEUED_COMMANDS_MAX);
         let view = cluster_view::spawn_watcher(&raft, peers.clone());
 
+        // One task decides all commands, in the order in which they are queued.
         let writer = BatchWriter {
             peer_level,
             raft: raft.clone(),
@@ -71,8 +72,6 @@ impl LeaderHandle {
         };
         tokio::spawn(writer.run(commands));
 
-        let compile_lock = tokio::sync::Mutex::default();
-        let refusal_limiter = RefusalRateLimiter::default();
         Self {
             raft,
             peers,
@@ -81,9 +80,9 @@ impl LeaderHandle {
             clock,
             log_clock,
             check_policies,
-            compile_lock,
+            compile_lock: tokio::sync::Mutex::default(),
             queue,
-            refusal_limiter,
+            refusal_limiter: RefusalRateLimiter::default(),
             signatures: SignatureCache::default(),
         }
     }
@@ -186,21 +185,25 @@ impl LeaderHandle {
         let described = UnattendedCommand::describe(&actor, &command);
         let outcome = self.enqueue_and_wait(actor, command).await;
 
+        // Only an unexpected refusal has an alert summary. Any other outcome is simply returned.
         let Err(SubmitError::Refused(refusal)) = &outcome else { return outcome };
         let Some(summary) = described.alert_summary(refusal) else { return outcome };
         tracing::error!(summary, "refused a command of a node or of the system");
 
-        let at = self.log_time();
+        // The limiter returns no command if this sender has had too many refusals recently.
+        let now = self.log_time();
         let summary = truncate_reason(&summary);
-        let Some(note) = self.refusal_limiter.refusal_command_if_under_limit(
+        let record_refusal = self.refusal_limiter.refusal_command_if_under_limit(
             &sender,
             described.name.clone(),
             summary.clone(),
-            at,
-        ) else {
-            return outcome;
-        };
-        for command in [note, described.into_alert(summary, at)] {
+            now,
+        );
+        let Some(record_refusal) = record_refusal else { return outcome };
+
+        // Record the refusal and raise the alert. A failure here does not change the outcome.
+        let raise_alert = described.into_alert(summary, now);
+        for command in [record_refusal, raise_alert] {
             if let Err(error) = self.enqueue_and_wait(ActorName::System, command).await {
                 tracing::warn!(who = sender, %error, "could not record a refused command");
             }
@@ -256,11 +259,14 @@ impl LeaderHandle {
         }
     }
 
+    /// Queues `command` for the writer task, and waits for its outcome.
     async fn enqueue_and_wait(
         &self,
         actor: ActorName,
         command: Command,
     ) -> Result<CommandOutcome, SubmitError> {
+        // The key lets the writer answer a retry with the first attempt's result. The task-local
+        // `REQUEST` is unset, and there is no key, unless the command comes from a client's call.
         let dedup_key = if command.can_reuse_result_on_retry() {
             REQUEST.try_with(|request_id| request_id.next_dedup_key(&actor)).ok()
         } else {
@@ -269,6 +275,7 @@ impl LeaderHandle {
         let submission = Submission { actor, at: self.log_time(), command };
         let policy_check = self.compile_policies(&submission).await?;
 
+        // A full queue refuses the command instead of making the caller wait.
         let (reply, reply_receiver) = oneshot::channel();
         let queued = QueuedCommand { submission, policy_check, dedup_key, reply };
         if let Err(error) = self.queue.try_send(queued) {
@@ -279,6 +286,7 @@ impl LeaderHandle {
             return Err(SubmitError::Unavailable(reason));
         }
 
+        // If the writer drops the command without an answer, its outcome is unknown.
         let Ok(answer) = reply_receiver.await else {
             let reason = "an internal error occurred while deciding the command";
             return Err(SubmitError::Unknown(reason.to_owned()));
@@ -290,24 +298,27 @@ impl LeaderHandle {
         Ok(outcome)
     }
 
-    /// Compiles the policies in a command, if it has any. This can take seconds, so it happens
-    /// before the command is queued and delays no other command.
+    /// Compiles the policies in a command. This can take seconds, so it happens before the command
+    /// is queued and delays no other command.
+    ///
+    /// Returns `None` if the command has no policies, and otherwise the compiler's result.
     pub(crate) async fn compile_policies(
         &self,
         submission: &Submission,
     ) -> Result<Option<Result<(), String>>, SubmitError> {
+        // Find the policy command, which may be part of a batch.
         let commands = match &submission.command {
             Command::Batch(commands) => commands,
             command => std::slice::from_ref(command),
         };
-        let mut policies = commands
-            .iter()
-            .filter_map(|it| if let Command::Policy(it) = it { Some(it) } else { None });
+        let mut policies = commands.iter().filter_map(|command| match command {
+            Command::Policy(policy_command) => Some(policy_command),
+            _ => None,
+        });
         let Some(command) = policies.next() else { return Ok(None) };
         if policies.next().is_some() {
-            return Err(
-                Refusal::Invalid("a batch can replace the policy only once".to_owned()).into()
-            );
+            let refusal = Refusal::Invalid("a batch can replace the policy only once".to_owned());
+            return Err(refusal.into());
         }
 
         // Authorize first, so that an unauthorized caller cannot trigger a compilation.
@@ -316,7 +327,8 @@ impl LeaderHandle {
             Err(refusal) => return Err(refusal.into()),
         }
 
-        let _turn = self.compile_lock.lock().await;
+        // Only one compilation runs at a time, on a thread that may block.
+        let _compile_guard = self.compile_lock.lock().await;
         let check = Arc::clone(&self.check_policies);
         let files = command.files().to_vec();
         let checked = tokio::task::spawn_blocking(move || check(&files)).await;

@@ -66,25 +66,28 @@ impl RefusalRateLimiter {
         reason: String,
         at: Timestamp,
     ) -> Option<Command> {
-        let mut all = self.0.lock();
-        all.retain(|_, lately| {
-            lately.suppressed > 0 || lately.started_at.plus(RATE_LIMIT_WINDOW) > at
+        // Forget the windows that have ended, unless they have suppressed refusals to report.
+        let mut windows = self.0.lock();
+        windows.retain(|_, window| {
+            window.suppressed > 0 || window.started_at.plus(RATE_LIMIT_WINDOW) > at
         });
 
-        let new = || RefusalWindow { started_at: at, recorded_count: 0, suppressed: 0 };
-        let lately = all.entry(who.to_owned()).or_insert_with(new);
-        if lately.started_at.plus(RATE_LIMIT_WINDOW) <= at {
-            lately.started_at = at;
-            lately.recorded_count = 0;
+        // Find the sender's window, and restart it if it has ended.
+        let new_window = || RefusalWindow { started_at: at, recorded_count: 0, suppressed: 0 };
+        let window = windows.entry(who.to_owned()).or_insert_with(new_window);
+        if window.started_at.plus(RATE_LIMIT_WINDOW) <= at {
+            window.started_at = at;
+            window.recorded_count = 0;
         }
 
-        if lately.recorded_count >= REFUSALS_PER_WINDOW_MAX {
-            lately.suppressed += 1;
+        if window.recorded_count >= REFUSALS_PER_WINDOW_MAX {
+            window.suppressed += 1;
             return None;
         }
 
-        lately.recorded_count += 1;
-        let unnamed = std::mem::take(&mut lately.suppressed);
+        // The record also reports how many refusals were suppressed since the previous one.
+        window.recorded_count += 1;
+        let unnamed = std::mem::take(&mut window.suppressed);
         Some(Command::Identity(identity::IdentityCommand::NoteRefused { command, reason, unnamed }))
     }
 }

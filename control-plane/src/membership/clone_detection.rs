@@ -20,23 +20,24 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// address.
 pub(crate) async fn wait_for_duplicate_node(
     leader: &LeaderHandle,
-    nodes: &PeerConnector,
+    connector: &PeerConnector,
     process: &[u8],
 ) -> String {
     let mut view_updates = leader.cluster_view();
-    let id = nodes.identity.id;
+    let id = connector.identity.id;
 
     loop {
+        // The only node of a cluster does not probe. Nor does a node without a usable address.
         let view = view_updates.borrow_and_update().clone();
         let address = if view.is_single_node() { None } else { view.nodes.get(&id) };
-        let Some(channel) = address.and_then(|address| nodes.channel(id, address).ok()) else {
+        let Some(channel) = address.and_then(|address| connector.channel(id, address).ok()) else {
             let _ = view_updates.changed().await;
             continue;
         };
 
-        // Until this node's registered address changes.
+        // Probe the address until it changes. A probe that fails or times out proves nothing.
         while view_updates.borrow().nodes.get(&id) == address {
-            let request = v1::ProbeRequest { call: Some(nodes.call_header(id)) };
+            let request = v1::ProbeRequest { call: Some(connector.call_header(id)) };
             let mut client = ReplicationServiceClient::new(channel.clone());
             let timely_result = tokio::time::timeout(PROBE_TIMEOUT, client.probe(request)).await;
             if let Ok(probe_result) = timely_result

@@ -19,8 +19,10 @@ const GAP_ALERT_INTERVAL_MIN: DurationMs = DurationMs::from_seconds(10 * 60);
 
 /// Checks the edges until the future is dropped. Call this when the node has become the leader.
 pub(super) async fn watch_edges(leader: &LeaderHandle, fleet: &FleetTracker) {
-    // Edges need time to find a new leader, and a new edge needs time to connect.
+    // When this leader first expected each edge. Edges need time to find a new leader, and a new
+    // edge needs time to connect.
     let mut expected_since: HashMap<EdgeId, Timestamp> = HashMap::new();
+    // When each edge last had an alert about a gap in its audit records.
     let mut gap_alerts: HashMap<EdgeId, Timestamp> = HashMap::new();
 
     loop {
@@ -32,6 +34,7 @@ pub(super) async fn watch_edges(leader: &LeaderHandle, fleet: &FleetTracker) {
             continue;
         }
 
+        // Forget removed edges, and gap alerts that are old enough to allow another one.
         expected_since.retain(|name, _| state.nodes.contains_key(name));
         gap_alerts.retain(|_, at| now.since(*at) < GAP_ALERT_INTERVAL_MIN);
 
@@ -43,16 +46,17 @@ pub(super) async fn watch_edges(leader: &LeaderHandle, fleet: &FleetTracker) {
             let is_overdue = now.since(first_expected_at) > EDGE_SILENCE_TIMEOUT;
             let is_reporting = last_seen.is_some_and(|at| now.since(at) <= EDGE_SILENCE_TIMEOUT);
 
-            if let Some(at) = last_gap
-                && notifications.gaps.get(name) != Some(&at)
+            // Report each gap once, and not while this edge has a recent gap alert.
+            if let Some(gap_at) = last_gap
+                && notifications.gaps.get(name) != Some(&gap_at)
                 && !gap_alerts.contains_key(name)
             {
                 gap_alerts.insert(edge.clone(), now);
-                commands.push(NotificationCommand::ReportGap { edge: edge.clone(), at });
+                commands.push(NotificationCommand::ReportGap { edge: edge.clone(), at: gap_at });
             }
 
+            // Report changes between silent and reporting. A drained edge is expected to stop.
             let was_silent = notifications.silent_edges.contains(name);
-            // A drained edge is expected to stop.
             let is_silent = is_overdue && !is_reporting && node.drain.is_none();
             if was_silent && is_reporting {
                 commands.push(NotificationCommand::ReportRecovery { edge });

@@ -34,7 +34,8 @@ pub(super) async fn client_for(url: &Url, allow_private: bool) -> Result<Client,
         .map_err(http_client::describe_error)
 }
 
-/// Posts a JSON document at the time `now`. Fails unless the status is a success.
+/// Posts a JSON document. Fails unless the status is a success. `allow_private` permits private
+/// addresses, and `now` is needed to interpret a `Retry-After` date.
 pub(super) async fn post(
     url: Url,
     allow_private: bool,
@@ -53,11 +54,14 @@ pub(super) async fn post(
     let problem = format!("the target answered {}", response.status());
     let retry_after = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
     let pause = retry_after.and_then(|text| parse_retry_after(text, now));
+
+    // Classify a failure by whether a later attempt with the same message can succeed.
     match (response.status().as_u16(), pause) {
         (200..300, _) => Ok(response),
         (300..400, _) => {
             Err(format!("{problem}, and redirects are not followed; use the final URL").into())
         }
+        // The target has asked for another attempt after a pause.
         (_, Some(pause)) => Err(DeliveryError::Temporary(problem, pause)),
         // These can depend on the message: a firewall answers 403 to a summary that looks like SQL.
         (400 | 403 | 406 | 409 | 413 | 415 | 422 | 451, None) => {

@@ -62,6 +62,7 @@ impl MailTarget {
     pub(super) fn validate_and_describe(&self, url: &Url) -> Result<String, String> {
         let has_user = !url.username().is_empty();
         let has_password = !self.password.is_empty();
+
         if !matches!(url.scheme(), "smtp" | "smtps") {
             return Err("the SMTP URL must start with smtp:// or smtps://".to_owned());
         }
@@ -70,11 +71,13 @@ impl MailTarget {
                 "put the SMTP password into WRIT_SMTP_PASSWORD, not into the URL".to_owned()
             );
         }
+
         if has_user != has_password {
             return Err(
                 "an SMTP login needs both a user in the URL and WRIT_SMTP_PASSWORD".to_owned()
             );
         }
+        // A password is never sent without TLS, and `smtps` always uses TLS.
         if self.plaintext && (has_password || url.scheme() == "smtps") {
             return Err("--no-tls cannot be used with a password or with smtps://".to_owned());
         }
@@ -82,6 +85,8 @@ impl MailTarget {
             return Err("the channel needs a recipient".to_owned());
         }
 
+        // Every address must parse. The placeholder alone stands for a whole address and is
+        // skipped. As part of an address, it is replaced by a sample name.
         let recipients = self.to.iter().filter(|address| *address != REQUESTER_PLACEHOLDER);
         for address in recipients.chain([&self.from]) {
             parse_mailbox(&address.replace(REQUESTER_PLACEHOLDER, "requester"))?;
@@ -129,41 +134,42 @@ impl MailTarget {
             .map_or(Ok(()), |it| Err(DeliveryError::Refused(it.clone())))
     }
 
+    /// Connects to the SMTP server at `url`, sets up TLS, and logs in if there is a password.
+    /// `allow_private` permits private addresses.
     async fn connect(&self, url: &Url, allow_private: bool) -> Result<AsyncSmtpConnection, String> {
-        let is_implicit = url.scheme() == "smtps";
-        let port = if is_implicit { IMPLICIT_TLS_PORT } else { STARTTLS_PORT };
+        let is_implicit_tls = url.scheme() == "smtps";
+        let port = if is_implicit_tls { IMPLICIT_TLS_PORT } else { STARTTLS_PORT };
         let mut addresses = address::resolve_allowed_addresses(url, port, allow_private)
             .await
             .map_err(|e| e.to_string())?;
         // Many networks have no IPv6 route.
         addresses.sort_by_key(std::net::SocketAddr::is_ipv6);
 
-        let tls = || TlsParameters::new(url.host_str().unwrap_or_default().to_owned());
-        // Relays refuse a loopback name, and a container's host name means nothing to them.
+        let tls_parameters = || TlsParameters::new(url.host_str().unwrap_or_default().to_owned());
+        // The greeting names the sender's domain. Relays refuse a loopback name, and a container's
+        // host name means nothing to them.
         let hello = ClientId::Domain(parse_mailbox(&self.from)?.email.domain().to_owned());
 
         let opened = async {
-            let wrapper = is_implicit.then(tls).transpose()?;
+            // With `smtps`, TLS starts at once. With `smtp`, it starts by STARTTLS unless disabled.
+            let implicit_tls = if is_implicit_tls { Some(tls_parameters()?) } else { None };
+            let local_address = None;
             let mut server = AsyncSmtpConnection::connect_tokio1(
                 &addresses[..],
                 Some(CONNECT_TIMEOUT),
                 &hello,
-                wrapper,
-                None,
+                implicit_tls,
+                local_address,
             )
             .await?;
-            if !is_implicit && !self.plaintext {
-                server.starttls(tls()?, &hello).await?;
+            if !is_implicit_tls && !self.plaintext {
+                server.starttls(tls_parameters()?, &hello).await?;
             }
 
             if !self.password.is_empty() {
                 let user = percent_encoding::percent_decode_str(url.username()).decode_utf8_lossy();
-                server
-                    .auth(
-                        DEFAULT_MECHANISMS,
-                        &Credentials::new(user.into_owned(), self.password.clone()),
-                    )
-                    .await?;
+                let credentials = Credentials::new(user.into_owned(), self.password.clone());
+                server.auth(DEFAULT_MECHANISMS, &credentials).await?;
             }
             Ok(server)
         };
@@ -188,7 +194,8 @@ fn is_permanent_rejection(error: &SmtpError) -> bool {
         && !["authentication required", "too many recipients"].iter().any(|it| text.contains(it))
 }
 
-/// Runs one mail transaction. The answer for one recipient does not affect the others (RFC 5321, section 3.3).
+/// Runs one mail transaction. The answer for one recipient does not affect the others (RFC 5321,
+/// section 3.3). `finished` collects the recipients that need no further attempt.
 async fn run_smtp_transaction(
     server: &mut AsyncSmtpConnection,
     mail: &Message,
@@ -196,6 +203,8 @@ async fn run_smtp_transaction(
 ) -> Result<(), DeliveryError> {
     let envelope = mail.envelope();
     let content = mail.formatted();
+
+    // MAIL FROM starts the transaction.
     let mut parameters = Vec::new();
     if !content.is_ascii() && server.server_info().supports_feature(Extension::SmtpUtfEight) {
         parameters.push(MailParameter::SmtpUtfEight);
@@ -203,6 +212,7 @@ async fn run_smtp_transaction(
     let start = Mail::new(envelope.from().cloned(), parameters);
     server.command(start).await.map_err(|error| describe_error(&error))?;
 
+    // RCPT TO names each remaining recipient once. Only a permanent rejection is not retried.
     let mut accepted = FinishedRecipients::new();
     let mut temporary_problem = None;
     for recipient in envelope.to() {
@@ -226,6 +236,7 @@ async fn run_smtp_transaction(
         }
     }
 
+    // DATA sends the message. The accepted recipients are finished only once that succeeds.
     if !accepted.is_empty() {
         let to_delivery_error = |error: SmtpError| {
             if error.is_permanent() {

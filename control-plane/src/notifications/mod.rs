@@ -143,6 +143,7 @@ impl Notifier {
         Ok(())
     }
 
+    /// Makes one attempt to send `delivery` to `channel`, and gives up after `timeout`.
     async fn send(
         &self,
         channel: &Channel,
@@ -157,6 +158,7 @@ impl Notifier {
         let allow_private = channel.allow_private;
         let now = self.leader.now();
         let DeliveryProgress { finished, memory } = progress;
+        // A plain message can go to any target, but a Slack delivery needs a Slack app.
         let sending = async {
             match (delivery, &target) {
                 (Delivery::Plain(message), _) => {
@@ -164,14 +166,8 @@ impl Notifier {
                     target.send(allow_private, message, link.as_deref(), now, finished).await
                 }
                 (Delivery::Slack(delivery), ChannelTarget::SlackApp(target)) => {
-                    posting::deliver(
-                        self,
-                        channel,
-                        SlackApi { target, allow_private, now },
-                        delivery,
-                        memory,
-                    )
-                    .await
+                    let api = SlackApi { target, allow_private, now };
+                    posting::deliver(self, channel, api, delivery, memory).await
                 }
                 (Delivery::Slack(_), _) => {
                     Err(DeliveryError::Refused("it is not a Slack app".to_owned()))
@@ -237,6 +233,8 @@ impl Notifier {
         }
     }
 
+    /// Sends the channel's messages for each event after `delivered`, and advances `delivered`.
+    /// Returns only on an error.
     async fn deliver_from_cursor(
         &self,
         channel: &Channel,
@@ -247,6 +245,7 @@ impl Notifier {
         let mut progress = DeliveryProgress::default();
 
         loop {
+            // Wait for new events, then read a page of them.
             let state = match changes.wait_for(|state| state.last > *delivered).await {
                 Ok(state) => Arc::clone(&state),
                 Err(error) => return Err(error.to_string()),
@@ -262,6 +261,7 @@ impl Notifier {
                 return Err(format!("event {from} could not be read"));
             }
 
+            // Deliver the messages of each event, in the order of the log.
             let mut has_sent = false;
             for envelope in page.iter().take_while(|envelope| envelope.seq <= state.last) {
                 // The latest state has the messages that earlier events of this page have posted.
@@ -273,6 +273,8 @@ impl Notifier {
                 *delivered = envelope.seq;
             }
 
+            // Save the cursor in the log after any message, so that a new leader does not repeat
+            // it. Saving it now and then without a message bounds what a new leader reads again.
             let unsaved_count = delivered.0 - saved_cursor.0;
             if has_sent || unsaved_count >= CURSOR_LAG_EVENTS_MAX {
                 let name = channel.name.clone();
@@ -300,6 +302,8 @@ impl Notifier {
 
         while let Err(error) = self.send(channel, delivery, progress, SEND_TIMEOUT).await {
             let problem = error.to_string();
+
+            // Only a temporary error is retried, and only while the message is recent enough.
             let is_too_old = self.leader.now().since(event.at) > MESSAGE_AGE_MAX;
             let pause = match error {
                 DeliveryError::Temporary(_, pause) if !is_too_old => pause.min(RETRY_AFTER_MAX),
@@ -310,12 +314,14 @@ impl Notifier {
                 }
             };
 
+            // Remember the latest error, but warn only when the channel starts to fail.
             let earlier_failure =
                 self.failures.lock().insert(name.clone(), (event.at, problem.clone()));
             if earlier_failure.is_none() {
                 tracing::warn!(channel = %name, problem, "could not deliver a notification; retrying");
             }
-            // Waits for the longer of the backoff and the pause that the target asked for.
+
+            // Wait for the longer of the backoff and the pause that the target asked for.
             tokio::join!(backoff.wait(), tokio::time::sleep(pause));
         }
 

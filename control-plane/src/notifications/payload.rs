@@ -74,7 +74,8 @@ pub(super) fn teams_body(message: &Notification, link: Option<&str>) -> Value {
     json!({ "type": "message", "attachments": [{ "contentType": "application/vnd.microsoft.card.adaptive", "content": card }] })
 }
 
-/// Returns an event of PagerDuty's Events API v2. A closed alert and a recovered edge resolve their incident.
+/// Returns an event of PagerDuty's Events API v2. A closed alert and a recovered edge resolve their
+/// incident.
 pub(super) fn pagerduty_body(
     message: &Notification,
     link: Option<&str>,
@@ -86,6 +87,8 @@ pub(super) fn pagerduty_body(
 
     let facts = &message.facts;
     let kind = message.kind;
+
+    // Events with the same key belong to one incident: that of an alert, or of a silent edge.
     let dedup_key = match (&facts.alert, &facts.edge, kind) {
         (Some(alert), ..) => format!("writ-alert-{}", alert.number),
         (None, Some(edge), Kind::EdgeSilent | Kind::EdgeRecovered) => {
@@ -95,10 +98,16 @@ pub(super) fn pagerduty_body(
     };
 
     if matches!(kind, Kind::AlertClosed | Kind::EdgeRecovered) {
-        return json!({ "routing_key": routing_key, "event_action": "resolve", "dedup_key": dedup_key });
+        return json!({
+            "routing_key": routing_key,
+            "event_action": "resolve",
+            "dedup_key": dedup_key,
+        });
     }
 
-    let severity = match (facts.alert.as_ref().map(|it| it.severity), kind) {
+    // An alert has its own severity. Any other message is rated by its kind.
+    let alert_severity = facts.alert.as_ref().map(|alert| alert.severity);
+    let severity = match (alert_severity, kind) {
         (Some(Severity::High), _) => "critical",
         (None, Kind::EdgeSilent | Kind::AuditGap) => "error",
         (Some(Severity::Medium), _) | (None, Kind::AdministratorRule | Kind::EmergencyAccess) => {
@@ -108,12 +117,20 @@ pub(super) fn pagerduty_body(
     };
 
     let summary: String = headline(message).chars().take(SUMMARY_CHARS_MAX).collect();
+    let console_link = link.map(|href| json!({ "href": href, "text": "Open in Writ" }));
     json!({
-        "routing_key": routing_key, "event_action": "trigger", "dedup_key": dedup_key, "client": "Writ",
-        "links": Vec::from_iter(link.map(|href| json!({ "href": href, "text": "Open in Writ" }))),
+        "routing_key": routing_key,
+        "event_action": "trigger",
+        "dedup_key": dedup_key,
+        "client": "Writ",
+        "links": Vec::from_iter(console_link),
         "payload": {
-            "summary": summary, "severity": severity, "source": facts.database.as_deref().unwrap_or("writ"),
-            "timestamp": rfc3339(message.at), "class": kind.to_string(), "custom_details": facts,
+            "summary": summary,
+            "severity": severity,
+            "source": facts.database.as_deref().unwrap_or("writ"),
+            "timestamp": rfc3339(message.at),
+            "class": kind.to_string(),
+            "custom_details": facts,
         },
     })
 }

@@ -110,7 +110,8 @@ impl ChannelTarget {
         }
     }
 
-    /// Makes one delivery attempt at the time `now`.
+    /// Makes one delivery attempt at the time `now`. `allow_private` permits private addresses.
+    /// `finished` collects the mail recipients that need no further attempt.
     pub(super) async fn send(
         &self,
         allow_private: bool,
@@ -120,16 +121,16 @@ impl ChannelTarget {
         finished: &mut FinishedRecipients,
     ) -> Result<(), DeliveryError> {
         let url = self.url()?;
+
+        // Mail and Slack apps have their own protocols. Every other target takes an HTTP POST.
         let (body, headers) = match self {
             Self::Email(mail) => {
                 return mail.send(&url, allow_private, message, link, finished).await;
             }
             Self::SlackApp(target) => {
                 let api = SlackApi { target, allow_private, now };
-                return api
-                    .post_message(&target.conversation, payload::slack_body(message, link))
-                    .await
-                    .map(drop);
+                let content = payload::slack_body(message, link);
+                return api.post_message(&target.conversation, content).await.map(drop);
             }
             Self::Slack { .. } => (payload::slack_body(message, link).to_string(), Vec::new()),
             Self::Teams { .. } => (payload::teams_body(message, link).to_string(), Vec::new()),
@@ -137,6 +138,7 @@ impl ChannelTarget {
                 (payload::pagerduty_body(message, link, routing_key).to_string(), Vec::new())
             }
             Self::Webhook { secret, .. } => {
+                // The signature covers the id, the time and the body.
                 let body = payload::webhook_body(message, link).to_string();
                 let time = now.seconds();
                 let headers = vec![

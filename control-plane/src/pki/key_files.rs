@@ -207,6 +207,7 @@ impl KeyGeneration {
         Ok(all)
     }
 
+    /// Loads the first generation of keys from `dir`, and creates those that do not exist yet.
     fn load_or_create_first(
         dir: &Path,
         now: Timestamp,
@@ -217,6 +218,7 @@ impl KeyGeneration {
         let stored_certificate = read_if_exists(&certificate_path)?;
         let stored_key = read_if_exists(&key_path)?;
 
+        // The CA needs both files. A certificate whose key is lost cannot be replaced silently.
         let (certificate, key) = match (stored_certificate, stored_key) {
             (Some(certificate), Some(key)) => {
                 let certificate = decode_utf8(&certificate_path, certificate)?;
@@ -234,6 +236,8 @@ impl KeyGeneration {
         };
 
         let ca = CertificateAuthority::load(&certificate, &key, random.clone())?;
+
+        // The other keys are independent of each other, and each is created if it is missing.
         let encryption_seed = load_or_create_seed(dir, "encryption", random)?;
         let encryption_seed = Secret::new(encryption_seed);
         let token = load_or_create_key(dir, "token", random)?;

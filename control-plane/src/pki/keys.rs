@@ -67,30 +67,47 @@ fn encryption_seeds<'a>(
 }
 
 impl KeySet {
+    /// Builds the key set in which `generations` have the roles that `in_use` gives them.
     fn new(
         in_use: KeysInUse,
         generations: Vec<Arc<KeyGeneration>>,
         random: &RandomSource,
     ) -> Result<Self, KeysError> {
-        let find = |id: &String| generations.iter().find(|keys| keys.token.id == *id);
-        let current = in_use.current.as_ref().map_or(generations.last(), find);
-        let missing = || KeysError::Missing(in_use.current.clone().unwrap_or_default());
-        let current = current.ok_or_else(missing)?;
+        // A generation is identified by the id of its token key.
+        let find_generation = |id: &String| generations.iter().find(|keys| keys.token.id == *id);
+        let current = match &in_use.current {
+            Some(id) => find_generation(id),
+            // Before any rotation, the generation from the first start is current. It is the last
+            // one.
+            None => generations.last(),
+        };
+        let Some(current) = current else {
+            return Err(KeysError::Missing(in_use.current.clone().unwrap_or_default()));
+        };
 
-        let trusted = || std::iter::once(current).chain(in_use.overlapping.iter().filter_map(find));
+        // A staged generation signs this node's own certificates even before it becomes current.
+        let staged = in_use.staged.as_ref().and_then(find_generation);
+        let own_issuer = staged.unwrap_or(current);
+
+        // The current and the overlapping generations are trusted.
+        let mut trusted = vec![current];
+        trusted.extend(in_use.overlapping.iter().filter_map(find_generation));
+
+        // Values in the log must decrypt with any generation, but those that clients hold only with
+        // a trusted one.
         let every_seed = encryption_seeds(std::iter::once(current).chain(&generations));
+        let trusted_seeds = encryption_seeds(trusted.iter().copied());
         let failed = |_| CaError::Authority("could not derive the encryption keys".to_owned());
 
         Ok(Self {
             current: Arc::clone(current),
-            own_issuer: Arc::clone(in_use.staged.as_ref().and_then(find).unwrap_or(current)),
-            trusted_pem: trusted().map(|keys| keys.ca.pem()).collect(),
+            own_issuer: Arc::clone(own_issuer),
+            trusted_pem: trusted.iter().map(|keys| keys.ca.pem()).collect(),
             password_sealer: PasswordSealer::new(&every_seed).map_err(failed)?,
             stored_values: ValueSealer::new(&every_seed, random.clone()).map_err(failed)?,
-            client_values: ValueSealer::new(&encryption_seeds(trusted()), random.clone())
-                .map_err(failed)?,
+            client_values: ValueSealer::new(&trusted_seeds, random.clone()).map_err(failed)?,
             member_verifier: client_verifier(std::iter::once(current))?,
-            fleet_verifier: client_verifier(trusted())?,
+            fleet_verifier: client_verifier(trusted.iter().copied())?,
             in_use,
             generations,
         })

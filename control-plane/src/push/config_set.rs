@@ -139,6 +139,7 @@ impl ConfigSet {
         state: &ControlState,
         resources: &BTreeMap<Arc<str>, EncodedResource>,
     ) -> Vec<Arc<ConfigSetDelta>> {
+        // Collect the new and modified resources, and then the removed ones, which have no bytes.
         let mut changed = Vec::new();
         for (key, resource) in resources {
             let old_digest = self.resources.get(key).map(|old| old.digest);
@@ -152,15 +153,18 @@ impl ConfigSet {
             }
         }
 
+        // The new delta also names the principals whose sessions must end.
         let revoked_principals = state.principals_revoked_since(&self.state).cloned().collect();
         let mut deltas = self.deltas.to_vec();
         deltas.push(Arc::new(ConfigSetDelta { from: self.version, changed, revoked_principals }));
 
         // The oldest deltas are dropped until the limits hold. The newest one always stays.
-        let mut bytes: usize = deltas.iter().map(|delta| delta.size_bytes()).sum();
-        while deltas.len() > 1 && (deltas.len() > DELTAS_MAX || bytes > DELTA_HISTORY_BYTES_MAX) {
+        let mut history_bytes: usize = deltas.iter().map(|delta| delta.size_bytes()).sum();
+        while deltas.len() > 1
+            && (deltas.len() > DELTAS_MAX || history_bytes > DELTA_HISTORY_BYTES_MAX)
+        {
             let oldest = deltas.remove(0);
-            bytes -= oldest.size_bytes();
+            history_bytes -= oldest.size_bytes();
         }
         deltas
     }
@@ -185,15 +189,19 @@ impl ConfigSet {
     }
 
     /// Returns the messages that update a node of this environment from version `held` to this set.
-    /// They are encoded once for all nodes that hold the same version.
+    /// They are encoded once for all nodes that hold the same version. Returns `None` if the
+    /// encoding task fails.
     pub(crate) async fn encoded_update_since(
         self: &Arc<Self>,
         held: Option<ConfigSetVersion>,
         keys: &Arc<ControlPlaneKeys>,
         now: Timestamp,
     ) -> Option<EncodedFrames> {
+        // A node whose version is not in the delta history gets a full snapshot.
         let from = held.filter(|held| self.deltas_since(held).is_some());
 
+        // The cached messages contain a signature. Start a new cache if that signature is too old
+        // or was made with another key.
         let mut cache_slot = self.message_cache.lock().await;
         let signer = &keys.current_key_set().current.config;
         let is_fresh = cache_slot.as_ref().is_some_and(|cache| {
@@ -211,9 +219,9 @@ impl ConfigSet {
             return Some(Arc::clone(cached));
         }
 
+        // Encoding a large set is slow, and Raft needs the runtime's threads.
         let set = Arc::clone(self);
         let signed = cache.signed.clone();
-        // Encoding a large set is slow, and Raft needs the runtime's threads.
         let encoding =
             tokio::task::spawn_blocking(move || set.encode_snapshot_or_delta(from, signed));
         let encoded = encoding.await.ok()?;
@@ -235,12 +243,13 @@ impl ConfigSet {
         sign_epoch_statement(&statement, &signer.id, &signer.pair)
     }
 
+    /// Encodes the changes since version `from`, or the whole set if `from` is `None`.
     fn encode_snapshot_or_delta(
         &self,
         from: Option<ConfigSetVersion>,
         signed: v1::SignedEpoch,
     ) -> EncodedFrames {
-        let keyed = |key: &str, bytes: &Bytes| v1::KeyedResource {
+        let keyed_resource = |key: &str, bytes: &Bytes| v1::KeyedResource {
             key: key.to_owned(),
             resource: bytes.to_vec(),
         };
@@ -248,22 +257,27 @@ impl ConfigSet {
         let signed = Some(signed);
         let message = match from {
             None => {
-                let all = self.resources.iter();
-                let resources = all.map(|(key, resource)| keyed(key, &resource.bytes)).collect();
+                let mut resources = Vec::with_capacity(self.resources.len());
+                for (key, resource) in &self.resources {
+                    resources.push(keyed_resource(key, &resource.bytes));
+                }
                 ToEdge::Snapshot(v1::Snapshot { signed, resources })
             }
             Some(from) => {
-                let steps = self.deltas_since(&from).unwrap_or_default();
-                // The latest change of each key wins.
-                let changed: BTreeMap<_, _> = steps
-                    .iter()
-                    .flat_map(|step| step.changed.iter().map(|(key, bytes)| (key, bytes)))
-                    .collect();
+                // Merge the deltas in order, so that the latest change of each key wins.
+                let mut changed = BTreeMap::new();
+                for step in self.deltas_since(&from).unwrap_or_default() {
+                    for (key, bytes) in &step.changed {
+                        changed.insert(key, bytes);
+                    }
+                }
+
+                // A change without bytes is a removal.
                 let mut delta =
                     v1::Delta { from_epoch: from.epoch.0, signed, ..v1::Delta::default() };
                 for (key, bytes) in changed {
                     match bytes {
-                        Some(bytes) => delta.upserts.push(keyed(key, bytes)),
+                        Some(bytes) => delta.upserts.push(keyed_resource(key, bytes)),
                         None => delta.removes.push(key.to_string()),
                     }
                 }
@@ -309,6 +323,8 @@ impl ResourceEncoder<'_> {
     }
 }
 
+/// Encodes the configuration of the edges of `environment`, or of the lakes if it is `None`.
+/// Returns the resources by key.
 fn encode_resources(
     keys: &ControlPlaneKeys,
     environment: Option<&EnvironmentName>,
@@ -316,6 +332,9 @@ fn encode_resources(
     previous: Option<&ConfigSet>,
 ) -> BTreeMap<Arc<str>, EncodedResource> {
     let mut encoder = ResourceEncoder { previous, resources: BTreeMap::new() };
+
+    // Principals and classifications are numerous, so unchanged ones keep their encoding from
+    // `previous`. The first closure finds the old value, and the second converts a new one.
     for (id, principal) in state.principals.iter() {
         encoder.put_or_reuse(
             format!("principal/{id}"),
@@ -341,6 +360,7 @@ fn encode_resources(
             );
         }
 
+        // Edges receive the password verifiers of their own environment only.
         let sealer = &keys.current_key_set().password_sealer;
         let applies_here = |passwords: &ServicePasswords| {
             passwords.list.iter().any(|password| password.is_for_environment(environment))
@@ -356,6 +376,7 @@ fn encode_resources(
         config.mock_salts =
             if config.passwords.is_empty() { None } else { Some(sealer.mock_salt_secret()) };
 
+        // They receive the key of the disclosure index only if the index covers some tags.
         let settings = state.log.monitoring.disclosure_index.to_value();
         config.disclosure_index = if settings.tags.is_empty() {
             None
@@ -369,54 +390,60 @@ fn encode_resources(
 }
 
 /// Adds all resources except the numerous ones: stored principals and classifications.
-fn put_base_resources(all: &mut ResourceEncoder<'_>, config: &EdgeConfig) {
+fn put_base_resources(encoder: &mut ResourceEncoder<'_>, config: &EdgeConfig) {
     for (id, principal) in &config.principals {
-        all.put(format!("principal/{id}"), Kind::Principal(principal.into()));
+        encoder.put(format!("principal/{id}"), Kind::Principal(principal.into()));
     }
     if let Some(index) = &config.disclosure_index {
-        all.put("disclosure_index".to_owned(), Kind::DisclosureIndex(index.into()));
+        encoder.put("disclosure_index".to_owned(), Kind::DisclosureIndex(index.into()));
     }
     for name in &config.groups {
-        let owns = config.owners.get(name).into_iter().flatten().map(ToString::to_string).collect();
-        all.put(format!("group/{name}"), Kind::Group(v1::Group { name: name.to_string(), owns }));
+        let owned = config.owners.get(name).into_iter().flatten();
+        let owns = owned.map(ToString::to_string).collect();
+        encoder
+            .put(format!("group/{name}"), Kind::Group(v1::Group { name: name.to_string(), owns }));
     }
     for key in &config.token_keys {
-        all.put(format!("token_key/{}", key.id), Kind::TokenKey(key.into()));
+        encoder.put(format!("token_key/{}", key.id), Kind::TokenKey(key.into()));
     }
     for (name, database) in &config.databases {
-        all.put(format!("database/{name}"), Kind::Database(database.into()));
+        encoder.put(format!("database/{name}"), Kind::Database(database.into()));
     }
 
     if !config.revoked_tokens.is_empty() {
         let ids = config.revoked_tokens.iter().cloned().collect();
-        all.put("revoked_tokens".to_owned(), Kind::RevokedTokens(v1::RevokedTokens { ids }));
+        encoder.put("revoked_tokens".to_owned(), Kind::RevokedTokens(v1::RevokedTokens { ids }));
     }
 
     // Only edges check passwords; a lake has none.
     for (id, passwords) in &config.passwords {
         let passwords = writ_proto::passwords::to_wire(id, passwords);
-        all.put(format!("passwords/{id}"), Kind::Passwords(passwords));
+        encoder.put(format!("passwords/{id}"), Kind::Passwords(passwords));
     }
     if let Some(secret) = &config.mock_salts {
         let secret = secret.expose().to_vec();
-        all.put("mock_salts".to_owned(), Kind::MockSalts(v1::MockSalts { secret }));
+        encoder.put("mock_salts".to_owned(), Kind::MockSalts(v1::MockSalts { secret }));
     }
 
+    // A certificate can outlive its node's enrolment, so nodes are told their peers' keys.
     for (name, EnrolledNode { key, environment }) in &config.nodes {
         let key = key.to_vec();
         let environment = environment.as_ref().map(ToString::to_string).unwrap_or_default();
         let node = v1::EnrolledNode { name: name.to_string(), key, environment };
-        all.put(format!("node/{name}"), Kind::Node(node));
+        encoder.put(format!("node/{name}"), Kind::Node(node));
     }
     for (name, key) in &config.departed_nodes {
         let node = v1::DepartedNode { name: name.to_string(), key: key.to_vec() };
-        all.put(format!("departure/{name}/{}", hex::encode(key)), Kind::DepartedNode(node));
+        encoder.put(format!("departure/{name}/{}", hex::encode(key)), Kind::DepartedNode(node));
     }
 
     // Only an environment's nodes decide statements; a lake has none.
     if let Some(environment) = &config.environment {
-        all.put(format!("environment/{}", environment.name), Kind::Environment(environment.into()));
+        encoder.put(
+            format!("environment/{}", environment.name),
+            Kind::Environment(environment.into()),
+        );
         let files = config.policies.iter().map(Into::into).collect();
-        all.put("policies".to_owned(), Kind::Policies(v1::PolicySet { files }));
+        encoder.put("policies".to_owned(), Kind::Policies(v1::PolicySet { files }));
     }
 }

@@ -72,33 +72,39 @@ impl ConfigFeed {
     /// Updates the fields that are cheap to compute. Returns true if the environment's nodes must
     /// be notified. A vote or another node's certificate renewal does not notify them.
     fn refresh(&mut self, state: &ControlState, environment: Option<&EnvironmentName>) -> bool {
-        let mut is_news = false;
+        let mut must_notify = false;
+
+        // States share unchanged maps, so equal pointers mean that there is nothing to compare.
         if !self.nodes.ptr_eq(&state.nodes) {
-            is_news |= !published_nodes(&self.nodes, environment)
-                .eq(published_nodes(&state.nodes, environment));
+            let old_nodes = published_nodes(&self.nodes, environment);
+            must_notify |= !old_nodes.eq(published_nodes(&state.nodes, environment));
+
+            // The configuration set lists the allowed peers, so it must be rebuilt if they change.
             let old_peers = ControlState::allowed_peers(&self.nodes, environment);
             self.outdated |= !old_peers.eq(ControlState::allowed_peers(&state.nodes, environment));
             self.nodes = state.nodes.clone();
         }
 
+        // The set also lists the recently departed nodes.
         if !self.departed_nodes.ptr_eq(&state.departed_nodes) {
             self.outdated |= ControlState::recently_departed_nodes(&self.departed_nodes)
                 != ControlState::recently_departed_nodes(&state.departed_nodes);
             self.departed_nodes = state.departed_nodes.clone();
         }
 
+        // Edges receive the approved templates of their environment. Lakes have no environment.
         if !self.approvals.ptr_eq(&state.approvals) {
             if let Some(environment) = environment {
                 let changes = convert_approvals::approved_templates_to_proto(state, environment);
                 if *self.changes != changes {
                     self.changes = Arc::new(changes);
-                    is_news = true;
+                    must_notify = true;
                 }
             }
             self.approvals = state.approvals.clone();
         }
 
-        is_news
+        must_notify
     }
 
     fn replace_config_set(&mut self, set: Arc<ConfigSet>, environment: Option<&EnvironmentName>) {
@@ -175,34 +181,36 @@ impl ConfigPublisher {
 
     /// Publishes updates until the state channel closes.
     pub(crate) async fn run(self: Arc<Self>, mut state: watch::Receiver<Arc<ControlState>>) {
-        let mut making = None;
+        let mut running_build = None;
         let mut recent = VecDeque::<Arc<ControlState>>::new();
 
         loop {
-            let now = Arc::clone(&state.borrow_and_update());
-            recent.pop_back_if(|last| last.epoch == now.epoch);
+            // Keep the latest state of each of the most recent epochs.
+            let current = Arc::clone(&state.borrow_and_update());
+            recent.pop_back_if(|last| last.epoch == current.epoch);
             if recent.len() == RECENT_EPOCHS_MAX {
                 recent.pop_front();
             }
-            recent.push_back(Arc::clone(&now));
+            recent.push_back(Arc::clone(&current));
 
-            let outdated = self.refresh_feeds(&now);
             // Build one set at a time. Later changes go into the next set, and a node's removal is
             // published without waiting for a build.
-            if making.is_none()
+            let outdated = self.refresh_feeds(&current);
+            if running_build.is_none()
                 && let Some(environment) = outdated
             {
-                making = Some(Box::pin(self.build_and_publish(environment, recent.clone())));
+                running_build = Some(Box::pin(self.build_and_publish(environment, recent.clone())));
             }
 
-            let made = async {
-                match making.as_mut() {
-                    Some(making) => making.await,
+            // Drive the build until it ends, the state changes or a node subscribes.
+            let build_finished = async {
+                match running_build.as_mut() {
+                    Some(build) => build.await,
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
-                () = made => making = None,
+                () = build_finished => running_build = None,
                 changed = state.changed() => if changed.is_err() { return },
                 () = self.subscribed.notified() => {}
             }
@@ -219,14 +227,16 @@ impl ConfigPublisher {
         let ConfigFeed { set: published, is_idle, .. } = feed.unwrap_or_default();
         let Some(state) = recent.pop_back() else { return };
 
+        // A feed that was idle, as on a new leader, also builds the epochs that it missed. Nodes
+        // that hold one of them can then get a delta instead of a snapshot.
         let published_epoch = published.as_ref().map(|set| set.version().epoch);
         recent.retain(|missed| is_idle && Some(missed.epoch) > published_epoch);
         let is_scim_sync =
             published.as_ref().is_some_and(|set| has_scim_changes(set.state(), &state));
 
+        // Encoding thousands of principals is slow, and Raft needs the runtime's threads.
         let keys = Arc::clone(&self.keys);
         let set_environment = environment.clone();
-        // Encoding thousands of principals is slow, and Raft needs the runtime's threads.
         let build_task = tokio::task::spawn_blocking(move || {
             let environment = set_environment.as_ref();
             let mut previous = published;
@@ -249,6 +259,7 @@ impl ConfigPublisher {
             feed.send_modify(|feed| feed.replace_config_set(set, environment.as_ref()));
         }
 
+        // A SCIM sync changes one user per request. A pause collects several changes in one set.
         if is_scim_sync {
             // The feeds take turns, so they share the pause.
             let feed_count = u32::try_from(self.feeds.lock().len()).unwrap_or(u32::MAX);

@@ -100,32 +100,39 @@ pub(crate) fn time_since_quorum_ack(raft: &Raft) -> Option<Duration> {
 }
 
 /// Starts a task that keeps the view current for as long as Raft runs.
-pub(crate) fn spawn_watcher(raft: &Raft, contact: PeerTracker) -> watch::Receiver<ClusterView> {
+pub(crate) fn spawn_watcher(raft: &Raft, peers: PeerTracker) -> watch::Receiver<ClusterView> {
     let mut metrics = raft.server_metrics();
-    let (sender, standing) = watch::channel(ClusterView::from_raft(raft, &contact));
+    let (sender, receiver) = watch::channel(ClusterView::from_raft(raft, &peers));
     let raft = raft.clone();
     tokio::spawn(async move {
         loop {
-            let now = ClusterView::from_raft(&raft, &contact);
-            // A single node needs no heartbeats or elections, so Raft's timer is disabled.
-            raft.runtime_config().tick(!now.is_single_node() || !now.is_leader());
-            let look = if now.is_single_node() { Duration::MAX } else { LEADER_CHECK_INTERVAL };
+            let view = ClusterView::from_raft(&raft, &peers);
 
-            sender.send_if_modified(|known| {
-                let is_news = *known != now;
-                *known = now;
-                is_news
+            // A single node that leads needs no heartbeats or elections, so Raft's timer is
+            // disabled.
+            let is_sole_leader = view.is_single_node() && view.is_leader();
+            raft.runtime_config().tick(!is_sole_leader);
+
+            // In a cluster, the view is also refreshed periodically, to notice a lost leader.
+            let refresh_delay =
+                if view.is_single_node() { Duration::MAX } else { LEADER_CHECK_INTERVAL };
+
+            // Receivers are woken only if the view has changed.
+            sender.send_if_modified(|published| {
+                let is_changed = *published != view;
+                *published = view;
+                is_changed
             });
 
             tokio::select! {
                 changed = metrics.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(look) => {}
+                () = tokio::time::sleep(refresh_delay) => {}
                 () = sender.closed() => return,
             }
         }
     });
 
-    standing
+    receiver
 }
 
 /// Waits until `is_so` returns true or Raft stops.

@@ -20,11 +20,12 @@ const ELECTION_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) async fn monitor_leader(
     raft: Raft,
     network: PeerNetwork,
-    contact: PeerTracker,
+    peers: PeerTracker,
     lease: Duration,
 ) {
     let mut metrics = raft.server_metrics();
     loop {
+        // Only a voter that follows another node has a leader to monitor.
         let monitored_leader = {
             let current = metrics.borrow_and_update();
             let members = &current.membership_config;
@@ -38,17 +39,20 @@ pub(super) async fn monitor_leader(
             }
         };
 
+        // Nothing is done until the leader has been silent for the whole lease. After that, an
+        // election starts if the leader is known to be down and this node may lead.
         let wait = match monitored_leader {
             None => Duration::MAX,
-            Some((id, _)) if contact.time_since_leader_contact(id) < lease => {
-                lease.saturating_sub(contact.time_since_leader_contact(id))
+            Some((id, _)) if peers.time_since_leader_contact(id) < lease => {
+                lease.saturating_sub(peers.time_since_leader_contact(id))
             }
             Some((id, address)) => {
-                let is_gone = contact.may_lead() && network.is_known_down(id, &address).await;
+                let is_gone = peers.may_lead() && network.is_known_down(id, &address).await;
                 // Skip this if an election has started in the meantime.
                 let is_still_leader = metrics.borrow_watched().current_leader == Some(id);
                 if is_gone && is_still_leader {
-                    let election = raft.trigger().elect(true).await;
+                    let with_pre_vote = true;
+                    let election = raft.trigger().elect(with_pre_vote).await;
                     if election.is_err() {
                         return;
                     }
@@ -57,6 +61,7 @@ pub(super) async fn monitor_leader(
             }
         };
 
+        // Check again after the wait, or as soon as Raft's state changes.
         let change = tokio::time::timeout(wait, metrics.changed()).await;
         let has_raft_stopped = change.is_ok_and(|changed| changed.is_err());
         if has_raft_stopped {

@@ -111,12 +111,14 @@ impl RaftLogReader<Types> for LogStore {
             Bound::Unbounded => 0,
         };
 
+        // The newest entries are also kept in memory, which avoids reading and decoding them.
         if let Bound::Excluded(end) = range.end_bound()
             && let Some(entries) = self.tail.lock().get(start..*end)
         {
             return Ok(entries);
         }
 
+        // Otherwise, read the stored entries in order until the range ends.
         let mut entries = Vec::new();
         for row in self.store.iter_rows_from(LOG_FAMILY, start)? {
             let (index, bytes) = row?;
@@ -171,20 +173,23 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        // Write all entries in one batch. Big-endian keys sort in the order of the log.
         let mut batch = WriteBatch::default();
         let mut written = Vec::new();
         for entry in entries {
             let bytes = codec::encode_entry(&entry)?;
-            batch.put_cf(
-                self.store.column_family(LOG_FAMILY)?,
-                entry.log_id.index.to_be_bytes(),
-                &bytes,
-            );
+            let family = self.store.column_family(LOG_FAMILY)?;
+            let key = entry.log_id.index.to_be_bytes();
+            batch.put_cf(family, key, &bytes);
             written.push((entry, bytes.len()));
         }
 
         self.store.write(batch)?;
-        written.into_iter().for_each(|(entry, bytes)| self.tail.lock().push(entry, bytes));
+
+        // Keep the new entries in memory too, so that they can be read without decoding.
+        for (entry, size) in written {
+            self.tail.lock().push(entry, size);
+        }
 
         // C3: acknowledged only once it is on the disk. Appends that wait together share one fsync.
         let store = Arc::clone(&self.store);

@@ -51,24 +51,27 @@ impl MemberIdentity {
         ids: &IdGenerator,
     ) -> Result<Self, OpenError> {
         let path = data_dir.join(IDENTITY_FILE);
-        let failed = |source: io::Error| OpenError::Identity(path.clone(), source);
+        let identity_error = |source: io::Error| OpenError::Identity(path.clone(), source);
 
-        let stored = store.member_identity().map_err(failed)?;
-        let is_there = path.exists();
-        let own = match stored {
-            Some(text) => serde_json::from_slice(&text).map_err(|e| failed(e.into()))?,
-            None if is_there => return Err(OpenError::Forgetful(data_dir.to_owned())),
+        // The identity is kept both in the log store and in a file beside it.
+        let stored = store.member_identity().map_err(identity_error)?;
+        let has_file = path.exists();
+        let identity = match stored {
+            Some(text) => serde_json::from_slice(&text).map_err(|e| identity_error(e.into()))?,
+            // A node that has the file but not the log has lost its Raft votes, and must not rejoin
+            // under the same id.
+            None if has_file => return Err(OpenError::Forgetful(data_dir.to_owned())),
             None => {
-                let own = Self { id, log: ids.new_secret("log"), founder_id: id };
-                own.save_to_store(store).map_err(failed)?;
-                own
+                let identity = Self { id, log: ids.new_secret("log"), founder_id: id };
+                identity.save_to_store(store).map_err(identity_error)?;
+                identity
             }
         };
 
-        if !is_there {
-            own.save_to_file(&path)?;
+        if !has_file {
+            identity.save_to_file(&path)?;
         }
-        Ok(own)
+        Ok(identity)
     }
 
     fn save_to_store(&self, store: &RaftStore) -> io::Result<()> {

@@ -190,10 +190,11 @@ impl PeerRaftClient {
     ) -> Option<(AppendResult, bool)> {
         let mut request = requests.next().await?;
         loop {
-            let previous = request.prev_log_id;
-            let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+            let previous_id = request.prev_log_id;
+            let last_id = request.entries.last().map(|entry| entry.log_id).or(previous_id);
             let reply = if request.entries.is_empty() {
-                // A heartbeat is the last of its stream, and does not wait.
+                // Wait briefly for a next request, which carries the commit index too and replaces
+                // this one. A heartbeat is the last of its stream, and does not wait.
                 if let Ok(Some(next)) =
                     tokio::time::timeout(COMMIT_NOTIFICATION_DELAY, requests.next()).await
                 {
@@ -201,6 +202,8 @@ impl PeerRaftClient {
                     continue;
                 }
 
+                // Send the notification from its own task, and abandon its reply if another request
+                // arrives first.
                 let node = self.clone();
                 let option = option.clone();
                 let notice =
@@ -217,18 +220,23 @@ impl PeerRaftClient {
                 self.send_append_entries(request, &option).await
             };
 
-            let reply = reply.map(|reply| reply.into_stream_result(previous, last));
-            let is_whole = matches!(&reply, Ok(Ok(upto)) if *upto == last);
-            return Some((reply, is_whole));
+            // The node accepted everything if the last entry that it reports is the last one sent.
+            let reply = reply.map(|reply| reply.into_stream_result(previous_id, last_id));
+            let is_fully_accepted =
+                matches!(&reply, Ok(Ok(last_accepted)) if *last_accepted == last_id);
+            return Some((reply, is_fully_accepted));
         }
     }
 
+    /// Sends one AppendEntries request to the node, and converts its reply.
     async fn send_append_entries(
         &self,
         rpc: AppendEntriesRequest<Types>,
         option: &RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = rpc;
+
+        // A request without entries has its own connection, so that large ones cannot delay it.
         let (traffic_class, timeout) = if entries.is_empty() {
             (TrafficClass::Small, option.hard_ttl())
         } else {
@@ -293,24 +301,28 @@ impl PeerRaftClient {
         snapshot: Snapshot,
     ) -> Result<RaftVote, Status> {
         let Snapshot { meta, snapshot } = snapshot;
-        let request = v1::ProbeRequest { call: Some(call.clone()) };
-        let v1::ProbeReply { event, hash, .. } = client.probe(request).await?.into_inner();
         let internal = |error: std::io::Error| Status::internal(error.to_string());
 
-        let held = EventSeq(event);
-        if held.0 > 0 && held <= snapshot.last {
-            // Committed events are identical on every node (C1).
-            let own = snapshot.store.event_hash(held).map_err(internal)?;
-            if own.is_none_or(|own| own.0 != hash[..]) {
-                let reason = format!("event {held} on node {} differs from this node's", call.to);
+        // Ask the node for its last event.
+        let request = v1::ProbeRequest { call: Some(call.clone()) };
+        let v1::ProbeReply { event, hash, .. } = client.probe(request).await?.into_inner();
+
+        // Committed events are identical on every node (C1), so a different hash is a divergence.
+        let peer_last = EventSeq(event);
+        if peer_last.0 > 0 && peer_last <= snapshot.last {
+            let local_hash = snapshot.store.event_hash(peer_last).map_err(internal)?;
+            if local_hash.is_none_or(|local_hash| local_hash.0 != hash[..]) {
+                let reason =
+                    format!("event {peer_last} on node {} differs from this node's", call.to);
                 tracing::error!(%reason, "event logs have diverged; remove that node and join it again");
                 return Err(Status::data_loss(reason));
             }
         }
 
+        // The first chunk describes the snapshot and has no events.
         let last_hash =
             snapshot.store.event_hash(snapshot.last).map_err(internal)?.unwrap_or_default();
-        let first = v1::InstallChunk {
+        let first_chunk = v1::InstallChunk {
             call: Some(call),
             vote: Some(wire::encode_vote(&vote)),
             position: codec::encode_applied_position(
@@ -324,11 +336,12 @@ impl PeerRaftClient {
             events: Vec::new(),
         };
 
-        let (parts, stream) = mpsc::channel(2);
+        // A blocking task reads the events that the node lacks, and queues them as further chunks.
+        let (chunk_sender, stream) = mpsc::channel(2);
         tokio::task::spawn_blocking(move || {
-            let mut after = held;
-            let mut part = first;
-            while parts.blocking_send(part).is_ok() {
+            let mut after = peer_last;
+            let mut chunk = first_chunk;
+            while chunk_sender.blocking_send(chunk).is_ok() {
                 let page =
                     snapshot.store.read_raw_events(after, snapshot.last, SNAPSHOT_CHUNK_BYTES);
                 // After a read error the stream ends early, and the receiver rejects the snapshot.
@@ -337,7 +350,7 @@ impl PeerRaftClient {
                     return;
                 }
                 after.0 += events.len() as u64;
-                part = v1::InstallChunk { events, ..v1::InstallChunk::default() };
+                chunk = v1::InstallChunk { events, ..v1::InstallChunk::default() };
             }
         });
 

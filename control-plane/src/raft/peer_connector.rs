@@ -86,8 +86,8 @@ impl PeerConnector {
         Ok(endpoint.connect_lazy())
     }
 
-    /// Returns a channel to the writer among the comma-separated lake `addresses`. Every node authenticates to the lake as the node that
-    /// created the log.
+    /// Returns a channel to the writer among the comma-separated lake `addresses`. Every node
+    /// authenticates to the lake as the node that created the log.
     pub(crate) async fn lake_channel(&self, addresses: &str) -> Result<Channel, String> {
         let mut attempts = Vec::new();
         let has_standby = endpoints::split_urls(addresses).nth(1).is_some();
@@ -103,9 +103,11 @@ impl PeerConnector {
                 .keep_alive_while_idle(true)
                 .connect_lazy();
 
+            // If there are several addresses, a `resume` call finds the one that is the writer.
+            // A single address is used without being tried.
             let request =
                 v1::ResumeRequest { source: format!("control-plane:{}", self.identity.founder_id) };
-            attempts.push((address.to_owned(), async move {
+            let attempt = async move {
                 if has_standby {
                     IngestServiceClient::new(channel.clone())
                         .resume(request)
@@ -113,7 +115,8 @@ impl PeerConnector {
                         .map_err(|status| status.message().to_owned())?;
                 }
                 Ok(channel)
-            }));
+            };
+            attempts.push((address.to_owned(), attempt));
         }
 
         endpoints::first_to_answer(attempts).await.map_err(|error| error.to_string())

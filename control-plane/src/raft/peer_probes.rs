@@ -18,36 +18,39 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) async fn probe_peers(
     raft: Raft,
     network: PeerNetwork,
-    contact: PeerTracker,
-    known_to_all: PeerFeatureLevel,
+    tracker: PeerTracker,
+    peer_level: PeerFeatureLevel,
 ) {
     let mut metrics = raft.server_metrics();
     loop {
-        let view = ClusterView::from_raft(&raft, &contact);
+        // Probe all other nodes at once, and record the reports of those that reply.
+        let view = ClusterView::from_raft(&raft, &tracker);
         let peers = || view.nodes.iter().filter(|(id, _)| **id != view.own_id);
         let probes = peers().map(async |(id, address)| {
             let (report, last_backup) = network.fetch_peer_report(*id, address).await?;
-            contact.record_backup(last_backup);
+            tracker.record_backup(last_backup);
             Some((*id, report))
         });
         let replies = join_all(probes).await;
         let mut reports: Vec<(u64, PeerReport)> = replies.into_iter().flatten().collect();
         for (id, report) in &reports {
-            contact.record_report(*id, *report);
+            tracker.record_report(*id, *report);
         }
 
-        // A node that does not reply counts as level 0: it may be rolling back to the previous
-        // version.
+        // Find the highest format level that all peers support. A node that does not reply counts
+        // as level 0: it may be rolling back to the previous version.
         let level_of = |id: &u64| {
             let reply = reports.iter().find(|(sender, _)| sender == id);
             reply.map_or(0, |(_, report)| report.level)
         };
         let lowest_level = peers().map(|(id, _)| level_of(id)).min();
-        known_to_all.set(lowest_level.unwrap_or(SINGLE_NODE_LEVEL));
+        peer_level.set(lowest_level.unwrap_or(SINGLE_NODE_LEVEL));
 
+        // Only the clocks of voters are compared with this node's.
         reports.retain(|(id, _)| view.voters.contains(id));
-        block_leadership_if_clock_skewed(&raft, &contact, &view, &reports).await;
+        block_leadership_if_clock_skewed(&raft, &tracker, &view, &reports).await;
 
+        // Without peers, there is nothing to do until Raft's state changes.
         let has_peers = lowest_level.is_some();
         let wait = if has_peers { PROBE_INTERVAL } else { Duration::MAX };
         let change = tokio::time::timeout(wait, metrics.changed()).await;
@@ -62,26 +65,28 @@ pub(super) async fn probe_peers(
 /// clock.
 async fn block_leadership_if_clock_skewed(
     raft: &Raft,
-    contact: &PeerTracker,
-    standing: &ClusterView,
+    tracker: &PeerTracker,
+    view: &ClusterView,
     voters: &[(u64, PeerReport)],
 ) {
-    let greetings: Vec<PeerReport> = voters.iter().map(|(_, greeting)| *greeting).collect();
-    let is_off = is_clock_skewed(&greetings, standing.voters.len());
-    if contact.set_clock_skewed(is_off) {
-        contact.update_election_timer(raft);
-        if is_off {
+    let reports: Vec<PeerReport> = voters.iter().map(|(_, report)| *report).collect();
+    let is_skewed = is_clock_skewed(&reports, view.voters.len());
+    let has_changed = tracker.set_clock_skewed(is_skewed);
+    if has_changed {
+        tracker.update_election_timer(raft);
+        if is_skewed {
             tracing::error!(
                 "this machine's clock differs from the other nodes'; this node will not lead until the clock is corrected"
             );
         }
     }
 
-    let next = voters.iter().find(|(_, greeting)| greeting.exceeds_clock_skew());
-    if let Some((next, _)) = next
-        && is_off
-        && standing.is_leader()
-        && let Err(error) = transfer_leadership(raft.clone(), *next).await
+    // A leader with a skewed clock hands over to a voter whose clock differs from its own.
+    let must_step_down = is_skewed && view.is_leader();
+    let successor = voters.iter().find(|(_, report)| report.exceeds_clock_skew());
+    if must_step_down
+        && let Some((successor_id, _)) = successor
+        && let Err(error) = transfer_leadership(raft.clone(), *successor_id).await
     {
         tracing::warn!(%error, "no other node has taken over yet");
     }

@@ -82,14 +82,15 @@ impl ReplicationHandler {
     /// Raft installs the snapshot.
     async fn receive_snapshot_events(
         &self,
-        mut parts: Streaming<v1::InstallChunk>,
+        mut chunks: Streaming<v1::InstallChunk>,
         last: EventSeq,
         last_hash: Vec<u8>,
     ) -> Result<(), Status> {
+        // Append the chunks after this node's last event. `links` tracks the end of the hash chain.
         let last_held = self.state.borrow().last;
         let mut links =
             self.store.chain_links(last_held).map_err(error_status)?.unwrap_or_default();
-        while let Some(chunk) = parts.next().await {
+        while let Some(chunk) = chunks.next().await {
             let v1::InstallChunk { events, .. } = chunk?;
             let store = Arc::clone(&self.store);
             let append_task =
@@ -98,8 +99,8 @@ impl ReplicationHandler {
             links = appended.map_err(error_status)?;
         }
 
+        // The chain must end where the snapshot does, unless this node is already past that point.
         let is_complete = links.seq() == last && links.hash().0[..] == last_hash[..];
-        // This node may already be past the snapshot.
         if is_complete || last <= last_held {
             return Ok(());
         }
@@ -120,15 +121,17 @@ impl ReplicationService for ReplicationHandler {
         let v1::AppendRequest { call, vote, previous, entries, committed } = request.into_inner();
         self.peers.record_leader_contact(call.map_or(0, |call| call.from));
 
+        // Decode the request and pass it to Raft.
         let rpc = AppendEntriesRequest {
             vote: wire::decode_vote(vote)?,
             prev_log_id: previous.map(wire::decode_log_id),
             entries: wire::decode_entries(&entries)?,
             leader_commit: committed.map(wire::decode_log_id),
         };
-        let done = self.raft.append_entries(rpc).await.map_err(error_status)?;
+        let response = self.raft.append_entries(rpc).await.map_err(error_status)?;
 
-        let (outcome, last_accepted, vote) = match done {
+        // On the wire, the response is an outcome with two optional details.
+        let (outcome, last_accepted, vote) = match response {
             AppendEntriesResponse::Success => (Outcome::Success, None, None),
             AppendEntriesResponse::PartialSuccess(last_accepted) => {
                 (Outcome::PartialSuccess, last_accepted, None)
@@ -216,19 +219,23 @@ impl ReplicationService for ReplicationHandler {
         let certificates = request.peer_certs().unwrap_or_default();
         let subject = certificates.first().and_then(CertificateSubject::from_certificate);
 
-        let mut parts = request.into_inner();
-        let first = parts.next().await.transpose()?;
-        let first =
-            first.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
-        self.check_caller_identity(subject.as_ref(), first.call.as_ref())?;
+        // The first chunk names the caller, which must match the certificate.
+        let mut chunks = request.into_inner();
+        let Some(first_chunk) = chunks.next().await.transpose()? else {
+            return Err(Status::invalid_argument("the snapshot stream is empty"));
+        };
+        self.check_caller_identity(subject.as_ref(), first_chunk.call.as_ref())?;
 
-        let v1::InstallChunk { vote, position, last_event, last_hash, dedup_entries, .. } = first;
+        // It also describes the snapshot. The remaining chunks carry the events.
+        let v1::InstallChunk { vote, position, last_event, last_hash, dedup_entries, .. } =
+            first_chunk;
         let vote = wire::decode_vote(vote)?;
         let last = EventSeq(last_event);
         let codec::AppliedPosition { last_log_id, last_membership, .. } =
             codec::decode_applied_position(&position).map_err(error_status)?;
-        self.receive_snapshot_events(parts, last, last_hash).await?;
+        self.receive_snapshot_events(chunks, last, last_hash).await?;
 
+        // The stored events take effect only when Raft installs the snapshot.
         let meta = SnapshotMeta { last_log_id, last_membership };
         let snapshot = SnapshotRef { store: Arc::clone(&self.store), last, dedup_entries };
         let reply = self

@@ -94,10 +94,11 @@ impl Drop for RaftRuntime {
 /// cluster is ready once it learns of a leader.
 pub(crate) async fn start(
     store: Arc<RaftStore>,
-    nodes: PeerConnector,
+    connector: PeerConnector,
     address: String,
     election_timeout: Duration,
 ) -> Result<RaftNode, OpenError> {
+    // Rebuild the state from the stored events, and take its handles before Raft owns it.
     let machine =
         EventStateMachine::open(Arc::clone(&store)).map_err(|error| match error.kind() {
             io::ErrorKind::Unsupported => OpenError::TooOld(error),
@@ -108,13 +109,14 @@ pub(crate) async fn start(
     let last_unverified = machine.last_unverified_event();
     let dedup = machine.dedup_cache();
 
-    let identity = nodes.identity.clone();
+    let identity = connector.identity.clone();
     let log = LogStore::new(Arc::clone(&store));
     let config = Arc::new(raft_config(election_timeout)?);
-    let network = PeerNetwork::new(nodes);
+    let network = PeerNetwork::new(connector);
     let raft =
         Raft::new(identity.id, config, network.clone(), log, machine).await.map_err(open_error)?;
 
+    // On its first start, the founding node creates a cluster with itself as the only member.
     if identity.is_founding_node() {
         let is_initialized = raft.is_initialized().await.map_err(open_error)?;
         if !is_initialized {
@@ -130,7 +132,8 @@ pub(crate) async fn start(
     let voters = raft.with_raft_state(read_voters).await.map_err(open_error)?;
     if voters == [identity.id] {
         // This is the only voter, so it need not wait for an election timeout.
-        raft.trigger().elect(false).await.map_err(open_error)?;
+        let with_pre_vote = false;
+        raft.trigger().elect(with_pre_vote).await.map_err(open_error)?;
         let wait = raft.wait(Some(RECOVERY_TIMEOUT));
         wait.current_leader(identity.id, "this node leads").await.map_err(open_error)?;
         // After this, the state contains every write that was acknowledged before the restart.
@@ -141,12 +144,15 @@ pub(crate) async fn start(
         if !membership.nodes().any(|(_, node)| node.addr == address) {
             let members = BTreeMap::from([(identity.id, BasicNode { addr: address })]);
             let change = ChangeMembers::SetNodes(members);
-            raft.change_membership(change, true).await.map_err(open_error)?;
+            let retain_as_learner = true;
+            raft.change_membership(change, retain_as_learner).await.map_err(open_error)?;
         }
     } else {
+        // Until the other nodes have been probed, assume that they support only the lowest level.
         peer_level.set(0);
     }
 
+    // Start the background tasks that handle failover and watch the other nodes.
     let peers = PeerTracker::default();
     let leader_monitor = fast_failover::monitor_leader(
         raft.clone(),

@@ -74,6 +74,7 @@ impl EventStateMachine {
     /// Rebuilds the state from the events in `store`, starting at the last checkpoint if there is
     /// one.
     pub fn open(store: Arc<RaftStore>) -> io::Result<Self> {
+        // Restore Raft's record of what has been applied.
         let mut applied = None;
         let mut membership = StoredMembership::default();
         if let Some(bytes) = store.get_meta(APPLIED_KEY)? {
@@ -84,12 +85,14 @@ impl EventStateMachine {
             membership = position.last_membership;
         }
 
+        // In a cluster, reload the recent request results, so that retries are still recognized.
         let dedup = DedupCache::default();
         if membership.nodes().count() > 1 {
             let entries = read_dedup_entries(&store, applied)?;
             dedup.add(&entries);
         }
 
+        // Start from the checkpoint if it is usable. The events that it covers are verified later.
         let checkpoint = StateCheckpoint::new(store.path());
         let loaded = checkpoint.load().and_then(|state| validate_checkpoint(&store, state));
         let mut state = match loaded {
@@ -104,6 +107,7 @@ impl EventStateMachine {
         let last_unverified = state.last;
         checkpoint.set_checkpointed_event(last_unverified);
 
+        // Replay the events that follow it.
         loop {
             let next = EventSeq(state.last.0.saturating_add(1));
             let page = store.read_events(next, PAGE_EVENTS)?;
@@ -163,18 +167,22 @@ impl EventStateMachine {
                 state.last, batch.after
             )));
         }
+
+        // The batch was decided on an older state: another batch has been applied since.
         if batch.after < state.last {
             return Ok(ApplyOutcome::Superseded);
         }
 
+        // The leader computed the resulting state when it decided the batch. Use that state if it
+        // is available, and apply the events otherwise.
         if let Some(last_event) = batch.events.last()
             && let Some(prepared_state) = self.prepared.take_if_matches_event(last_event)
         {
             *state = prepared_state;
         } else {
-            let next = Arc::make_mut(state);
+            let next_state = Arc::make_mut(state);
             for envelope in &batch.events {
-                next.apply(envelope).map_err(event_apply_error)?;
+                next_state.apply(envelope).map_err(event_apply_error)?;
             }
         }
 
@@ -211,6 +219,7 @@ impl RaftStateMachine<Types> for EventStateMachine {
             let mut write = WriteBatch::default();
             let mut answer = ApplyOutcome::Done;
 
+            // Apply the entry to a private copy of the state, and collect its writes.
             match &entry.payload {
                 EntryPayload::Blank => {}
                 EntryPayload::Normal(batch) => {
@@ -226,7 +235,9 @@ impl RaftStateMachine<Types> for EventStateMachine {
             // Not synced: events and position are one write, and the Raft log can always repeat it.
             self.store.write(write)?;
 
-            if state.last != self.state.borrow().last {
+            // If the entry added events, publish the new state and write a checkpoint when due.
+            let has_new_events = state.last != self.state.borrow().last;
+            if has_new_events {
                 if self.checkpoint.claim_write_if_due(state.last) {
                     let checkpoint = self.checkpoint.clone();
                     let state = Arc::clone(&state);
@@ -257,11 +268,12 @@ impl RaftStateMachine<Types> for EventStateMachine {
         meta: &SnapshotMeta,
         snapshot: SnapshotRef,
     ) -> io::Result<()> {
-        let before = Arc::clone(&self.state.borrow());
+        // Compute the new state from the snapshot's events, on a thread that may block.
+        let old_state = Arc::clone(&self.state.borrow());
         let store = Arc::clone(&self.store);
-        let from = snapshot.clone();
-        let take = move || apply_snapshot_events(&store, before, &from);
-        let state = tokio::task::spawn_blocking(take).await.map_err(io::Error::other)??;
+        let source = snapshot.clone();
+        let apply_events = move || apply_snapshot_events(&store, old_state, &source);
+        let state = tokio::task::spawn_blocking(apply_events).await.map_err(io::Error::other)??;
 
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
@@ -276,6 +288,8 @@ impl RaftStateMachine<Types> for EventStateMachine {
             encode_snapshot_metadata(meta, state.last),
         );
         self.store.write(write)?;
+
+        // Publish the new state only once it is on the disk.
         let store = Arc::clone(&self.store);
         tokio::task::spawn_blocking(move || store.sync()).await.map_err(io::Error::other)??;
 
@@ -301,21 +315,28 @@ fn apply_snapshot_events(
     mut state: Arc<ControlState>,
     snapshot: &SnapshotRef,
 ) -> io::Result<Arc<ControlState>> {
-    // Committed events are a prefix of the leader's: only what is missing here is taken.
+    let is_same_store = std::ptr::eq(store, &*snapshot.store);
+
+    // The committed events are a prefix of the leader's, so only the missing ones are read.
     while state.last < snapshot.last {
-        let from = EventSeq(state.last.0.saturating_add(1));
-        let page = snapshot.store.read_events(from, PAGE_EVENTS)?;
+        let first_missing = EventSeq(state.last.0.saturating_add(1));
+        let page = snapshot.store.read_events(first_missing, PAGE_EVENTS)?;
         if page.is_empty() {
             return Err(io::Error::other("the snapshot is missing events"));
         }
 
-        let mut write = WriteBatch::default();
-        for envelope in page.iter().take_while(|e| e.seq <= snapshot.last) {
+        let mut batch = WriteBatch::default();
+        for envelope in &page {
+            // The snapshot's store may also have events that are newer than the snapshot.
+            if envelope.seq > snapshot.last {
+                break;
+            }
             Arc::make_mut(&mut state).apply(envelope).map_err(event_apply_error)?;
-            store.put_event(&mut write, envelope)?;
+            store.put_event(&mut batch, envelope)?;
         }
-        if !std::ptr::eq(store, &*snapshot.store) {
-            store.write(write)?;
+
+        if !is_same_store {
+            store.write(batch)?;
         }
     }
 

@@ -154,7 +154,7 @@ fn open_without_data_loss(path: &Path) -> Result<(DB, Options), rocksdb::Error> 
 }
 
 impl RaftStore {
-    /// Opens or creates the store at `path`.
+    /// Opens or creates the store at `path`. Fails if the store has lost writes that were synced.
     pub fn open(path: &Path, durability: Durability) -> Result<Self, StoreError> {
         let damaged = |reason| StoreError::Damaged { path: path.to_owned(), reason };
         let (db, options) = open_without_data_loss(path).map_err(|error| {
@@ -162,17 +162,21 @@ impl RaftStore {
             let reason = error.into_string();
             match kind {
                 ErrorKind::Corruption => damaged(reason),
+                // RocksDB has no error kind for a store that is locked by another process.
                 _ if reason.contains("lock") => StoreError::InUse(path.to_owned()),
                 _ => StoreError::Open { path: path.to_owned(), reason },
             }
         })?;
 
-        let found = db.latest_sequence_number();
-        if let Some(synced) = sync_watermark::read_watermark(path).filter(|synced| *synced > found)
+        // RocksDB cannot tell a truncated write-ahead log from a shorter one. A separate file, the
+        // watermark, records how many writes were synced.
+        let last_write = db.latest_sequence_number();
+        if let Some(last_synced) = sync_watermark::read_watermark(path)
+            && last_synced > last_write
         {
-            return Err(damaged(format!(
-                "it ends at write {found}, but {synced} writes were synced"
-            )));
+            let reason =
+                format!("it ends at write {last_write}, but {last_synced} writes were synced");
+            return Err(damaged(reason));
         }
 
         let synced = SyncWatermark::open(path).map_err(|error| StoreError::Open {

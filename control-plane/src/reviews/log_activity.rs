@@ -61,30 +61,25 @@ impl LogActivity {
         Ok(())
     }
 
+    /// Updates the recorded activity with the next event of the log.
     fn add_event(&mut self, envelope: &EventEnvelope) -> io::Result<()> {
         let event = &envelope.event;
         let at = envelope.at;
+
+        // The replay of past statements needs every event that can affect a decision.
         if DecisionInputEvent::KINDS.contains(&event.kind().as_str()) {
             let change = serde_json::from_str(envelope.payload_json())?;
             self.history.apply_event(change, envelope.epoch.0, at.0, envelope.actor.to_string());
         }
 
+        // An event that a principal caused counts as a use of each group that permits it.
         if let ActorName::Principal(actor) = &envelope.actor
             && let Some((groups, action)) = self.groups_that_permit(event)
         {
-            // An agent needs its person's groups too.
-            let mut next_in_chain = Some(actor.clone());
-            while let Some(id) = next_in_chain {
-                let principal = self.history.principal_at_epoch(&id, u64::MAX);
-                next_in_chain = principal.and_then(|principal| principal.on_behalf_of.clone());
-
-                let activity = self.principals.entry(id).or_default();
-                for group in &groups {
-                    activity.actions.insert(group.clone(), (at, action));
-                }
-            }
+            self.add_action(actor, &groups, action, at);
         }
 
+        // Track the memberships, and who may review them or vote on each request.
         match event {
             Event::PrincipalAdded { principal } => {
                 self.set_groups(&principal.id, &principal.groups, at)
@@ -92,9 +87,9 @@ impl LogActivity {
             Event::PrincipalGroupsSet { id, groups } => self.set_groups(id, groups, at),
             Event::ReviewSettingsSet { settings } => self.review_settings.clone_from(settings),
             Event::ApprovalRequested { id, request, .. } => self.add_request(id, request, at),
-            Event::ApprovalMoved { id, to, .. } => {
+            Event::ApprovalMoved { id, to: new_id, .. } => {
                 if let Some(approvers) = self.approvers.get(id).cloned() {
-                    self.approvers.insert(to.clone(), approvers);
+                    self.approvers.insert(new_id.clone(), approvers);
                 }
             }
             Event::ApprovalDenied { id, .. }
@@ -109,21 +104,49 @@ impl LogActivity {
         Ok(())
     }
 
+    /// Records `action` as the latest use of `groups` by `actor` and by everyone that it acts for,
+    /// because an agent also needs the groups of its person.
+    fn add_action(
+        &mut self,
+        actor: &PrincipalId,
+        groups: &[String],
+        action: &'static str,
+        at: Timestamp,
+    ) {
+        let latest_epoch = u64::MAX;
+        let mut next_in_chain = Some(actor.clone());
+        while let Some(id) = next_in_chain {
+            let principal = self.history.principal_at_epoch(&id, latest_epoch);
+            next_in_chain = principal.and_then(|principal| principal.on_behalf_of.clone());
+
+            let activity = self.principals.entry(id).or_default();
+            for group in groups {
+                activity.actions.insert(group.clone(), (at, action));
+            }
+        }
+    }
+
     fn set_groups(&mut self, id: &PrincipalId, groups: &BTreeSet<GroupName>, at: Timestamp) {
         let joined = &mut self.principals.entry(id.clone()).or_default().joined;
         *joined =
             groups.iter().map(|it| (it.clone(), joined.get(it).copied().unwrap_or(at))).collect();
     }
 
+    /// Records an approval request that was made at the time `at`.
     fn add_request(&mut self, id: &ApprovalId, request: &ApprovalRequest, at: Timestamp) {
+        // A later vote on the request counts as a use of its approver groups.
         let approvers = request.approver_groups().into_iter().map(str::to_owned).collect();
         self.approvers.insert(id.clone(), approvers);
+
+        // A later run of a template counts as a use of the groups that it was proposed for.
         if let Some(template) = request.template() {
             let groups = self.template_groups.entry(template.name.clone()).or_default();
             groups.extend(template.groups.iter().cloned());
         }
 
-        let requested = if !request.is_for_observe_mode()
+        // Policy had to permit a request for temporary access or for a deployment. Those are kept,
+        // so that a review can decide them again without one of the requester's groups.
+        let policy_request = if !request.is_for_observe_mode()
             && let Some(access) = request.access()
         {
             PolicyRequest::Access {
@@ -142,51 +165,67 @@ impl LogActivity {
         };
 
         let activity = self.principals.entry(request.principal.clone()).or_default();
-        activity.requests.insert(requested, at);
+        activity.requests.insert(policy_request, at);
     }
 
-    /// Returns the groups that let a principal cause `event`, and a phrase for it. An event that is not listed counts for
-    /// `admins`, so that a new kind of event cannot make a membership look unused.
+    /// Returns the groups that let a principal cause `event`, and a phrase that describes the
+    /// action. Returns `None` if the event does not count as the use of a group.
     fn groups_that_permit(&self, event: &Event) -> Option<(Vec<String>, &'static str)> {
-        let (groups, action): (&[&str], _) = match event {
+        let permitted_by = |groups: &[&str], action: &'static str| {
+            let groups: Vec<String> = groups.iter().copied().map(str::to_owned).collect();
+            Some((groups, action))
+        };
+
+        match event {
             Event::ApprovalVoted { id, .. } => {
-                return Some((self.approvers.get(id)?.clone(), "voted on a request"));
+                let approvers = self.approvers.get(id)?;
+                Some((approvers.clone(), "voted on a request"))
             }
             Event::MembershipReviewed { group, .. } => {
-                (&[self.review_settings.reviewer_of(group), GROUP_ADMINS], "reviewed access")
+                let reviewers = self.review_settings.reviewer_of(group);
+                permitted_by(&[reviewers, GROUP_ADMINS], "reviewed access")
             }
+            // Only a request for a configuration change or for observe mode changes settings.
             Event::ApprovalRequested { request, .. }
                 if request.config().is_none() && !request.is_for_observe_mode() =>
             {
-                return None;
+                None
             }
             Event::ApprovalRequested { .. }
             | Event::ClassificationOverridden { .. }
             | Event::ClassificationReset { .. } => {
-                (&[GROUP_ADMINS, GROUP_DBA], "changed settings in Writ")
+                permitted_by(&[GROUP_ADMINS, GROUP_DBA], "changed settings in Writ")
             }
             Event::ApprovalRevoked { id, .. } => {
                 let mut groups = self.approvers.get(id).cloned().unwrap_or_default();
                 groups.extend([GROUP_ADMINS, GROUP_DBA].map(str::to_owned));
-                return Some((groups, "revoked an approval"));
+                Some((groups, "revoked an approval"))
             }
-            Event::SessionKilled { .. } => (&[GROUP_ADMINS, GROUP_DBA], "ended a session"),
-            Event::AlertClosed { .. } => (&[GROUP_ADMINS, GROUP_AUDITORS], "closed an alert"),
-            Event::TokenIssued { token } if token.delegation.is_some() => return None,
-            // The queries of a search are in the lake.
-            Event::DisclosuresSearched { .. }
-            | Event::InvitationUsed { .. }
+            Event::SessionKilled { .. } => {
+                permitted_by(&[GROUP_ADMINS, GROUP_DBA], "ended a session")
+            }
+            Event::AlertClosed { .. } => {
+                permitted_by(&[GROUP_ADMINS, GROUP_AUDITORS], "closed an alert")
+            }
+
+            // The queries of a search are in the lake, and are counted from there.
+            Event::DisclosuresSearched { .. } => None,
+
+            // These events, and the remaining steps of an approval, do not count for any group.
+            Event::TokenIssued { token } if token.delegation.is_some() => None,
+            Event::InvitationUsed { .. }
             | Event::LoggedIn { .. }
             | Event::AccessGranted { .. }
             | Event::AccessRevoked { .. }
             | Event::SlackAccountLinked { .. }
             | Event::SlackAccountUnlinked { .. }
             | Event::CommandRefused { .. }
-            | Event::LevelRaised { .. } => return None,
-            _ if event.approval_id().is_some() => return None,
-            _ => (&[GROUP_ADMINS], "changed settings in Writ"),
-        };
+            | Event::LevelRaised { .. } => None,
+            _ if event.approval_id().is_some() => None,
 
-        Some((groups.iter().map(|it| (*it).to_owned()).collect(), action))
+            // Any other event counts for `admins`, so that a new kind of event cannot make a
+            // membership look unused.
+            _ => permitted_by(&[GROUP_ADMINS], "changed settings in Writ"),
+        }
     }
 }

@@ -138,12 +138,15 @@ impl ReviewService {
         }
     }
 
+    /// Starts each scheduled access review when it is due. Returns when the leader task stops.
     async fn start_reviews_when_due(&self) {
         let mut changes = self.leader.watch_state();
         loop {
             let state = Arc::clone(&changes.borrow_and_update());
             let now = self.leader.log_time();
             let next_start = self.next_start(&state);
+
+            // The extra millisecond makes the pause end after the start, despite rounding.
             let mut pause = match next_start {
                 Some(start) => Duration::from_millis(start.since(now).0 + 1),
                 None => Duration::MAX,
@@ -158,41 +161,46 @@ impl ReviewService {
                 }
             }
 
+            // Wait until the pause ends or the schedule changes. The inner error means that the
+            // channel has closed.
+            let timeout = pause.min(SCHEDULE_CHECK_INTERVAL);
             let schedule_change = changes.wait_for(|state| self.next_start(state) != next_start);
-            let waiting = tokio::time::timeout(pause.min(SCHEDULE_CHECK_INTERVAL), schedule_change);
-            let has_stopped = waiting.await.is_ok_and(|changed| changed.is_err());
+            let has_stopped =
+                matches!(tokio::time::timeout(timeout, schedule_change).await, Ok(Err(_)));
             if has_stopped {
                 return;
             }
         }
     }
 
+    /// Examines the memberships under review whenever a request wants new findings, and publishes
+    /// the result. Never returns.
     async fn examine_on_demand(&self) {
+        // This is kept between examinations, so that each one reads only the new events.
         let mut activity = Arc::default();
         loop {
             self.is_wanted.notified().await;
 
             let state = self.leader.state();
-            let at = self.leader.now();
+            let now = self.leader.now();
             let started = Instant::now();
             let basis = basis_of(&state);
-            let finding = self.find_usage(state, at, &mut activity);
-            let usage = tokio::time::timeout(EXAMINATION_TIMEOUT, finding).await;
-            let usage =
-                usage.unwrap_or_else(|_| Err("the replay did not finish in time".to_owned()));
+
+            let replay = self.find_usage(state, now, &mut activity);
+            let usage = match tokio::time::timeout(EXAMINATION_TIMEOUT, replay).await {
+                Ok(usage) => usage,
+                Err(_) => Err("the replay did not finish in time".to_owned()),
+            };
 
             let finished = Instant::now();
             let duration = started.elapsed();
-            self.latest.send_replace(Some(Arc::new(Examination {
-                at,
-                usage,
-                basis,
-                finished,
-                duration,
-            })));
+            let examination = Examination { at: now, usage, basis, finished, duration };
+            self.latest.send_replace(Some(Arc::new(examination)));
         }
     }
 
+    /// Finds out when each membership under review was last needed, from the event log and the
+    /// lake. `activity` caches the events that earlier calls have read.
     async fn find_usage(
         &self,
         state: Arc<ControlState>,
@@ -203,10 +211,12 @@ impl ReviewService {
         let login = self.lake.as_ref().ok_or(lake_login::UNKNOWN_ADDRESS)?;
         let connection = login.connect("writ reviews").await.map_err(unreadable)?;
 
-        let period = state.log.reviews.settings.interval.unwrap_or(PERIOD_MIN).max(PERIOD_MIN);
-        let period_micros = period.0.saturating_mul(1_000);
+        // The examined period is the interval between reviews, but at least `PERIOD_MIN`.
+        let interval = state.log.reviews.settings.interval.unwrap_or(PERIOD_MIN);
+        let period_micros = interval.max(PERIOD_MIN).0.saturating_mul(1_000);
         let period_start = Timestamp(now.0.saturating_sub_unsigned(period_micros));
 
+        // Read the new events and compile the policy. Both block, so they run on another thread.
         let store = Arc::clone(&self.store);
         let mut log = std::mem::take(activity);
         let last_event = state.last;
@@ -222,23 +232,17 @@ impl ReviewService {
                 databases,
                 None,
                 writ_engines::server_activity,
-            );
-            let replayer = replayer.ok_or("the policy does not compile")?;
+            )
+            .ok_or("the policy does not compile")?;
             Ok((log, replayer))
         });
         let (log, replayer) = preparation.await?;
         *activity = Arc::clone(&log);
 
-        let mut services = Vec::new();
-        for (id, ..) in state.log.reviews.items() {
-            if id.kind() == PrincipalKind::Service {
-                services.push(id.clone());
-            }
-        }
-        services.dedup();
-
-        let lake = &connection.reader;
+        // Read the traffic of all people, and of only those services that the review lists.
+        let services = Self::services_under_review(&state);
         let scope = TrafficScope::PeopleAnd(&services);
+        let lake = &connection.reader;
         let traffic = lake
             .read_traffic(period_start, scope, replayer.context_columns())
             .await
@@ -254,6 +258,18 @@ impl ReviewService {
 
         let inputs = UsageInputs { state, log, traffic, lake_queries, since };
         run_blocking(move || Ok(inputs.examine(replayer))).await
+    }
+
+    /// Returns the services that have a review item.
+    fn services_under_review(state: &ControlState) -> Vec<PrincipalId> {
+        let mut services = Vec::new();
+        for (id, ..) in state.log.reviews.items() {
+            if id.kind() == PrincipalKind::Service {
+                services.push(id.clone());
+            }
+        }
+        services.dedup();
+        services
     }
 }
 

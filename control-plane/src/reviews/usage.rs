@@ -61,30 +61,37 @@ impl MemberUsage {
         }
     }
 
-    /// Examines one statement or request. `effect_of` takes the group that is left, and those that were left before.
+    /// Records which of the member's groups one statement or request needed.
+    ///
+    /// `effect_of(group, already_left)` returns what would change if the member left `group` after
+    /// leaving the groups in `already_left`, or `None` if nothing would change.
     fn examine(
         &mut self,
         at: Timestamp,
         mut effect_of: impl FnMut(&GroupName, &BTreeSet<GroupName>) -> Effect,
     ) {
+        // First try leaving each group on its own.
         let mut dispensable = BTreeSet::new();
         for group in self.since.clone().into_keys() {
-            match effect_of(&group, &BTreeSet::new()) {
-                None => _ = dispensable.insert(group),
-                effect => self.record(&group, at, effect),
+            let effect = effect_of(&group, &BTreeSet::new());
+            if effect.is_some() {
+                self.record(&group, at, effect);
+            } else {
+                dispensable.insert(group);
             }
         }
+
+        // Two groups that grant the same right both appear dispensable, but they must not both be
+        // removed. So try leaving each dispensable group after all the others.
         if dispensable.len() < 2 {
             return;
         }
-
-        // Two groups that grant the same right would both appear unused, and must not both be removed.
         for group in &dispensable {
-            let mut others = dispensable.clone();
-            others.remove(group);
-            if effect_of(group, &others).is_some() {
-                let others: Vec<&str> = others.iter().map(GroupName::as_str).collect();
-                let reason = format!("It would be needed without {}.", others.join(" and "));
+            let mut other_groups = dispensable.clone();
+            other_groups.remove(group);
+            if effect_of(group, &other_groups).is_some() {
+                let names: Vec<&str> = other_groups.iter().map(GroupName::as_str).collect();
+                let reason = format!("It would be needed without {}.", names.join(" and "));
                 self.record(group, at, Some((Need::Redundant, reason)));
             }
         }
@@ -92,34 +99,43 @@ impl MemberUsage {
 }
 
 impl UsageInputs {
+    /// Returns, for each membership under review, whether and when it was last needed.
     pub(super) fn examine(&self, mut replayer: TrafficReplayer) -> UsageFindings {
         let mut members = self.members_under_review();
+
+        // Decide the recorded statements again without each group. A statement counts for the
+        // principal that ran it and for those that it acted for.
         for statements in &self.traffic.groups {
             for id in statements.chain().flat_map(str::parse::<PrincipalId>) {
                 let Some(usage) = members.get_mut(&id) else { continue };
                 usage.examine(statements.last_at, |group, already_left| {
+                    if let Some(effect) = self.effect_of_template(statements, group) {
+                        return Some(effect);
+                    }
                     let removal = GroupRemoval { member: &id, group, already_left };
-                    self.effect_of_template(statements, group).or_else(|| {
-                        let result = replayer.replay(&self.traffic, statements, Some(removal));
-                        describe_replay(statements, result)
-                    })
+                    let result = replayer.replay(&self.traffic, statements, Some(removal));
+                    describe_replay(statements, result)
                 });
             }
         }
 
+        // Votes, requests and changes of settings are in the event log.
         for (id, usage) in &mut members {
             self.examine_log(replayer.current_policies(), id, usage);
         }
 
-        for (id, at) in &self.lake_queries {
+        // A query on the audit log counts as a use of every group that grants access to it.
+        for (id, queried_at) in &self.lake_queries {
             let Some(usage) = members.get_mut(id) else { continue };
-            for group in usage.since.clone().keys().filter(|it| self.grants_lake_access(it)) {
-                let reason = "The member queried the audit log.".to_owned();
-                usage.record(group, *at, Some((Need::Needed, reason)));
+            for group in usage.since.clone().keys() {
+                if self.grants_lake_access(group) {
+                    let reason = "The member queried the audit log.".to_owned();
+                    usage.record(group, *queried_at, Some((Need::Needed, reason)));
+                }
             }
         }
 
-        members.into_iter().map(|(id, it)| (id, it.findings)).collect()
+        members.into_iter().map(|(id, usage)| (id, usage.findings)).collect()
     }
 
     fn members_under_review(&self) -> BTreeMap<PrincipalId, MemberUsage> {
@@ -153,23 +169,30 @@ impl UsageInputs {
         is_for_group.then(|| (Need::Needed, format!("The member ran the template {name}.")))
     }
 
+    /// Records in `usage` which groups the member `id` needed for its activity in the event log.
     fn examine_log(&self, policies: &Policies, id: &PrincipalId, usage: &mut MemberUsage) {
         let Some(activity) = self.log.principals.get(id) else { return };
+
+        // An action, such as a vote, counts for each group that permits it.
         for group in usage.since.clone().keys() {
-            if let Some((at, action)) = activity.actions.get(group.as_str()) {
-                usage.record(group, *at, Some((Need::Needed, format!("The member {action}."))));
+            if let Some((acted_at, action)) = activity.actions.get(group.as_str()) {
+                let reason = format!("The member {action}.");
+                usage.record(group, *acted_at, Some((Need::Needed, reason)));
             }
         }
 
-        // The log lacks the methods of the login.
+        // The log does not record the authentication methods (`amr`) of a request. Each request is
+        // therefore decided both with no method and with every method that a rule mentions.
         let methods_in_rules = strings_in_rules_with_attributes(&self.state.policies, &["amr"]);
         let possible_logins = [Vec::new(), methods_in_rules.unwrap_or_default()];
+
         for (request, at) in &activity.requests {
             let description = match request {
                 PolicyRequest::Access { group, .. } => format!("temporary access to {group}"),
                 PolicyRequest::Deployment { database, .. } => format!("a deployment to {database}"),
             };
 
+            // The request needed a group if leaving that group changes the terms of the request.
             usage.examine(*at, |group, already_left| {
                 let left_before = |name: &GroupName| already_left.contains(name);
                 let left_after = |name: &GroupName| already_left.contains(name) || name == group;
@@ -177,10 +200,8 @@ impl UsageInputs {
                     let terms_before = self.terms_of(policies, id, &left_before, request, *at, amr);
                     let terms_after = self.terms_of(policies, id, &left_after, request, *at, amr);
                     if terms_before != terms_after {
-                        return Some((
-                            Need::Needed,
-                            format!("The member requested {description}."),
-                        ));
+                        let reason = format!("The member requested {description}.");
+                        return Some((Need::Needed, reason));
                     }
                 }
                 None
@@ -188,7 +209,11 @@ impl UsageInputs {
         }
     }
 
-    /// Returns the terms on which policy permits a request of a principal that has left some groups, and whether it may connect.
+    /// Decides `request` as if the principal `id` had left the groups that `has_left` selects.
+    /// `amr` lists the authentication methods of its login.
+    ///
+    /// Returns the terms of approval and whether the principal may connect to the database, or
+    /// `None` if the request would be refused.
     fn terms_of(
         &self,
         policies: &Policies,
@@ -206,17 +231,21 @@ impl UsageInputs {
                 let access = RequestedAccess { group, duration, emergency };
                 let (_, terms) =
                     policies.decide_access_request(&actor.principal, &access, at, amr).ok()?;
-                Some((terms, true))
+
+                // A request for a group involves no database that could refuse a connection.
+                let may_connect = true;
+                Some((terms, may_connect))
             }
-            PolicyRequest::Deployment { environment, database, duration } => {
-                let (_, database) = self.state.database_in_environment(&environment, &database)?;
+            PolicyRequest::Deployment { environment, database: name, duration } => {
+                let (_, database) = self.state.database_in_environment(&environment, &name)?;
                 let epoch = self.state.epoch;
                 let subject = PolicySubject { actor: &actor, database, is_protected: true, epoch };
 
                 // The requester must be able to see the database.
-                let connect_decision =
-                    policies.decide_connect(&subject, &RequestContext::at_time(at));
+                let context = RequestContext::at_time(at);
+                let connect_decision = policies.decide_connect(&subject, &context);
                 let may_connect = connect_decision.verdict == Verdict::Allow;
+
                 let (_, terms) = policies.decide_deployment(&subject, duration, at, amr).ok()?;
                 Some((terms, may_connect))
             }
@@ -224,19 +253,27 @@ impl UsageInputs {
     }
 }
 
+/// Explains to a reviewer how the replay of `statements` without a group differed from the
+/// decision with that group. Returns `None` if the group made no difference.
 fn describe_replay(statements: &StatementGroup, result: ReplayResult) -> Effect {
     use DecisionChange as C;
     let place = format!("{}/{}", statements.inputs.environment, statements.inputs.database);
-    let (change, cause) = match result {
-        // No group could have let it run.
+
+    let changes = match result {
+        Ok(changes) => changes,
+        // No group could have allowed a statement that was denied without being analyzed.
         Err(ReplayObstacle::NoFacts) if statements.inputs.decision == "deny" => return None,
         Err(obstacle) => {
+            // Only the first clause of the obstacle's message fits into the sentence.
             let why = obstacle.as_str().split(';').next().unwrap_or_default();
             let reason = format!("Some statements on {place} cannot be replayed, because {why}.");
             return Some((Need::Unknown, reason));
         }
-        Ok(changes) => changes.into_iter().min_by_key(|(it, _)| (it.widens_access(), *it))?,
     };
+
+    // Only one change is reported. A loss of access takes precedence over a gain.
+    let (change, cause) =
+        changes.into_iter().min_by_key(|(change, _)| (change.widens_access(), *change))?;
 
     let outcome = match change {
         C::Refused => "would have been refused".to_owned(),
@@ -252,6 +289,7 @@ fn describe_replay(statements: &StatementGroup, result: ReplayResult) -> Effect 
         C::LooserLimits => "would have had looser limits".to_owned(),
     };
 
+    // If leaving the group would widen access, then the group restricts its member.
     let need = if change.widens_access() { Need::Restricting } else { Need::Needed };
     Some((need, format!("Without it, a statement on {place} {outcome}.")))
 }

@@ -123,6 +123,7 @@ impl AdminHandler {
             || (fresh.id() == caller.id() && fresh.authenticated_at().is_some_and(is_recent)))
     }
 
+    /// Issues a short-lived token with which a console user can connect to an environment's edges.
     fn connection_token(
         &self,
         caller: &Caller,
@@ -139,6 +140,8 @@ impl AdminHandler {
                 environment.name
             )));
         }
+
+        // An empty reply means that the user must log in at the identity provider again.
         if !self.has_recent_login(caller, fresh_login_token)? {
             return Ok(v1::ConnectionToken::default());
         }

@@ -56,6 +56,7 @@ impl AdminHandler {
     }
 
     /// Returns a code that the console can exchange once for `token`, and the code's expiry time.
+    /// The exchange must present the same `oauth_binding`, which is empty for a sign-in link.
     pub(crate) fn issue_one_time_code(
         &self,
         caller: &Caller,
@@ -66,14 +67,17 @@ impl AdminHandler {
         let user = caller.id().clone();
         let now = self.leader.now();
 
+        // Discard expired links, then limit the number of unused links that one user can have.
         let mut pending = self.links.pending.lock();
         pending.retain(|_, link| link.expires_at > now);
-        if pending.values().filter(|link| link.user == user).count() >= LINKS_PER_USER_MAX {
+        let unused_links = pending.values().filter(|link| link.user == user).count();
+        if unused_links >= LINKS_PER_USER_MAX {
             return Err(Status::failed_precondition(
                 "you have too many unused links; try again in two minutes",
             ));
         }
 
+        // The link never outlasts its token. Only the hash of the code is stored.
         let code = self.ids.new_secret("link");
         let token = Secret::new(token.to_owned());
         let expires_at = now.plus(LINK_LIFETIME).min(token_expires_at);

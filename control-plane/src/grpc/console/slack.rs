@@ -31,6 +31,7 @@ impl ConsoleRpcs {
         })
     }
 
+    /// Issues a short-lived code with which the caller can link a Slack account.
     pub(super) fn issue_code(
         &self,
         caller: &Caller,
@@ -47,10 +48,13 @@ impl ConsoleRpcs {
                 "only a person can link a Slack account; log in under your own name",
             ));
         }
+
+        // An empty reply means that the user must log in at the identity provider again.
         if !admin.has_recent_login(caller, &request.fresh_login_token)? {
             return Ok(v1::SlackLinkCode::default());
         }
 
+        // The code consists of the first hexadecimal digits of a random secret.
         let code: String = admin
             .ids
             .new_secret("")
@@ -59,6 +63,7 @@ impl ConsoleRpcs {
             .take(CODE_DIGITS)
             .collect();
 
+        // Store the code together with the facts of the login that requested it.
         let origin = CodeOrigin {
             generation: caller.actor().principal.token_generation,
             single_sign_on: caller.authentication_facts().is_some(),

@@ -43,6 +43,7 @@ impl AdminHandler {
         let deployment: RequestedDeployment =
             serde_json::from_str(&deployment_json).map_err(invalid_argument)?;
 
+        // Look up the requester and the database.
         let state = self.leader.state();
         let now = self.leader.now();
         let actor = state
@@ -52,23 +53,25 @@ impl AdminHandler {
             .database_in_environment(&environment, &database)
             .ok_or_else(|| not_found_error("database", &database, "writ databases list"))?;
 
+        // Policy decides whether the deployment may be requested, and on which terms. It also sees
+        // the authentication methods (`amr`) of the caller's login.
         let subject = PolicySubject {
             actor: &actor,
             database: target,
             is_protected: true,
             epoch: state.epoch,
         };
-        let amr: Vec<String> = caller
-            .authentication_facts()
-            .iter()
-            .flat_map(|facts| facts.amr.iter().cloned())
-            .collect();
+        let amr: Vec<String> = match caller.authentication_facts() {
+            Some(facts) => facts.amr.iter().cloned().collect(),
+            None => Vec::new(),
+        };
         let policies = self.visibility.compiled_policies(&state)?;
         let decision = policies.decide_deployment(&subject, deployment.duration, now, &amr);
         let (rules, terms) = decision.map_err(|denial| {
             Status::permission_denied(format!("{}; {}", denial.reason, denial.next_step))
         })?;
 
+        // Only the holder of the run key can use the approval. The request stores the key's digest.
         let run_key = run_key_digest(&run_key)?;
         let basis = state.policy_and_groups_digest(caller.id());
         let permitted = PermittedDeployment {
@@ -87,7 +90,8 @@ impl AdminHandler {
         self.submit_request(caller, ApprovalCommand::Deployment { id, command }).await
     }
 
-    /// Renews a run's lease. Starts the deployment once it is approved, or ends it if the request has an outcome.
+    /// Renews a run's lease. Starts the deployment once it is approved, or ends it if the request
+    /// has an outcome. While the deployment is active, the reply has a token for it.
     pub(crate) async fn start_renew_or_end_deployment(
         &self,
         caller: &Caller,
@@ -97,6 +101,7 @@ impl AdminHandler {
         let run_key = run_key_digest(&request.run_key)?;
         let not_found = || not_found_error("deployment", &id, "writ approvals list");
 
+        // To anyone but its requester with the right run key, the deployment appears not to exist.
         let state = self.leader.state();
         let approval = state.approvals.get(&id).ok_or_else(not_found)?;
         if approval.check_requester_and_run_key(&caller.actor_name(), &run_key).is_err() {
@@ -104,6 +109,7 @@ impl AdminHandler {
         }
         self.leases.renew(id.clone());
 
+        // An approved deployment waits while another one is running in the same database.
         let is_granted = approval.status == ApprovalStatus::Granted;
         let blocking_deployment = if is_granted {
             state.blocking_deployment(approval).map(ToString::to_string)
@@ -111,6 +117,7 @@ impl AdminHandler {
             None
         };
 
+        // End the deployment if the caller reports an outcome. Otherwise, start it if possible.
         let command = if !request.outcome.is_empty() {
             Some(DeploymentCommand::End { run_key: Some(run_key), reason: request.outcome })
         } else if is_granted && blocking_deployment.is_none() {
@@ -127,6 +134,7 @@ impl AdminHandler {
                 .map_err(|e| to_status(&e))?;
         }
 
+        // Read the state again, because the command may have started or ended the deployment.
         let state = self.leader.state();
         let now = self.leader.now();
         let approval = state.approvals.get(&id).ok_or_else(not_found)?;

@@ -49,6 +49,7 @@ impl AdminHandler {
             deployment: None,
         };
 
+        // Describe the token that the agent will present to the edges of one environment.
         let principal = choose_agent(&state, caller.id(), &agent)?;
         let environment = self.choose_environment(&state, caller, &environment)?;
         let login = caller.login_id().map(str::to_owned);
@@ -60,6 +61,7 @@ impl AdminHandler {
             delegation: Some(Box::new(IssuedDelegation { terms, login })),
         };
 
+        // Record the token in the log. From here on, only the recorded values are used.
         let (issued, state) = self.record_token(caller, requested).await?;
         let Some(recorded) = &issued.delegation else {
             return Err(Status::internal("no delegation was started"));
@@ -72,6 +74,7 @@ impl AdminHandler {
         let delegation =
             Some(delegation_to_proto(&issued, &terms, now, &DelegationUsage::default()));
 
+        // Sign the token for the agent, which acts on behalf of the person.
         let claims = TokenClaims {
             // Policy sees how the person logged in, as it does in the person's own sessions.
             authentication: caller.authentication_facts().cloned(),
@@ -81,6 +84,7 @@ impl AdminHandler {
         let token =
             self.sign_for_caller(caller, &claims).map_err(|e| Status::internal(e.to_string()))?;
 
+        // With an OAuth binding, the reply has a one-time code in place of the token.
         if oauth_binding.is_empty() {
             return Ok(v1::StartDelegationReply { delegation, token, code: String::new() });
         }
@@ -116,22 +120,28 @@ impl AdminHandler {
         }
     }
 
-    /// Returns the active delegations that the caller may see, oldest first.
+    /// Returns the active delegations that the caller may see, oldest first, and the agents and
+    /// MCP endpoints that the caller can use.
     pub(crate) fn visible_delegations(&self, caller: &Caller) -> v1::ListDelegationsReply {
         let state = self.leader.state();
         let now = self.leader.now();
+
+        // Members of `READERS` see every delegation, unless they act under a delegation themselves.
         let callers_delegation = caller.delegation().map(|delegation| &delegation.id);
         let sees_all = callers_delegation.is_none() && state.is_member(caller.id(), &READERS);
 
         let counters = self.fleet.usage_counts();
         let mut delegations = Vec::new();
         for (issued, IssuedDelegation { terms, .. }) in state.active_delegations(now) {
+            // Other callers see the delegations that they started and the one that they act under.
             let is_visible =
                 sees_all || terms.person == *caller.id() || callers_delegation == Some(&terms.id);
-            if terms.deployment.is_some() || !is_visible {
+            let is_deployment = terms.deployment.is_some();
+            if is_deployment || !is_visible {
                 continue;
             }
 
+            // Add up the delegation's usage from the counters of its agent.
             let token = &issued.token;
             let environment_and_agent =
                 (token_environment(token).to_owned(), token.principal.clone());
@@ -146,6 +156,7 @@ impl AdminHandler {
         let mut endpoints = self.fleet.mcp_endpoints(&state);
         endpoints.retain(|endpoint| environments.contains(&endpoint.environment));
 
+        // A caller that acts under a delegation is offered no agents.
         let mut agents = Vec::new();
         if callers_delegation.is_none() {
             let (enabled_agents, _) = state.enabled_agents_default_first(caller.id());

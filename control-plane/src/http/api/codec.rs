@@ -46,10 +46,12 @@ impl Decoder for DynamicCodec {
     }
 }
 
-/// Encodes equal messages as equal bytes, by which a retry is recognized. The library writes maps in random order.
+/// Encodes equal messages as equal bytes, by which a retry is recognized. The library's own
+/// encoding is not suitable, because it writes maps in random order.
 pub(super) fn canonical_bytes(message: &DynamicMessage) -> Vec<u8> {
     let mut out = Vec::new();
     for (field, value) in message.fields() {
+        // Encodes a message that has only this field.
         let encode_field = |value| {
             let mut part = DynamicMessage::new(message.descriptor());
             part.set_field(&field, value);
@@ -57,6 +59,7 @@ pub(super) fn canonical_bytes(message: &DynamicMessage) -> Vec<u8> {
         };
 
         if let Value::Map(map) = value {
+            // Encode each entry separately, so that the entries can be sorted.
             let mut encoded_entries = Vec::new();
             for entry in map.clone() {
                 let single_entry_map = Value::Map([entry].into());
@@ -65,6 +68,7 @@ pub(super) fn canonical_bytes(message: &DynamicMessage) -> Vec<u8> {
             encoded_entries.sort();
             out.extend(encoded_entries.concat());
         } else if field.kind().as_message().is_some() {
+            // Nested messages can contain maps too. A single message is treated as a list of one.
             let items = value.as_list().unwrap_or(std::slice::from_ref(value));
             for nested in items.iter().filter_map(Value::as_message) {
                 let nested_bytes = canonical_bytes(nested);

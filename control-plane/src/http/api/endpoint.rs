@@ -37,6 +37,8 @@ pub(super) fn resolve_all() -> Result<Vec<ApiEndpoint>, &'static str> {
 }
 
 impl ApiEndpoint {
+    /// Resolves `route` against the protobuf descriptors in `pool`. Returns `None` if the route
+    /// names something that the descriptors lack, or a field of an unsuitable type.
     fn resolve(
         pool: &DescriptorPool,
         operation: &'static Operation,
@@ -45,9 +47,11 @@ impl ApiEndpoint {
         let service = pool.get_service_by_name(&format!("writ.v1.{}", operation.service))?;
         let method = service.methods().find(|method| method.name() == operation.method)?;
 
+        // Follow the dotted path `route.field` to the part of the gRPC request that HTTP fills.
+        // The path ends either at a message or at one scalar field.
         let mut input = method.input();
         let mut wrappers = Vec::new();
-        let mut scalar = None;
+        let mut scalar_field = None;
         for name in route.field.split_terminator('.') {
             let field = input.get_field_by_name(name)?;
             match field.kind() {
@@ -55,28 +59,31 @@ impl ApiEndpoint {
                     input = inner;
                     wrappers.push(field);
                 }
-                _ => scalar = Some(field),
+                _ => scalar_field = Some(field),
             }
         }
 
+        // Each `{name}` in the URL sets that scalar field, or else the field of the same name.
         let mut path_fields = Vec::new();
         for segment in route.path.split('/') {
-            if let Some(rest) = segment.strip_prefix('{')
-                && let Some(name) = rest.strip_suffix('}')
+            if let Some(after_brace) = segment.strip_prefix('{')
+                && let Some(name) = after_brace.strip_suffix('}')
             {
-                let field = scalar.clone().or(input.get_field_by_name(name))?;
+                let field = scalar_field.clone().or(input.get_field_by_name(name))?;
                 path_fields.push((name, field));
             }
         }
 
+        // The query or the body sets the remaining fields, unless the route fills only a scalar.
         let mut other_fields = Vec::new();
         for field in input.fields() {
             let is_in_path = path_fields.iter().any(|(_, path_field)| *path_field == field);
-            if scalar.is_none() && !is_in_path {
+            if scalar_field.is_none() && !is_in_path {
                 other_fields.push(field);
             }
         }
 
+        // A paged reply must have a list whose items have string or unsigned integer keys.
         if let Some((list_name, key_names)) = route.list {
             let list =
                 method.output().get_field_by_name(list_name).filter(FieldDescriptor::is_list)?;
@@ -104,6 +111,7 @@ impl ApiEndpoint {
         query: BTreeMap<String, String>,
         body: &[u8],
     ) -> Result<DynamicMessage, ApiProblem> {
+        // Collect all fields in one JSON object, starting with those of the body.
         let mut fields: Map<String, Value> = if body.is_empty() && !self.has_body() {
             Map::new()
         } else {
@@ -119,9 +127,13 @@ impl ApiEndpoint {
             )));
         }
 
+        // Add the query parameters. An operation that has a body accepts none.
         for (name, text) in query {
-            let field =
-                self.other_fields.iter().find(|field| field.name() == name && !self.has_body());
+            let field = if self.has_body() {
+                None
+            } else {
+                self.other_fields.iter().find(|field| field.name() == name)
+            };
             let Some(field) = field else {
                 return Err(ApiProblem::invalid(format!("unknown query parameter `{name}`")));
             };
@@ -132,6 +144,7 @@ impl ApiEndpoint {
             fields.insert(name, value);
         }
 
+        // Add the values from the path. The body may repeat one, but must not contradict it.
         for ((name, field), text) in self.path_fields.iter().zip(path) {
             let body_value = fields.insert(field.name().to_owned(), json!(text));
             if body_value.is_some_and(|value| value != text) {
@@ -141,6 +154,7 @@ impl ApiEndpoint {
             }
         }
 
+        // Convert the fields to a message. An error names the field at fault; "." is the root.
         let mut track = serde_path_to_error::Track::new();
         let deserializer =
             serde_path_to_error::Deserializer::new(Value::Object(fields), &mut track);
@@ -150,6 +164,7 @@ impl ApiEndpoint {
             path => ApiProblem::invalid(format!("{path}: {error}")),
         })?;
 
+        // Wrap the message in the enclosing messages of the gRPC request, innermost first.
         for field in self.wrappers.iter().rev() {
             let mut wrapper = DynamicMessage::new(field.parent_message().clone());
             wrapper.set_field(field, prost_reflect::Value::Message(message));

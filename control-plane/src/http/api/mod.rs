@@ -54,6 +54,7 @@ pub(crate) fn router(
     let document = Bytes::from(openapi::build_document(&endpoints).to_string());
     let document_response = ([(header::CONTENT_TYPE, "application/json")], document);
 
+    // Serve the OpenAPI document, and give each endpoint a handler whose replies are not cached.
     let mut router = Router::new().route("/openapi.json", get(document_response));
     for endpoint in endpoints {
         let route = endpoint.route;
@@ -72,6 +73,7 @@ pub(crate) fn router(
         router = router.route(route.path, on(method_filter, serve));
     }
 
+    // An unknown path or method gets an error that points to the document.
     let refuse_with = |status, code| {
         move || async move {
             let detail = format!("there is no such operation; {PREFIX}/openapi.json lists them");
@@ -126,16 +128,20 @@ async fn read_body(headers: &HeaderMap, body: Body, bytes_max: usize) -> Result<
 }
 
 impl RouteHandler {
+    /// Translates an HTTP request into a gRPC call, and the reply into JSON.
     async fn handle_request(&self, request: Request) -> Result<Response, ApiProblem> {
         let ApiEndpoint { operation, route, method, .. } = &self.endpoint;
         let (mut head, body) = request.into_parts();
 
+        // Authenticate before reading the body, because the size limit depends on the sender.
         let metadata = forwarded_metadata(&head.headers)?;
         let presented = PresentedCredentials { metadata, certificate: None };
         let sender = self.authenticator.authenticate(operation, &presented);
         let size_limit = self.authenticator.request_size_limit(operation, sender)?;
         let body = read_body(&head.headers, body, size_limit.bytes()).await?;
 
+        // Build the message from the path, the query and the body. The paging parameters are
+        // taken out of the query, because this handler does the paging.
         let path_parameters = RawPathParams::from_request_parts(&mut head, &())
             .await
             .map_err(|error| ApiProblem::invalid(error.body_text()))?;
@@ -150,6 +156,7 @@ impl RouteHandler {
         };
         let message = self.endpoint.build_request(path_values, query, &body)?;
 
+        // Call the gRPC method with the client's credentials.
         let request = tonic::Request::from_parts(presented.metadata, Default::default(), message);
         let grpc_path = operation
             .path()
@@ -163,6 +170,7 @@ impl RouteHandler {
             return Ok(stream_json_lines(replies.into_inner()));
         }
 
+        // The method returns its whole list. Keep only the requested page.
         let mut reply = client.unary(request, grpc_path, codec).await?.into_inner();
         let mut next_page_token = None;
         if let Some(page) = page

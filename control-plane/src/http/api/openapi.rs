@@ -16,30 +16,41 @@ pub(super) const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 const ERROR_STATUSES: [&str; 11] =
     ["400", "401", "403", "404", "409", "413", "415", "429", "500", "503", "504"];
 
-/// Returns the whole document.
+/// Returns the OpenAPI document that describes `endpoints`.
 pub(super) fn build_document(endpoints: &[ApiEndpoint]) -> Value {
+    // Describe the operations, by path and then by HTTP method.
     let mut schemas = SchemaSet::default();
     let mut paths = BTreeMap::<_, BTreeMap<_, _>>::new();
     for endpoint in endpoints {
-        paths
-            .entry(endpoint.route.path)
-            .or_default()
-            .insert(endpoint.route.verb.to_lowercase(), schemas.describe_operation(endpoint));
+        let operations = paths.entry(endpoint.route.path).or_default();
+        let verb = endpoint.route.verb.to_lowercase();
+        operations.insert(verb, schemas.describe_operation(endpoint));
     }
 
-    let text = |description: &str| json!({"type": "string", "description": description});
-    let fields = json!({
-        "title": text("The name of the HTTP status."),
+    // The two shared responses have the fields of an error. A pending change also has the ID of
+    // its approval request.
+    let text_schema = |description: &str| json!({"type": "string", "description": description});
+    let error_fields = json!({
+        "title": text_schema("The name of the HTTP status."),
         "status": {"type": "integer", "description": "The HTTP status."},
-        "code": text("The kind of error, for programs."),
-        "detail": text("The cause and the next step, for people."),
+        "code": text_schema("The kind of error, for programs."),
+        "detail": text_schema("The cause and the next step, for people."),
     });
-    let with_id = with_field(fields.clone(), "approval", Some(text("The ID of the request.")));
-    let pending = schemas.add_and_reference(
-        "PendingChange",
-        json!({"type": "object", "properties": with_id, "required": ["detail", "approval"]}),
-    );
-    let error = schemas.add_and_reference("Problem", json!({"type": "object", "properties": fields, "required": ["title", "status", "code", "detail"]}));
+    let approval_field = text_schema("The ID of the request.");
+    let pending_fields = with_field(error_fields.clone(), "approval", Some(approval_field));
+
+    let pending_schema = json!({
+        "type": "object",
+        "properties": pending_fields,
+        "required": ["detail", "approval"],
+    });
+    let error_schema = json!({
+        "type": "object",
+        "properties": error_fields,
+        "required": ["title", "status", "code", "detail"],
+    });
+    let pending_reference = schemas.add_and_reference("PendingChange", pending_schema);
+    let error_reference = schemas.add_and_reference("Problem", error_schema);
 
     json!({
         "openapi": "3.1.0",
@@ -50,8 +61,14 @@ pub(super) fn build_document(endpoints: &[ApiEndpoint]) -> Value {
         "components": {
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
             "responses": {
-                "Problem": {"description": "An error.", "content": {problem::MEDIA_TYPE: {"schema": error}}},
-                "PendingChange": {"description": "The change waits for a second administrator.", "content": {"application/json": {"schema": pending}}},
+                "Problem": {
+                    "description": "An error.",
+                    "content": {problem::MEDIA_TYPE: {"schema": error_reference}},
+                },
+                "PendingChange": {
+                    "description": "The change waits for a second administrator.",
+                    "content": {"application/json": {"schema": pending_reference}},
+                },
             },
             "schemas": schemas.0,
         },
@@ -94,8 +111,11 @@ impl SchemaSet {
         json!({"$ref": format!("#/components/schemas/{name}")})
     }
 
+    /// Returns the OpenAPI operation object for `endpoint`, and adds the schemas that it refers to.
     fn describe_operation(&mut self, endpoint: &ApiEndpoint) -> Value {
         let ApiEndpoint { operation, route, method, input, other_fields, .. } = endpoint;
+
+        // The first sentence is the summary. The description has the rest and the permitted groups.
         let (summary, details) = route.description.split_once('.').unwrap_or_default();
         let mut description = details.to_owned();
         if let Some(groups) = operation.groups
@@ -104,15 +124,20 @@ impl SchemaSet {
             description += &format!(" For `{}`.", groups.join("`, `"));
         }
 
-        let page_token_schema = json!({"type": "string", "description": "the `page_token` of the next page; empty: this is the last one"});
-        let reply_schema =
-            self.message_schema(&method.output(), route.list.map(|_| page_token_schema));
+        // The reply of a paged list has an extra field for the token of the next page.
+        let page_token_schema = json!({
+            "type": "string",
+            "description": "the `page_token` of the next page; empty: this is the last one",
+        });
+        let page_token = route.list.is_some().then_some(page_token_schema);
+        let reply_schema = self.message_schema(&method.output(), page_token);
         let (media_type, success_text) = if method.is_server_streaming() {
             (STREAM_MEDIA_TYPE, "One object on each line.")
         } else {
             ("application/json", "Success.")
         };
 
+        // Any call can fail. A call that is not a GET can also wait for an approval (202).
         let mut responses = BTreeMap::new();
         for status in ERROR_STATUSES {
             responses.insert(status, json!({"$ref": "#/components/responses/Problem"}));
@@ -124,6 +149,7 @@ impl SchemaSet {
             responses.insert("202", json!({"$ref": "#/components/responses/PendingChange"}));
         }
 
+        // The body has the fields of the input that the path does not set.
         let mut request_body = None;
         if endpoint.has_body() {
             let schema = if endpoint.path_fields.is_empty() {
@@ -144,6 +170,8 @@ impl SchemaSet {
             "parameters": parameters,
             "responses": responses,
         });
+
+        // An operation whose credential is in the message needs no bearer token.
         if operation.credential == Credential::InMessage {
             object = with_field(object, "security", Some(json!([])));
         }
@@ -151,12 +179,15 @@ impl SchemaSet {
         with_description(object, &description)
     }
 
+    /// Returns the OpenAPI descriptions of an endpoint's path, query and header parameters.
     fn describe_parameters(&mut self, endpoint: &ApiEndpoint) -> Vec<Value> {
         let mut parameters = Vec::new();
         for (name, field) in &endpoint.path_fields {
             let schema = self.type_schema(&field.kind());
             parameters.push(describe_parameter("path", name, &schema));
         }
+
+        // Without a body, the fields that are not in the path are query parameters.
         if !endpoint.has_body() {
             for field in &endpoint.other_fields {
                 let schema = self.field_schema(field);
@@ -164,12 +195,19 @@ impl SchemaSet {
             }
         }
 
+        // A list is returned in pages.
         if endpoint.route.list.is_some() {
-            let size_schema = json!({"type": "integer", "minimum": 1, "maximum": PAGE_ITEMS_MAX, "default": DEFAULT_PAGE_ITEMS});
+            let size_schema = json!({
+                "type": "integer",
+                "minimum": 1,
+                "maximum": PAGE_ITEMS_MAX,
+                "default": DEFAULT_PAGE_ITEMS,
+            });
             parameters.push(describe_parameter("query", "page_size", &size_schema));
             parameters.push(describe_parameter("query", "page_token", &json!({"type": "string"})));
         }
 
+        // A call that can change something accepts a key that makes a retry safe.
         if endpoint.route.verb != "GET" {
             let key_schema =
                 json!({"type": "string", "minLength": 1, "maxLength": IDEMPOTENCY_KEY_BYTES_MAX});
@@ -209,6 +247,7 @@ impl SchemaSet {
         with_description(schema, &proto_comment(&field.parent_file(), field.path()))
     }
 
+    /// Returns the JSON schema of a protobuf type. For a message or an enum, this is a reference.
     fn type_schema(&mut self, kind: &Kind) -> Value {
         match kind {
             Kind::Double | Kind::Float => json!({"type": "number"}),
@@ -229,7 +268,8 @@ impl SchemaSet {
             Kind::Bytes => json!({"type": "string", "format": "byte"}),
             Kind::Message(message) => self.message_schema(message, None),
             Kind::Enum(choices) => {
-                let names: Vec<_> = choices.values().map(|it| it.name().to_owned()).collect();
+                let names: Vec<_> =
+                    choices.values().map(|choice| choice.name().to_owned()).collect();
                 self.add_and_reference(choices.name(), json!({"type": "string", "enum": names}))
             }
         }

@@ -32,13 +32,15 @@ impl ApiProblem {
 
 impl From<Status> for ApiProblem {
     fn from(status: Status) -> Self {
+        // A change that waits for a second administrator is a gRPC error with the request's id in
+        // its metadata. Over HTTP it is "202 Accepted", whatever the gRPC code is.
         let approval = status
             .metadata()
             .get(APPROVAL_METADATA_KEY)
-            .and_then(|it| it.to_str().ok())
-            .filter(|it| !it.is_empty());
+            .and_then(|value| value.to_str().ok())
+            .filter(|id| !id.is_empty());
 
-        let (http, code) = match status.code() {
+        let (http_status, code) = match status.code() {
             _ if approval.is_some() => (StatusCode::ACCEPTED, "approval_required"),
             Code::InvalidArgument => (StatusCode::BAD_REQUEST, "invalid_request"),
             Code::Unauthenticated => (StatusCode::UNAUTHORIZED, "unauthenticated"),
@@ -60,7 +62,10 @@ impl From<Status> for ApiProblem {
             }
         };
 
-        Self { approval: approval.map(str::to_owned), ..Self::new(http, code, status.message()) }
+        Self {
+            approval: approval.map(str::to_owned),
+            ..Self::new(http_status, code, status.message())
+        }
     }
 }
 

@@ -99,7 +99,10 @@ fn required_text(answer: &Value, field: &str) -> Result<String, DeliveryError> {
 }
 
 impl SlackApi<'_> {
+    /// Calls a method of Slack's Web API, and returns its answer if that reports success.
     async fn call(self, method: &str, token: &str, body: &Value) -> Result<Value, DeliveryError> {
+        const ERROR_CHARS_MAX: usize = 60;
+
         let url = format!("{}{method}", self.target.api_url);
         let url = Url::parse(&url).map_err(|error| error.to_string())?;
         let headers = vec![("authorization", format!("Bearer {token}"))];
@@ -115,14 +118,22 @@ impl SlackApi<'_> {
             return Ok(answer);
         }
 
+        // The error code comes from outside, so limit its characters and its length.
         let raw_error = answer["error"].as_str().unwrap_or_default();
-        let error: String =
-            raw_error.chars().filter(|c| c.is_ascii_lowercase() || *c == '_').take(60).collect();
+        let error: String = raw_error
+            .chars()
+            .filter(|c| c.is_ascii_lowercase() || *c == '_')
+            .take(ERROR_CHARS_MAX)
+            .collect();
         let problem = format!("Slack answered {method} with the error {error}");
+
+        // An error made from a plain string is temporary, so the call is tried again.
         if TEMPORARY_ERRORS.contains(&error.as_str()) {
             return Err(problem.into());
         }
 
+        // An administrator can correct a problem with the app's own channel, so it is temporary
+        // too.
         let is_own_conversation = body["channel"] == self.target.conversation;
         if is_own_conversation && CONVERSATION_ERRORS.contains(&error.as_str()) {
             let problem =

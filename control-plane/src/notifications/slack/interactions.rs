@@ -83,13 +83,16 @@ async fn submit_as(notifier: &Notifier, user: PrincipalId, command: Command) -> 
         .map_err(|it| it.to_string())
 }
 
-/// Casts the vote of a click. Returns the message for the person who clicked, if the vote was refused.
+/// Casts the vote of a click. Returns the message for the person who clicked, if the vote was
+/// refused.
 pub(super) async fn handle_click(
     notifier: &Notifier,
     workspace: &Workspace,
     payload: &Value,
 ) -> Option<Value> {
     let text = |pointer: &str| text_at(payload, pointer);
+
+    // Only the Approve and Deny buttons are handled.
     let approve = match (text("/type"), text("/actions/0/action_id")) {
         ("block_actions", APPROVE_ACTION) => true,
         ("block_actions", DENY_ACTION) => false,
@@ -108,18 +111,20 @@ pub(super) async fn handle_click(
         Err(problem) => return refuse(problem, None),
     };
 
+    // A click can arrive before the log has recorded its message. In that case, wait for it.
     let conversation = text("/container/channel_id");
-    let ts = text("/container/message_ts");
+    let message_ts = text("/container/message_ts");
     let is_recorded = notifier
         .leader
         .state()
-        .find_approval_of_slack_message(&workspace.name, conversation, ts)
+        .find_approval_of_slack_message(&workspace.name, conversation, message_ts)
         .is_some();
     if !is_recorded {
         // Whoever posts a message holds this lock until the message is recorded.
         drop(notifier.slack.posting.write().await);
     }
 
+    // A click counts only once, and only while it is recent.
     let state = notifier.leader.state();
     let now = notifier.leader.now();
     match notifier.slack.clicks.is_new(&account, text("/actions/0/action_ts"), now) {
@@ -128,12 +133,15 @@ pub(super) async fn handle_click(
         Err(problem) => return refuse(problem, None),
     }
 
+    // The Slack account must be linked to a Writ user.
     let voter = match state.slack_voter(&account, now) {
         Ok(voter) => voter.clone(),
         Err(refusal) => return refuse(refusal.to_string(), Some(LINK_PAGE)),
     };
 
-    let Some(approval) = state.find_approval_of_slack_message(&workspace.name, conversation, ts)
+    // The message must show a request that is still pending.
+    let Some(approval) =
+        state.find_approval_of_slack_message(&workspace.name, conversation, message_ts)
     else {
         let problem = "Writ does not know this message; use the inbox".to_owned();
         return refuse(problem, Some("/inbox"));
@@ -143,6 +151,7 @@ pub(super) async fn handle_click(
         return refuse("the request has already ended".to_owned(), Some(&approval_page));
     }
 
+    // Submit the vote as that user, with the reason that was typed into the message.
     let reason_pointer = format!("/state/values/{REASON_FIELD}/{REASON_FIELD}/value");
     let reason = text(&reason_pointer).trim().to_owned();
     let follow_up = notifier.ids.new_id("apr", now).parse().ok()?;
@@ -169,23 +178,24 @@ pub(super) async fn handle_command(
     }
 }
 
+/// Runs a `/writ` slash command. Returns the reply for its sender, or the reason for a refusal.
 async fn run_command(
     notifier: &Notifier,
     workspace: &Workspace,
     payload: &Value,
 ) -> Result<String, String> {
-    let account = account_in_workspace(
-        workspace,
-        &[text_at(payload, "/team_id")],
-        text_at(payload, "/user_id"),
-    )?;
+    let teams = [text_at(payload, "/team_id")];
+    let account = account_in_workspace(workspace, &teams, text_at(payload, "/user_id"))?;
 
-    // Slack keeps the formatting of a pasted command.
-    let words = text_at(payload, "/text")
-        .split(|it: char| it.is_whitespace() || it == '`')
-        .filter(|it| !it.is_empty());
-    match words.collect::<Vec<_>>().as_slice() {
+    // Slack keeps the formatting of a pasted command, so backticks also separate words.
+    let words: Vec<&str> = text_at(payload, "/text")
+        .split(|c: char| c.is_whitespace() || c == '`')
+        .filter(|word| !word.is_empty())
+        .collect();
+
+    match words.as_slice() {
         ["link", code] => {
+            // The one-time code identifies the Writ user to whom it was issued.
             let redeemed = notifier.slack.codes.redeem(code, notifier.leader.now());
             let (user, CodeOrigin { generation, single_sign_on }) =
                 redeemed.ok_or("the code is wrong, used or expired; get a new one")?;
@@ -199,8 +209,8 @@ async fn run_command(
             let state = notifier.leader.state();
             let (user, _) =
                 state.find_slack_link(&account).ok_or("your Slack account is not linked")?;
-            submit_as(notifier, user.clone(), Command::Slack(SlackCommand::UnlinkSlackAccount))
-                .await?;
+            let unlink = SlackCommand::UnlinkSlackAccount;
+            submit_as(notifier, user.clone(), Command::Slack(unlink)).await?;
             Ok(format!("Your Slack account is no longer linked to {user}."))
         }
         _ => Ok(USAGE.to_owned()),

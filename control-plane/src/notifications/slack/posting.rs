@@ -32,6 +32,8 @@ pub(in crate::notifications) fn plan_deliveries(
     let notification = Notification::from_event(state, envelope);
     let is_selected =
         notification.as_ref().is_some_and(|notification| channel.filter.matches(notification));
+
+    // An event that concerns no approval gets a plain message, if the channel's filter selects it.
     let Some(approval) = envelope.event.approval_id().and_then(|id| state.approvals.get(id)) else {
         return match notification {
             Some(notification) if is_selected => vec![Delivery::Plain(notification)],
@@ -39,6 +41,8 @@ pub(in crate::notifications) fn plan_deliveries(
         };
     };
 
+    // An event without a notification matters only if it is a vote on a request that this channel
+    // has posted. The posted message is then updated.
     let is_posted = approval.slack_messages.iter().any(|message| message.channel == channel.name);
     let show_request = Delivery::Slack(SlackDelivery::Request(approval.id.clone()));
     let Some(notification) = notification else {
@@ -46,7 +50,8 @@ pub(in crate::notifications) fn plan_deliveries(
         return if is_posted && is_vote { vec![show_request] } else { Vec::new() };
     };
 
-    // Approvers hear of a request only after its person has confirmed it.
+    // Approvers hear of a request only after its person has confirmed it, and only if it needs
+    // votes. Otherwise, the only possible message asks that person to confirm.
     let asks_to_confirm = notification.kind == Kind::ConfirmationRequested;
     if asks_to_confirm || approval.is_unconfirmed() || approval.request.quorum == 0 {
         let is_confirmation_due = is_selected && asks_to_confirm && approval.is_unconfirmed();
@@ -57,10 +62,12 @@ pub(in crate::notifications) fn plan_deliveries(
         return Vec::new();
     }
 
+    // A posted message is kept up to date, even for events that the filter does not select.
     if !is_selected && !is_posted {
         return Vec::new();
     }
 
+    // When the request ends, its requester is also told the outcome.
     let mut deliveries = vec![show_request];
     if matches!(notification.kind, Kind::ApprovalDecided | Kind::ApprovalExpired) {
         let outcome = SlackDelivery::Outcome(approval.id.clone(), notification);
@@ -85,6 +92,7 @@ pub(in crate::notifications) async fn deliver(
     delivery: &SlackDelivery,
     memory: &mut PostingMemory,
 ) -> Result<(), DeliveryError> {
+    // Slack is asked for the app's workspace only once.
     let workspace = match memory.workspace.take() {
         Some(remembered) => remembered,
         None => api.find_workspace().await?,
@@ -93,6 +101,8 @@ pub(in crate::notifications) async fn deliver(
 
     let state = notifier.leader.state();
     let approval_link = |id: &ApprovalId| notifier.console_link(&format!("/approvals/{id}"));
+
+    // A request is shown in the channel. The other deliveries are direct messages to a person.
     let (person, content) = match delivery {
         SlackDelivery::Request(id) => {
             let Some(approval) = state.approvals.get(id) else { return Ok(()) };
@@ -107,7 +117,9 @@ pub(in crate::notifications) async fn deliver(
         }
         SlackDelivery::Outcome(id, notification) => {
             let Some(approval) = state.approvals.get(id) else { return Ok(()) };
-            // Several channels can show a request. The first one in each workspace sends the direct message.
+
+            // Several channels can show a request. The first one in each workspace sends the direct
+            // message.
             let first_message =
                 approval.slack_messages.iter().find(|message| message.workspace == *workspace);
             let is_first_channel =
@@ -116,6 +128,7 @@ pub(in crate::notifications) async fn deliver(
                 return Ok(());
             }
 
+            // An agent's request is reported to the person for whom the agent acts.
             let person =
                 approval.request.on_behalf_of.last().unwrap_or(&approval.request.principal);
             let link = approval_link(id);
@@ -127,6 +140,7 @@ pub(in crate::notifications) async fn deliver(
         }
     };
 
+    // A direct message needs an unexpired link to an account in this workspace.
     if let Some(slack_link) = state.slack_link(person)
         && slack_link.account.workspace == *workspace
         && api.now < slack_link.expires_at
@@ -136,6 +150,8 @@ pub(in crate::notifications) async fn deliver(
     Ok(())
 }
 
+/// Shows `content` as this channel's message for `approval`. Updates the message if it exists.
+/// Otherwise, posts it and records it in the log.
 async fn post_or_update(
     notifier: &Notifier,
     channel: &Channel,
@@ -144,15 +160,18 @@ async fn post_or_update(
     approval: &Approval,
     content: &Value,
 ) -> Result<(), DeliveryError> {
-    let is_own = |it: &&SlackMessage| it.channel == channel.name && it.workspace == workspace;
-    if let Some(posted) = approval.slack_messages.iter().find(is_own) {
+    let is_from_channel =
+        |message: &&SlackMessage| message.channel == channel.name && message.workspace == workspace;
+    if let Some(posted) = approval.slack_messages.iter().find(is_from_channel) {
         return api.update_message(posted, content).await;
     }
 
-    let _posting = notifier.slack.posting.read().await;
+    // A click can arrive before the message is recorded. Its handler waits for this guard.
+    let _posting_guard = notifier.slack.posting.read().await;
     let conversation = api.target.conversation.clone();
     let ts = api.post_message(&conversation, content.clone()).await?;
 
+    // Record the message, which Slack identifies by its conversation and its timestamp (`ts`).
     let message = SlackMessage {
         channel: channel.name.clone(),
         workspace: workspace.to_owned(),
@@ -161,9 +180,11 @@ async fn post_or_update(
     };
     let record =
         Command::Slack(SlackCommand::RecordSlackMessage { approval: approval.id.clone(), message });
-    // Another attempt would post the message again.
-    let unrecorded = |error| {
-        DeliveryError::Refused(format!("a message was posted, but cannot be updated: {error}"))
-    };
-    notifier.leader.submit(ActorName::System, record).await.map(drop).map_err(unrecorded)
+    match notifier.leader.submit(ActorName::System, record).await {
+        Ok(_) => Ok(()),
+        // The error is final, because another attempt would post the message again.
+        Err(error) => Err(DeliveryError::Refused(format!(
+            "a message was posted, but cannot be updated: {error}"
+        ))),
+    }
 }

@@ -28,7 +28,8 @@ fn status_title(approval: &Approval) -> &'static str {
     }
 }
 
-/// Returns the message that shows a request to its approvers at the time `at`. `link` opens it in the console.
+/// Returns the message that shows a request to its approvers at the time `at`. `link` opens it in
+/// the console.
 pub(super) fn render_request(
     state: &ControlState,
     approval: &Approval,
@@ -45,6 +46,8 @@ pub(super) fn render_request(
     };
 
     let mut parts = vec![blocks::title(title), paragraph(&sentence)];
+
+    // The SQL is shown only if the request can be approved in Slack.
     if request.has_statement() && request.slack_approval_obstacle().is_none() {
         parts.push(blocks::code(&request.statement_text));
         if !request.bind_summary.is_empty() {
@@ -52,6 +55,7 @@ pub(super) fn render_request(
         }
     }
 
+    // Explain why the request was made. Each fact takes one line.
     let fact = |label: &str, value: &str| paragraph(&single_line(&format!("{label}: {value}")));
     if request.access().is_some() {
         parts.push(fact("Reason", &request.reason));
@@ -63,6 +67,7 @@ pub(super) fn render_request(
         parts.push(fact("Ticket", ticket));
     }
 
+    // List the votes so far. A pending request also gets the controls for voting.
     let mut votes = Vec::new();
     for vote in approval.votes.iter() {
         let verb = if vote.approve { "Approved" } else { "Denied" };
@@ -75,6 +80,7 @@ pub(super) fn render_request(
         parts.extend(render_decision(state, approval, at));
     }
 
+    // The footer identifies the request and links to the console.
     let mut references = Vec::new();
     if request.has_statement() || request.deployment().is_some() {
         references.push(format!("Database: {}", request.database));
@@ -100,6 +106,8 @@ fn single_line(text: &str) -> String {
 fn render_decision(state: &ControlState, approval: &Approval, at: Timestamp) -> Vec<Value> {
     let request = &approval.request;
     let mut parts = Vec::new();
+
+    // Warn of a dangerous request, and of other people who could be acting as a requester.
     if let Some(danger) = summary::describe_danger(request) {
         parts.push(paragraph(&format!("⚠ {danger}")));
     }
@@ -109,6 +117,7 @@ fn render_decision(state: &ControlState, approval: &Approval, at: Timestamp) -> 
         }
     }
 
+    // Say whose approval is needed next, and until when. A request for a review does not expire.
     let next_step = state.first_incomplete_step(request, &state.valid_approvers(approval, at));
     let awaited = next_step.map(|(_, step)| ApprovalStep::describe(&step)).unwrap_or_default();
     let mut waiting = format!("Waits for {}", escape(&awaited));
@@ -120,6 +129,7 @@ fn render_decision(state: &ControlState, approval: &Approval, at: Timestamp) -> 
     }
     parts.push(markup(&format!("{waiting}.")));
 
+    // Point out the limits of approving in Slack.
     let mut notes = Vec::new();
     if let Some(obstacle) = request.slack_approval_obstacle() {
         notes.push(format!("Approve it in Writ, because {obstacle}."));
@@ -129,10 +139,19 @@ fn render_decision(state: &ControlState, approval: &Approval, at: Timestamp) -> 
     }
     parts.extend(blocks::footnote(&notes));
 
-    let field =
-        json!({ "type": "plain_text_input", "action_id": REASON_FIELD, "max_length": 1_000 });
-    let label = plain_text("Reason, shown to the requester");
-    parts.push(json!({ "type": "input", "block_id": REASON_FIELD, "optional": true, "label": label, "element": field }));
+    // The voter can enter a reason, and then clicks one of the buttons.
+    let reason_field = json!({
+        "type": "plain_text_input",
+        "action_id": REASON_FIELD,
+        "max_length": 1_000,
+    });
+    parts.push(json!({
+        "type": "input",
+        "block_id": REASON_FIELD,
+        "optional": true,
+        "label": plain_text("Reason, shown to the requester"),
+        "element": reason_field,
+    }));
 
     let deny = json!({ "type": "button", "action_id": DENY_ACTION, "text": plain_text("Deny") });
     let buttons: Vec<Value> = approve_button(request).into_iter().chain([deny]).collect();

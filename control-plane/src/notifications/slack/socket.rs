@@ -67,29 +67,36 @@ pub(in crate::notifications) async fn listen(
     }
 }
 
+/// Opens the WebSocket that Slack named. `allow_private` permits private addresses, and also a
+/// socket without TLS.
 async fn open_socket(url: &str, allow_private: bool) -> Result<Socket, String> {
-    let url = match url.split_once("://") {
-        Some(("wss", rest)) => format!("https://{rest}"),
-        Some(("ws", rest)) if allow_private => format!("http://{rest}"),
+    // A WebSocket starts as an HTTP request, so convert the URL's scheme.
+    let http_url = match url.split_once("://") {
+        Some(("wss", location)) => format!("https://{location}"),
+        Some(("ws", location)) if allow_private => format!("http://{location}"),
         _ => return Err("Slack named a socket without TLS".to_owned()),
     };
-    let url = Url::parse(&url).map_err(|it| it.to_string())?;
+    let http_url = Url::parse(&http_url).map_err(|error| error.to_string())?;
 
+    // Send the opening handshake (RFC 6455, section 4.1).
     let key = generate_key();
-    let request = http::client_for(&url, allow_private).await?.get(url);
-    let request = request
+    let request = http::client_for(&http_url, allow_private)
+        .await?
+        .get(http_url)
         .header(header::CONNECTION, "Upgrade")
         .header(header::UPGRADE, "websocket")
         .header(header::SEC_WEBSOCKET_VERSION, "13")
         .header(header::SEC_WEBSOCKET_KEY, &key);
-    let response = tokio::time::timeout(http::RESPONSE_TIMEOUT, request.send()).await;
-    let response =
-        response.map_err(|_| "the socket did not answer")?.map_err(http_client::describe_error)?;
+    let Ok(sent) = tokio::time::timeout(http::RESPONSE_TIMEOUT, request.send()).await else {
+        return Err("the socket did not answer".to_owned());
+    };
+    let response = sent.map_err(http_client::describe_error)?;
 
+    // The server must switch protocols, and prove that it received the key.
     let accept = response.headers().get(header::SEC_WEBSOCKET_ACCEPT);
-    if response.status() != StatusCode::SWITCHING_PROTOCOLS
-        || accept.is_none_or(|it| *it != derive_accept_key(key.as_bytes()))
-    {
+    let is_accepted = response.status() == StatusCode::SWITCHING_PROTOCOLS
+        && accept.is_some_and(|value| *value == derive_accept_key(key.as_bytes()));
+    if !is_accepted {
         return Err(format!("the socket answered {}", response.status()));
     }
 
@@ -113,7 +120,8 @@ impl AppListener {
             .insert(name.clone(), (since.unwrap_or_else(|| self.notifier.leader.now()), problem));
     }
 
-    /// Returns `Ok` when Slack asks for a new connection.
+    /// Connects to Slack and handles its messages. Returns `Ok` when Slack asks for a new
+    /// connection.
     async fn connect_and_serve(&mut self) -> Result<(), String> {
         let allow_private = self.channel.allow_private;
         let api = SlackApi { target: &self.target, allow_private, now: self.notifier.leader.now() };
@@ -124,6 +132,7 @@ impl AppListener {
         let mut pings = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
         let mut last_message_at = Instant::now();
         loop {
+            // Wait for the next message to send: a ping, a handler's answer or an acknowledgement.
             let outgoing = tokio::select! {
                 _ = pings.tick() => {
                     if last_message_at.elapsed() >= SILENCE_TIMEOUT {
@@ -135,6 +144,7 @@ impl AppListener {
                     let Some(answer) = joined.unwrap_or_default() else { continue };
                     Message::text(answer.to_string())
                 }
+                // Further messages stay unread while too many handlers are running.
                 frame = socket.next(), if self.handlers.len() < HANDLERS_MAX => {
                     last_message_at = Instant::now();
                     let frame = frame.ok_or("Slack closed the connection")?;
@@ -160,17 +170,23 @@ impl AppListener {
     fn receive(&mut self, workspace: &Workspace, envelope: Value) -> Option<Value> {
         let notifier = Arc::clone(&self.notifier);
         let workspace = workspace.clone();
-        let id = envelope.get("envelope_id").cloned();
+        let envelope_id = envelope.get("envelope_id").cloned();
 
         match text_at(&envelope, "/type") {
+            // The connection works, so any earlier problem is over.
             "hello" => _ = self.notifier.slack.problems.lock().remove(&self.channel.name),
+            // A command is acknowledged later, together with its answer.
             "slash_commands" => {
                 self.handlers.spawn(async move {
                     let answer = handle_command(&notifier, &workspace, &envelope["payload"]).await;
-                    Some(json!({ "envelope_id": id, "payload": { "text": answer["text"], "blocks": answer["blocks"] } }))
+                    Some(json!({
+                        "envelope_id": envelope_id,
+                        "payload": { "text": answer["text"], "blocks": answer["blocks"] },
+                    }))
                 });
                 return None;
             }
+            // A click is acknowledged at once. If its vote is refused, only the voter is told.
             "interactive" => {
                 let target = Arc::clone(&self.target);
                 let allow_private = self.channel.allow_private;
@@ -189,7 +205,7 @@ impl AppListener {
             _ => {}
         }
 
-        id.map(|id| json!({ "envelope_id": id }))
+        envelope_id.map(|envelope_id| json!({ "envelope_id": envelope_id }))
     }
 }
 
