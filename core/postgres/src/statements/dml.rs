@@ -406,7 +406,7 @@ impl NameResolver<'_> {
                 [] => false,
             };
             if is_target_star {
-                for column in columns {
+                for column in columns.iter() {
                     clause.exprs.push(returning_column_node(target, column));
                 }
                 continue;
