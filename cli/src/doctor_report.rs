@@ -21,6 +21,26 @@ pub(crate) struct Finding {
     fix: String,
 }
 
+impl Finding {
+    /// Returns the severity as it is printed.
+    fn status(&self) -> &'static str {
+        match self.severity {
+            Severity::Ok => "ok",
+            Severity::Warning => "warn",
+            Severity::Failure => "fail",
+        }
+    }
+
+    fn to_json(&self) -> Value {
+        json!({
+            "status": self.status(),
+            "check": self.check,
+            "message": self.message,
+            "fix": self.fix,
+        })
+    }
+}
+
 /// The findings so far, in the order in which they are shown.
 #[derive(Debug, Default)]
 pub(crate) struct Report(pub(crate) Vec<Finding>);
@@ -65,36 +85,29 @@ impl Report {
         self.0.iter().filter(|finding| finding.severity == severity).count()
     }
 
+    /// Prints the findings, either as a JSON array or as text that ends with a summary.
     pub(crate) fn print(&self, format: OutputFormat) {
-        let status = |finding: &Finding| match finding.severity {
-            Severity::Ok => "ok",
-            Severity::Warning => "warn",
-            Severity::Failure => "fail",
-        };
-
         if format == OutputFormat::Json {
-            let row = |it: &Finding| json!({ "status": status(it), "check": it.check, "message": it.message, "fix": it.fix });
-            return print_json(&self.0.iter().map(row).collect::<Value>());
+            let rows: Value = self.0.iter().map(Finding::to_json).collect();
+            print_json(&rows);
+            return;
         }
 
+        // Each finding takes one line. Its fix is on the next line, aligned with the message.
         for finding in &self.0 {
-            say!(
-                "{:<5} {:<16} {}",
-                status(finding),
-                finding.check,
-                finding.message.replace('\n', " ")
-            );
+            let message = finding.message.replace('\n', " ");
+            say!("{:<5} {:<16} {}", finding.status(), finding.check, message);
             if !finding.fix.is_empty() {
                 say!("{:22} → {}", "", finding.fix);
             }
         }
 
-        match (
-            self.count_with_severity(Severity::Failure),
-            self.count_with_severity(Severity::Warning),
-        ) {
-            (0, 0) => say!("\nAll checks passed."),
-            (failures, warnings) => say!("\nFailures: {failures}. Warnings: {warnings}."),
+        let failures = self.count_with_severity(Severity::Failure);
+        let warnings = self.count_with_severity(Severity::Warning);
+        if failures == 0 && warnings == 0 {
+            say!("\nAll checks passed.");
+        } else {
+            say!("\nFailures: {failures}. Warnings: {warnings}.");
         }
     }
 }

@@ -55,23 +55,28 @@ pub(crate) fn edge_for_engine(edge: Option<&str>, engine: DatabaseEngine) -> Opt
 }
 
 impl EdgeRoute {
-    /// Gets a token for `database`, and asks the control plane for an edge unless one is given. `engine`
-    /// applies if the user has only an edge's token, with which the control plane cannot be asked.
+    /// Gets a token for `database`, and selects the edge to connect to.
+    ///
+    /// `edge` is the user's choice, if any. `engine` applies if the user has only an edge's token,
+    /// with which the control plane cannot be asked.
     pub(crate) async fn find(
         settings: &ClientSettings,
         database: &str,
         engine: DatabaseEngine,
         edge: Option<&str>,
     ) -> Result<Self> {
+        // Reject a malformed address before making any request.
         if let Some(edge) = edge {
             split_edge_address(edge)?;
         }
+
         let credentials = token_exchange::for_database(settings, database).await?;
         let engine = credentials.engine.unwrap_or(engine);
 
-        let edge = edge_for_engine(edge, engine);
-        let address = match edge {
-            Some(edge) => edge.to_owned(),
+        // The user's choice takes precedence, provided that it applies to this engine.
+        let pinned_edge = edge_for_engine(edge, engine);
+        let address = match pinned_edge {
+            Some(address) => address.to_owned(),
             None => find_fastest_edge(settings, database).await?,
         };
 
@@ -81,7 +86,7 @@ impl EdgeRoute {
             database: credentials.database,
             engine,
             principal: credentials.principal,
-            is_pinned: edge.is_some(),
+            is_pinned: pinned_edge.is_some(),
             renews_token: true,
             edge: Mutex::new(address),
             token: Mutex::new(credentials.token),

@@ -15,29 +15,31 @@ struct SingleLineWriter<W> {
 impl<W: Write> Write for SingleLineWriter<W> {
     /// Writes one complete event. The subscriber formats each event before it writes it.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        let (line, end) = match event {
-            [line @ .., b'\n'] => (line, &b"\n"[..]),
-            line => (line, &b""[..]),
-        };
+        // The final newline is the only one that is not escaped.
+        let line = event.strip_suffix(b"\n").unwrap_or(event);
 
-        let mut written = Vec::with_capacity(event.len());
-        for (at, byte) in line.iter().enumerate() {
-            let is_plain = match byte {
+        // Escape control characters, so that untrusted input cannot forge a log line.
+        let mut escaped_line = Vec::with_capacity(event.len());
+        for (index, byte) in line.iter().enumerate() {
+            let is_harmless = match byte {
                 b'\t' => true,
-                b'\x1b' => self.colours && is_colour_sequence(&line[at + 1..]),
-                byte => !byte.is_ascii_control(),
+                // The escape character is kept only where it starts a colour sequence.
+                b'\x1b' => self.colours && is_colour_sequence(&line[index + 1..]),
+                _ => !byte.is_ascii_control(),
             };
-            if is_plain {
-                written.push(*byte);
+            if is_harmless {
+                escaped_line.push(*byte);
             } else {
-                written.extend(byte.escape_ascii());
+                escaped_line.extend(byte.escape_ascii());
             }
         }
-        written.extend(end);
+        if event.ends_with(b"\n") {
+            escaped_line.push(b'\n');
+        }
 
         // Drop the line if the write fails. The subscriber would report the error to the same
         // stream, and panic in the task that logged.
-        let _ = self.inner.write_all(&written);
+        let _ = self.inner.write_all(&escaped_line);
         Ok(event.len())
     }
 

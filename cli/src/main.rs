@@ -49,6 +49,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// stack.
 const WORKER_STACK_BYTES: usize = 16 * 1024 * 1024;
 
+/// Sets up the process, runs the command, and converts its outcome into an exit code.
 fn main() -> ExitCode {
     let cli = Cli::parse();
     if let Err(failure) = logging::start(cli.command.is_server()) {
@@ -68,6 +69,7 @@ fn main() -> ExitCode {
 
     match outcome {
         Ok(CommandOutcome::Done) => ExitCode::SUCCESS,
+        // The command ran to completion, but its answer is negative, as for a failed check.
         Ok(CommandOutcome::No) => ExitCode::from(1),
         Err(failure) => {
             eprintln!("writ: {failure}");
@@ -103,6 +105,7 @@ fn runtime_builder(command: &Command) -> tokio::runtime::Builder {
     runtime
 }
 
+/// Resolves the client's settings, and dispatches to the subcommand.
 async fn run(cli: Cli) -> Result<CommandOutcome> {
     // Shells run this at startup, so a broken login or token file must not make it fail.
     if let Command::Completions { shell } = cli.command {
@@ -153,7 +156,7 @@ async fn run(cli: Cli) -> Result<CommandOutcome> {
         Command::Cluster { command } => commands::cluster::run(&settings, command).await,
         Command::Audit { command } => commands::audit::run(&settings, command).await,
         Command::Alerts(alerts) => commands::monitoring::alerts::run(&settings, alerts).await,
-        Command::Reviews(it) => commands::monitoring::reviews::run(&settings, it).await,
+        Command::Reviews(reviews) => commands::monitoring::reviews::run(&settings, reviews).await,
         Command::Detections(rules) => commands::monitoring::detections::run(&settings, rules).await,
         Command::Evidence { command } => commands::evidence::run(&settings, command).await,
         Command::Completions { shell } => Ok(commands::completions::run(shell)),

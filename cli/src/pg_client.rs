@@ -13,6 +13,8 @@ use crate::failure::{Failure, Result, chain};
 
 /// The application name that servers see.
 const APPLICATION_NAME: &str = "writ";
+/// The port of a URL that names none.
+const DEFAULT_PORT: u16 = 5432;
 /// Timeout for one connection attempt.
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
@@ -36,34 +38,28 @@ pub(crate) struct PgTarget {
 impl PgTarget {
     /// Parses a libpq URL. Only the parameters that Writ itself writes are supported.
     pub(crate) fn parse(text: &str) -> Result<Self> {
-        let invalid = |what: &str| {
-            Failure::usage(format!(
-                "the URL {what}; use postgresql://USER:PASSWORD@HOST:PORT/DB?sslmode=verify-full&sslrootcert=FILE"
-            ))
-        };
-
-        let url = url::Url::parse(text).map_err(|_| invalid("cannot be parsed"))?;
+        let url = url::Url::parse(text).map_err(|_| invalid_url("cannot be parsed"))?;
         if !matches!(url.scheme(), "postgresql" | "postgres") {
-            return Err(invalid("is not for PostgreSQL"));
+            return Err(invalid_url("is not for PostgreSQL"));
         }
 
-        let host = url.host_str().ok_or_else(|| invalid("names no host"))?.to_owned();
-        let port = url.port().unwrap_or(5432);
-        let user =
-            percent_decode(url.username()).ok_or_else(|| invalid("has an invalid user name"))?;
+        let host = url.host_str().ok_or_else(|| invalid_url("names no host"))?.to_owned();
+        let port = url.port().unwrap_or(DEFAULT_PORT);
+        let user = percent_decode(url.username())
+            .ok_or_else(|| invalid_url("has an invalid user name"))?;
         let password = percent_decode(url.password().unwrap_or_default())
-            .ok_or_else(|| invalid("has an invalid password"))?;
+            .ok_or_else(|| invalid_url("has an invalid password"))?;
         let dbname = percent_decode(url.path().trim_start_matches('/'))
-            .ok_or_else(|| invalid("has an invalid database name"))?;
+            .ok_or_else(|| invalid_url("has an invalid database name"))?;
 
-        let parameter = |name: &str| {
-            url.query_pairs().find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
-        };
-        let ca = if parameter("sslmode").as_deref() == Some("disable") {
+        // Unless TLS is disabled, the URL must name the CA that verifies the server.
+        let ssl_mode = url_parameter(&url, "sslmode");
+        let ca = if ssl_mode.as_deref() == Some("disable") {
             None
         } else {
-            let path = parameter("sslrootcert").ok_or_else(|| invalid("has no sslrootcert"))?;
-            Some(path.into())
+            let path = url_parameter(&url, "sslrootcert")
+                .ok_or_else(|| invalid_url("has no sslrootcert"))?;
+            Some(PathBuf::from(path))
         };
 
         Ok(Self { host, port, user, password, dbname, ca })
@@ -97,6 +93,19 @@ pub(crate) fn percent_encode(text: &str) -> String {
         b => format!("%{b:02X}"),
     };
     text.bytes().map(byte).collect()
+}
+
+/// Returns the usage error for a libpq URL that has `problem`.
+fn invalid_url(problem: &str) -> Failure {
+    Failure::usage(format!(
+        "the URL {problem}; use postgresql://USER:PASSWORD@HOST:PORT/DB?sslmode=verify-full&sslrootcert=FILE"
+    ))
+}
+
+/// Returns the first value of the query parameter `name` in `url`.
+pub(crate) fn url_parameter(url: &url::Url, name: &str) -> Option<String> {
+    let (_, value) = url.query_pairs().find(|(key, _)| key == name)?;
+    Some(value.into_owned())
 }
 
 pub(crate) fn percent_decode(text: &str) -> Option<String> {

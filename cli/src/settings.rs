@@ -248,61 +248,70 @@ impl ClientSettings {
     /// to expire is renewed first, if that is possible.
     pub(crate) async fn session_token(&self) -> Result<String> {
         if let Some(token) = &self.token {
-            // A pipe can be read only once.
-            let file = self.token_file.as_deref().filter(|path| path.is_file());
-            return match file {
-                Some(path) => read_private_file(path),
-                None => Ok(token.clone()),
+            // A regular file is read again, because its token may have been rotated. A pipe can be
+            // read only once.
+            return match &self.token_file {
+                Some(path) if path.is_file() => read_private_file(path),
+                _ => Ok(token.clone()),
             };
         }
 
         if let Some(workload) = &self.workload {
-            let mut session = self.workload_session.lock().await;
-            if let Some(token) = session.as_ref()
-                && decode_claims(token).is_some_and(|claims| claims.is_before_half_lifetime())
-            {
-                return Ok(token.clone());
-            }
-
-            let failure = match workload.log_in(self).await {
-                Ok(token) => {
-                    *session = Some(token.clone());
-                    return Ok(token);
-                }
-                Err(failure) => failure,
-            };
-
-            // If the renewal fails, the old token is used until it expires.
-            if let Some(token) = session.as_ref()
-                && decode_claims(token).is_some_and(|claims| claims.is_unexpired())
-            {
-                return Ok(token.clone());
-            }
-            return Err(failure);
+            return self.workload_session_token(workload).await;
         }
 
+        // A single sign-on login is renewed with its refresh token.
         if self.saved_login.refresh_token.is_some() {
             return federated_login::current_token(self, &self.saved_login).await;
         }
 
-        let saved_token = self.saved_login.token.as_ref();
-        let Some((principal, key)) = self.principal_and_key() else {
-            let missing = || missing_setting_error("token", "WRIT_TOKEN", "--token-file");
-            return saved_token.cloned().ok_or_else(missing);
+        // Without a login key, the saved token cannot be renewed, so it is used as it is.
+        let Some((principal, key_hex)) = self.principal_and_key() else {
+            return match &self.saved_login.token {
+                Some(token) => Ok(token.clone()),
+                None => Err(missing_setting_error("token", "WRIT_TOKEN", "--token-file")),
+            };
         };
 
-        if let Some(token) = saved_token {
-            let expires_at = decode_claims(token).map_or(0, |claims| claims.exp);
+        // With a login key, a new login replaces a token that is missing or about to expire.
+        if let Some(token) = &self.saved_login.token {
+            let expiry_seconds = decode_claims(token).map_or(0, |claims| claims.exp);
             let needed_until_micros = now_micros().saturating_add(TOKEN_REMAINING_MICROS_MIN);
-            if expires_at.saturating_mul(1_000_000) > needed_until_micros {
+            if expiry_seconds.saturating_mul(1_000_000) > needed_until_micros {
                 return Ok(token.clone());
             }
         }
 
-        let key = LoginKey::from_hex(key)?;
+        let key = LoginKey::from_hex(key_hex)?;
         let reply = login_key::log_in(self, principal, &key).await?;
         SavedLogin { token: Some(reply.token.clone()), ..self.saved_login.clone() }.save()?;
         Ok(reply.token)
+    }
+
+    /// Returns the token of the workload's session, which is renewed after half of its lifetime.
+    async fn workload_session_token(&self, workload: &WorkloadToken) -> Result<String> {
+        let mut session = self.workload_session.lock().await;
+        if let Some(token) = session.as_ref()
+            && decode_claims(token).is_some_and(|claims| claims.is_before_half_lifetime())
+        {
+            return Ok(token.clone());
+        }
+
+        let failure = match workload.log_in(self).await {
+            Ok(token) => {
+                *session = Some(token.clone());
+                return Ok(token);
+            }
+            Err(failure) => failure,
+        };
+
+        // If the renewal fails, the old token is used until it expires.
+        if let Some(token) = session.as_ref()
+            && decode_claims(token).is_some_and(|claims| claims.is_unexpired())
+        {
+            return Ok(token.clone());
+        }
+        Err(failure)
     }
 }
 

@@ -327,9 +327,11 @@ impl DatabaseSpec {
         })
     }
 
+    /// Validates the settings, and converts them to the database `name` in `environment`.
     pub(super) fn to_model(&self, environment: &str, name: &str) -> Result<Database> {
         self.password.check_single_source()?;
 
+        // The file holds these settings as text.
         let target_session_attrs =
             parse_optional("target_session_attrs", self.target_session_attrs.as_ref())?;
         let password_from = parse_optional("password_from", self.password.from.as_ref())?;
@@ -342,8 +344,9 @@ impl DatabaseSpec {
             }
         }
 
+        // The settings become the options of `writ databases add`, so both have the same rules.
         let certificate = self.client_certificate.as_ref();
-        let files = TlsFiles {
+        let tls_files = TlsFiles {
             tls_ca_file: self.tls_ca_file.clone(),
             client_certificate_file: certificate.map(|certificate| certificate.file.clone()),
             client_key_file: certificate.map(|certificate| certificate.key_file.clone()),
@@ -362,7 +365,7 @@ impl DatabaseSpec {
             password_variable: self.password.variable.clone(),
             password_from,
             login,
-            files,
+            files: tls_files,
             tls: self.tls.unwrap_or(TlsMode::VerifyFull),
             pooling: self.pooling.unwrap_or(PoolingMode::Session),
             connections_max: self.connections_max.map_or(POOL_SIZE_DEFAULT, Into::into),
@@ -389,10 +392,15 @@ impl ProviderSpec {
                 .map_err(|error| file_error(path, error))?,
             None => String::new(),
         };
+
+        // The file only names the secret's variable. A dry run uses a placeholder if it is not set.
+        let placeholder = "unset";
         let client_secret = match &self.client_secret_env {
-            Some(variable) => secrets.read_from_env(variable, "unset")?,
+            Some(variable) => secrets.read_from_env(variable, placeholder)?,
             None => String::new(),
         };
+
+        // Unless the file chooses a claim, only Entra identifies users by `oid`.
         let subject_is_oid = match &self.subject_claim {
             Some(claim) => *claim == SubjectClaim::Oid,
             None => self.preset == Some(ProviderPreset::Entra),
@@ -439,12 +447,15 @@ impl ChannelSpec {
         webhook.chain(slack).chain(app).chain(teams).chain(pagerduty).chain(email).collect()
     }
 
-    /// Returns each target that is set.
+    /// Returns each target that is set, with its secrets read from environment variables. In a dry
+    /// run, a well-formed placeholder stands for a variable that is not set.
     fn targets(&self, secrets: &mut SecretReader) -> Result<Vec<Target>> {
         let mut targets = Vec::new();
         if let Some(WebhookSpec { url, secret_env }) = &self.webhook {
-            let key = secrets.read_from_env(secret_env, &STANDARD.encode([0; 32]))?;
-            let secret = STANDARD.decode(key.trim_start_matches("whsec_")).map_err(|_| {
+            let placeholder_key = STANDARD.encode([0; 32]);
+            let key = secrets.read_from_env(secret_env, &placeholder_key)?;
+            let encoded_secret = key.trim_start_matches("whsec_");
+            let secret = STANDARD.decode(encoded_secret).map_err(|_| {
                 Failure::usage(format!(
                     "{secret_env} is not Base64; create a secret with `openssl rand -base64 32`"
                 ))
@@ -452,6 +463,7 @@ impl ChannelSpec {
             targets.push(Target::Webhook(v1::WebhookTarget { url: url.clone(), secret }));
         }
 
+        // For Slack and Teams, the URL itself is the secret.
         let placeholder_url = "https://127.0.0.1/";
         if let Some(slack) = &self.slack {
             let url = secrets.read_from_env(&slack.url_env, placeholder_url)?;
@@ -474,7 +486,8 @@ impl ChannelSpec {
         }
 
         if let Some(PagerDutySpec { key_env, api_url }) = &self.pagerduty {
-            let routing_key = secrets.read_from_env(key_env, &"0".repeat(32))?;
+            let placeholder_key = "0".repeat(32);
+            let routing_key = secrets.read_from_env(key_env, &placeholder_key)?;
             targets.push(Target::Pagerduty(v1::PagerDutyTarget {
                 routing_key,
                 url: api_url.clone().unwrap_or_default(),
@@ -498,6 +511,7 @@ impl ChannelSpec {
         Ok(targets)
     }
 
+    /// Returns the request that creates or replaces the channel `name`.
     pub(super) fn to_add_channel_request(
         &self,
         name: &str,
@@ -510,8 +524,12 @@ impl ChannelSpec {
             ));
         };
 
+        // The URL of Slack or Teams is a secret. If it is not set, a dry run uses a loopback
+        // address as its placeholder, and that address must be allowed.
         let has_secret_url = self.slack.is_some() || self.teams.is_some();
         let has_placeholder_url = has_secret_url && secrets.missing_variable.is_some();
+        let allow_private = self.allow_private || has_placeholder_url;
+
         let filter = v1::ChannelFilter {
             environments: self.environments.clone(),
             groups: self.groups.clone(),
@@ -522,8 +540,7 @@ impl ChannelSpec {
             name: name.to_owned(),
             target: Some(target),
             filter: Some(filter),
-            // The placeholder for a secret URL needs no name lookup.
-            allow_private: self.allow_private || has_placeholder_url,
+            allow_private,
             replace: true,
         })
     }

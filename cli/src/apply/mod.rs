@@ -43,6 +43,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
     let mut admin = client::connect(settings).await?;
     let planned = build_plan(settings, &mut admin, &manifest, args).await?;
 
+    // Show the plan. JSON and Markdown output include it in the final result instead.
     let mut changes = Vec::new();
     for (step, result) in &planned.steps {
         changes.push(ShownChange::from_step(step, *result));
@@ -62,8 +63,9 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
     let removed = count(Action::Remove);
     let needs_prune = removed > 0 && !args.prune;
     let changes_json: Value = changes.iter().map(ShownChange::to_json).collect();
-    let mut value = json!({ "changes": changes_json, "applied": false });
+    let mut result_json = json!({ "changes": changes_json, "applied": false });
 
+    // If nothing is to be applied, a summary is the whole result.
     if changes.is_empty() || args.dry_run {
         let mut text = if changes.is_empty() {
             format!("No changes: Writ matches {path}.")
@@ -79,11 +81,12 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
         if is_markdown {
             text = report::pull_request_comment(&changes, &text);
         }
-        print_result(settings.format, &text, &value);
+        print_result(settings.format, &text, &result_json);
         return Ok(CommandOutcome::Done);
     }
 
     if needs_prune {
+        // A removal without `--prune` blocks the whole plan, not only that step.
         let removals = changes.iter().filter(|change| change.action == Action::Remove);
         let labels: Vec<&str> = removals.map(|change| &*change.label).collect();
         return Err(Failure::other(format!(
@@ -97,13 +100,13 @@ pub(crate) async fn run(settings: &ClientSettings, args: &ApplyArgs) -> Result<C
     }
 
     propose_templates_early(settings, &planned, args).await;
-    let next_steps = execute_plan(settings, &mut admin, planned, args, &mut value).await?;
+    let next_steps = execute_plan(settings, &mut admin, planned, args, &mut result_json).await?;
 
-    let epoch = &value["epoch"];
+    let epoch = &result_json["epoch"];
     let text = format!(
         "\nApplied: {added} added, {changed} changed, {removed} removed (epoch {epoch}).{next_steps}"
     );
-    print_result(settings.format, &text, &value);
+    print_result(settings.format, &text, &result_json);
     Ok(CommandOutcome::Done)
 }
 
@@ -113,6 +116,7 @@ async fn propose_templates_early(
     ApplyPlan { steps, templates }: &ApplyPlan,
     args: &ApplyArgs,
 ) {
+    // The command waits for an approval only on a terminal or with `--wait`.
     let needs_approval = steps.iter().any(|(_, result)| result.needs_approval);
     let ends_early = needs_approval && !args.approval.wait && !std::io::stderr().is_terminal();
     if !ends_early {
@@ -131,6 +135,7 @@ async fn propose_templates_early(
         print_note(&note);
     }
 
+    // The new users do not exist until the change is approved.
     if args.invite {
         print_note(
             "note: to invite the new users, run `writ identities invite` after the approval, or pass --wait.",
@@ -138,36 +143,40 @@ async fn propose_templates_early(
     }
 }
 
-/// Makes the changes, and adds the results to `value`. Returns the user's next steps as text.
+/// Makes the changes, and adds the results to `result_json`. Returns the user's next steps as text.
 async fn execute_plan(
     settings: &ClientSettings,
     admin: &mut AdminClient,
     ApplyPlan { mut steps, templates }: ApplyPlan,
     args: &ApplyArgs,
-    value: &mut Value,
+    result_json: &mut Value,
 ) -> Result<String> {
+    // A policy change that needs approval carries a report of its effect for the approver.
     for (step, result) in &mut steps {
         if result.needs_approval
             && let Change::Command(command) = &mut step.change
             && let Some(Command::ApplyPolicies(apply)) = &mut command.command
         {
-            let files = apply.policies.iter().flat_map(|policy| policy.files.clone());
-            let files: Vec<_> = files.map(Into::into).collect();
+            let proposed = apply.policies.iter().flat_map(|policy| policy.files.clone());
+            let files: Vec<_> = proposed.map(Into::into).collect();
             apply.plan =
                 policy::plan::plan_text_for_approver(settings, &args.approval.lake, &files).await;
         }
     }
 
-    let request = build_apply_request(steps.iter().map(|(step, _)| step), false);
+    // All steps are applied as one atomic change.
+    let is_dry_run = false;
+    let request = build_apply_request(steps.iter().map(|(step, _)| step), is_dry_run);
     let applied = client::submit_with_approval(admin, args.approval.wait, async |admin| {
         let response = admin.apply(request.clone()).await?;
         Ok(response.map(|reply| v1::SubmitReply { epoch: reply.epoch, ..Default::default() }))
     })
     .await?;
-    value["applied"] = json!(true);
-    value["epoch"] = json!(applied.epoch);
+    result_json["applied"] = json!(true);
+    result_json["epoch"] = json!(applied.epoch);
 
-    let mut text = String::new();
+    // An edge must analyze each template, so templates are proposed after their databases exist.
+    let mut next_steps = String::new();
     for Step { label, change: (database, proposal), .. } in templates {
         let submitted = templates::submit_proposal(settings, &database, None, &proposal).await;
         let id = submitted.map_err(|failure| {
@@ -175,19 +184,19 @@ async fn execute_plan(
                 "the other sections are applied, but the {label} was not proposed: {failure}"
             ))
         })?;
-        text += &format!("\nThe {label} waits for approval: writ approvals show {id}");
-        value["requests"][label] = json!(id);
+        next_steps += &format!("\nThe {label} waits for approval: writ approvals show {id}");
+        result_json["requests"][label] = json!(id);
     }
 
     if args.invite {
         for (step, _) in &steps {
             let Some(user) = added_user_id(step) else { continue };
-            let instructions = invite_added_user(settings, admin, user, value).await?;
-            text += &instructions;
+            let instructions = invite_added_user(settings, admin, user, result_json).await?;
+            next_steps += &instructions;
         }
     }
 
-    Ok(text)
+    Ok(next_steps)
 }
 
 /// Returns the steps that have an effect. The control plane has checked that it would accept them.
@@ -200,6 +209,7 @@ async fn build_plan(
     let directory = args.file.parent().unwrap_or(Path::new("."));
     let current = fetch_current_state(admin).await?;
 
+    // Point out likely mistakes in the file.
     if let Some(listed_environments) = &manifest.environments {
         for environment in &current.environments {
             if !listed_environments.contains_key(&environment.name) {
@@ -214,6 +224,7 @@ async fn build_plan(
         print_note(&format!("note: {warning}"));
     }
 
+    // Collect the steps of every section that the file has.
     let mut rule_steps = rules::column_tag_steps(admin, manifest).await?;
     if let Some(spec) = &manifest.two_administrators {
         let step = rules::two_admin_options_step(admin, spec).await?;
@@ -237,25 +248,29 @@ async fn build_plan(
     let other_steps = plan::plan_steps(manifest, &current, directory, rule_steps)?;
     steps.extend(other_steps);
 
-    let dry_run = build_apply_request(steps.iter(), true);
-    let results = admin.apply(dry_run).await?.into_inner().results;
+    // Only the control plane can compare secrets, so a dry run tells which steps have an effect.
+    let is_dry_run = true;
+    let request = build_apply_request(steps.iter(), is_dry_run);
+    let results = admin.apply(request).await?.into_inner().results;
     let effective = steps.into_iter().zip(results).filter(|(_, result)| result.has_effect);
     Ok(ApplyPlan { steps: effective.collect(), templates })
 }
 
+/// Reads the configuration that the control plane has now. Fails unless the caller is an
+/// administrator.
 async fn fetch_current_state(admin: &mut AdminClient) -> Result<CurrentState> {
-    // Only an administrator receives every setting of a database, and may make this call.
-    admin.apply(build_apply_request([].iter(), true)).await?;
+    // Only an administrator receives every setting of a database. An empty dry run fails for
+    // anybody else.
+    let permission_check = v1::ApplyRequest { changes: Vec::new(), dry_run: true };
+    admin.apply(permission_check).await?;
 
     let mut current = CurrentState::default();
     let databases = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
-    for database in databases {
-        let database =
-            database.try_into().map_err(|error: writ_proto::convert::ConvertError| {
-                Failure::other(format!(
-                    "could not decode a database: {error}; upgrade this program"
-                ))
-            })?;
+    let decode_failure = |error: writ_proto::convert::ConvertError| {
+        Failure::other(format!("could not decode a database: {error}; upgrade this program"))
+    };
+    for message in databases {
+        let database = message.try_into().map_err(decode_failure)?;
         current.databases.push(database);
     }
 
@@ -263,6 +278,7 @@ async fn fetch_current_state(admin: &mut AdminClient) -> Result<CurrentState> {
     current.principals = admin.list_identities(v1::Empty {}).await?.into_inner().principals;
     current.channels = admin.list_channels(v1::Empty {}).await?.into_inner().channels;
 
+    // Of the trust settings, the file manages only identity providers and their group mappings.
     let trusts = admin.list_trusts(v1::Empty {}).await?.into_inner().settings;
     for trust in trusts {
         match trust.kind {
@@ -314,28 +330,30 @@ fn read_manifest(args: &ApplyArgs) -> Result<Manifest> {
     Ok(Manifest { is_dry_run: args.dry_run, ..manifest })
 }
 
-/// Invites `user`, and adds the result to `value`. Returns the next step as text.
+/// Invites `user`, and adds the result to `result_json`. Returns the next step as text.
 async fn invite_added_user(
     settings: &ClientSettings,
     admin: &mut AdminClient,
     user: &str,
-    value: &mut Value,
+    result_json: &mut Value,
 ) -> Result<String> {
+    // A validity of zero selects the default of one day.
     let request = v1::InviteRequest { principal: user.to_owned(), valid_ms: 0 };
     match admin.invite(request).await {
         Ok(reply) => {
             let invitation = IssuedToken::from_invitation(settings, reply.into_inner()).text;
-            value["invitations"][user] = json!(invitation);
+            result_json["invitations"][user] = json!(invitation);
             Ok(format!("\n\n# {user} logs in with this:\nwrit join {invitation}"))
         }
         Err(status) => {
+            // An invitation that needs a second administrator is refused with the request's id.
             let Some(id) = client::pending_approval_id(&status) else {
                 return Err(Failure::other(format!(
                     "the file is applied, but {user} was not invited: {}",
                     status.message()
                 )));
             };
-            value["requests"][user] = json!(id);
+            result_json["requests"][user] = json!(id);
             Ok(format!(
                 "\nAfter the approval of {id}, get the invitation with: writ identities invite {user}"
             ))

@@ -101,15 +101,17 @@ fn prefix_error_with(label: &str) -> impl Fn(Failure) -> Failure {
     move |failure| Failure::usage(format!("{label}: {failure}"))
 }
 
-/// Returns the steps, in an order in which each finds what it refers to. `directory` contains the file.
-/// `more` has the steps that follow the databases.
+/// Returns the steps, in an order in which each finds what it refers to. `directory` contains the
+/// file. `rule_steps` are placed directly after the databases.
 pub(super) fn plan_steps(
     manifest: &Manifest,
     current: &CurrentState,
     directory: &Path,
-    more: Vec<Step>,
+    rule_steps: Vec<Step>,
 ) -> Result<Vec<Step>> {
     let mut steps = Vec::new();
+
+    // A section that is absent from the file is left alone.
     if let Some(environments) = &manifest.environments {
         let default_spec = EnvironmentSpec::default();
         for (name, spec) in environments {
@@ -118,6 +120,7 @@ pub(super) fn plan_steps(
             steps.extend(changes);
         }
 
+        // A database that the file does not list is removed.
         for database in &current.databases {
             let spec = environments.get(database.environment.as_str()).and_then(Option::as_ref);
             let is_listed =
@@ -133,7 +136,8 @@ pub(super) fn plan_steps(
         }
     }
 
-    steps.extend(more);
+    steps.extend(rule_steps);
+
     let (additions, reductions) = principal_and_membership_steps(manifest, current)?;
     steps.extend(additions);
     if let Some(specs) = &manifest.identity_providers {
@@ -150,6 +154,7 @@ pub(super) fn plan_steps(
     Ok(steps)
 }
 
+/// Returns the steps that add or change the environment `name` and its databases.
 fn environment_steps(
     name: &str,
     spec: &EnvironmentSpec,
@@ -170,12 +175,14 @@ fn environment_steps(
         protected: Some(spec.protected.unwrap_or(true)),
         staleness_max_ms,
         when_stale: v1::WhenStale::from(when_stale).into(),
+        // An absent value means true, so only false is stored.
         console_connect: spec.console_connect.filter(|is_on| !is_on),
         console_query: spec.console_query,
         // `writ environments add` manages client authentication.
         logins: old.and_then(|old| old.logins.clone()),
     };
 
+    // The environment comes before its databases, and needs a step only if it differs.
     let mut steps = Vec::new();
     if old != Some(&new) {
         let old_settings = old.map(environment_settings);
@@ -185,28 +192,42 @@ fn environment_steps(
         steps.push(Step::create_or_update(label, old_settings.as_ref(), &new_settings, change));
     }
 
-    for (database, spec) in &spec.databases {
-        let label = format!("database {}", qualified_name(name, database));
-        let new = spec.to_model(name, database).map_err(prefix_error_with(&label))?;
-        let old = current
-            .databases
-            .iter()
-            .find(|old| old.environment == new.environment && old.name == new.name);
-
-        if old != Some(&new) {
-            let old_settings = old.map(|old| json!(old));
-            let command = Command::AddDatabase(v1::AddDatabase { database: Some((&new).into()) });
-            let change = change_from_command(command);
-            steps.push(Step::create_or_update(label, old_settings.as_ref(), &json!(new), change));
+    for (database, database_spec) in &spec.databases {
+        if let Some(step) = database_step(name, database, database_spec, current)? {
+            steps.push(step);
         }
     }
 
     Ok(steps)
 }
 
+/// Returns the step that adds or changes a database, or `None` if it already matches `spec`.
+fn database_step(
+    environment: &str,
+    name: &str,
+    spec: &super::file::DatabaseSpec,
+    current: &CurrentState,
+) -> Result<Option<Step>> {
+    let label = format!("database {}", qualified_name(environment, name));
+    let new = spec.to_model(environment, name).map_err(prefix_error_with(&label))?;
+    let old = current
+        .databases
+        .iter()
+        .find(|old| old.environment == new.environment && old.name == new.name);
+    if old == Some(&new) {
+        return Ok(None);
+    }
+
+    let old_settings = old.map(|old| json!(old));
+    let command = Command::AddDatabase(v1::AddDatabase { database: Some((&new).into()) });
+    let change = change_from_command(command);
+    Ok(Some(Step::create_or_update(label, old_settings.as_ref(), &json!(new), change)))
+}
+
 /// Returns a note about each name that may be a mistake: a new group that resembles an existing one, or an
 /// owner that is no group.
 pub(super) fn typo_warnings(manifest: &Manifest, current: &CurrentState) -> Vec<String> {
+    // A group exists if it has a member, or if an identity provider grants it.
     let mut existing_groups: BTreeSet<&String> =
         current.principals.iter().flat_map(|principal| &principal.groups).collect();
     existing_groups.extend(current.mappings.iter().map(|mapping| &mapping.group));
@@ -222,15 +243,19 @@ pub(super) fn typo_warnings(manifest: &Manifest, current: &CurrentState) -> Vec<
     }
 
     let mut warnings = Vec::new();
+
+    // A new group that differs from an existing one only by a final `s` is probably a typo.
     for new in listed_groups.difference(&existing_groups) {
         let singular = new.trim_end_matches('s');
-        if let Some(old) = existing_groups.iter().find(|old| old.trim_end_matches('s') == singular)
-        {
-            warnings
-                .push(format!("{new} is a new group, and differs from the existing group {old}."));
+        let similar = existing_groups.iter().find(|old| old.trim_end_matches('s') == singular);
+        if let Some(old) = similar {
+            let warning =
+                format!("{new} is a new group, and differs from the existing group {old}.");
+            warnings.push(warning);
         }
     }
 
+    // Listing a disabled principal in the file does not enable it.
     let declared = declared_principals(manifest);
     for v1::Principal { id, disabled, .. } in &current.principals {
         if *disabled && declared.contains_key(id) {
@@ -243,6 +268,7 @@ pub(super) fn typo_warnings(manifest: &Manifest, current: &CurrentState) -> Vec<
         let Some(environment) = environment else { continue };
         for (name, database) in &environment.databases {
             let owner = &database.owner;
+            // A principal's ID has the form `kind:name`. Any other owner is a group.
             let is_group = !owner.contains(':');
             if is_group && !existing_groups.contains(owner) && !listed_groups.contains(owner) {
                 warnings.push(format!("nobody is in the group {owner}, which owns {name}."));
@@ -311,7 +337,8 @@ fn principal_and_membership_steps(
     current: &CurrentState,
 ) -> Result<(Vec<Step>, Vec<Step>)> {
     let mut declared = declared_principals(manifest);
-    // A provider decides who is in a group that it grants.
+
+    // The file manages a group that it lists, unless an identity provider grants that group.
     let is_managed = |group: &String| {
         let is_in_file = manifest.groups.as_ref().is_some_and(|groups| groups.contains_key(group));
         is_in_file && current.mappings.iter().all(|mapping| mapping.group != *group)
@@ -322,6 +349,8 @@ fn principal_and_membership_steps(
 
     let mut additions = Vec::new();
     let mut reductions = steps_to_disable_unlisted(manifest, current)?;
+
+    // An existing principal gains groups in one step, and loses groups in a later one.
     for v1::Principal { id, groups: old_groups, .. } in &current.principals {
         let listed = declared.remove(id).unwrap_or_default();
         let gained: Vec<String> =
@@ -343,7 +372,7 @@ fn principal_and_membership_steps(
         }
     }
 
-    // An agent comes after the principal for which it acts.
+    // The principals that remain are new. An agent comes after the principal for which it acts.
     let (agents, others): (Vec<_>, Vec<_>) =
         declared.into_iter().partition(|(id, _)| id.starts_with("agent:"));
     for (id, groups) in others.into_iter().chain(agents) {
@@ -354,6 +383,7 @@ fn principal_and_membership_steps(
     Ok((additions, reductions))
 }
 
+/// Returns the steps that make the identity providers and their group mappings match `specs`.
 fn provider_steps(
     specs: &BTreeMap<String, ProviderSpec>,
     current: &CurrentState,
@@ -361,6 +391,7 @@ fn provider_steps(
     is_dry_run: bool,
 ) -> Result<Vec<Step>> {
     let mut steps = Vec::new();
+
     // Removals come first, because a renamed provider has the same issuer.
     for v1::IdentityProvider { name, .. } in &current.providers {
         if !specs.contains_key(name) {
@@ -369,6 +400,7 @@ fn provider_steps(
         }
     }
 
+    // Every listed provider gets a step, because only the control plane can compare its secret.
     for (name, spec) in specs {
         let label = format!("identity provider {name}");
         let mut secrets = SecretReader::new(is_dry_run);
@@ -378,8 +410,8 @@ fn provider_steps(
 
         let old_settings = old.map(provider_settings);
         let new_settings = provider_settings(&new);
-        let change =
-            change_from_trust(identity_providers::build_add_trust_change(Kind::Provider(new)));
+        let addition = identity_providers::build_add_trust_change(Kind::Provider(new));
+        let change = change_from_trust(addition);
         let step = Step::create_or_update(label, old_settings.as_ref(), &new_settings, change);
         steps.push(step.note_missing_secret(secrets));
         steps.extend(group_mapping_steps(name, spec, current));
@@ -395,6 +427,7 @@ fn group_mapping_steps(name: &str, spec: &ProviderSpec, current: &CurrentState) 
         format!("mapping of {provider} group {provider_group:?} to {group}")
     };
 
+    // The file lists, for each group in Writ, the provider's groups that grant it.
     let mut wanted = Vec::new();
     for (group, provider_groups) in &spec.groups {
         for provider_group in provider_groups {
@@ -406,6 +439,7 @@ fn group_mapping_steps(name: &str, spec: &ProviderSpec, current: &CurrentState) 
         }
     }
 
+    // Add the missing mappings. A mapping has no settings to show.
     let mut steps = Vec::new();
     for mapping in &wanted {
         if !current.mappings.contains(mapping) {
@@ -416,6 +450,7 @@ fn group_mapping_steps(name: &str, spec: &ProviderSpec, current: &CurrentState) 
         }
     }
 
+    // Remove this provider's mappings that the file does not list.
     for mapping in &current.mappings {
         if mapping.provider == name && !wanted.contains(mapping) {
             let change = change_from_trust(TrustChange::RemoveMapping(mapping.clone()));
@@ -426,12 +461,15 @@ fn group_mapping_steps(name: &str, spec: &ProviderSpec, current: &CurrentState) 
     steps
 }
 
+/// Returns the steps that make the notification channels match `specs`.
 fn channel_steps(
     specs: &BTreeMap<String, ChannelSpec>,
     current: &CurrentState,
     is_dry_run: bool,
 ) -> Result<Vec<Step>> {
     let mut steps = Vec::new();
+
+    // Every listed channel gets a step, because only the control plane can compare its secrets.
     for (name, spec) in specs {
         let label = format!("channel {name}");
         let mut secrets = SecretReader::new(is_dry_run);
@@ -442,12 +480,13 @@ fn channel_steps(
         let old_settings = old.map(|channel| channel_filter_settings(channel.filter.as_ref()));
         let new_settings = channel_filter_settings(new.filter.as_ref());
         let change = Change::AddChannel(new);
-        let mut step = Step::create_or_update(label, old_settings.as_ref(), &new_settings, change)
-            .note_missing_secret(secrets);
+        let mut step = Step::create_or_update(label, old_settings.as_ref(), &new_settings, change);
+        step = step.note_missing_secret(secrets);
         step.details.push(format!("sends to {}", spec.describe_destination()));
         steps.push(step);
     }
 
+    // A channel that the file does not list is removed.
     for channel in &current.channels {
         let name = &channel.name;
         if !specs.contains_key(name) {

@@ -52,6 +52,7 @@ pub(super) fn declared_names(manifest: &Manifest) -> Vec<(Kind, String)> {
     names
 }
 
+/// Returns the steps that set the column tags in the file, and reset those that it no longer has.
 pub(super) async fn column_tag_steps(
     admin: &mut AdminClient,
     manifest: &Manifest,
@@ -72,7 +73,9 @@ pub(super) async fn column_tag_steps(
                 )));
             }
 
-            let old_tag = match classifications.iter().find(|old| column_path(old) == *path) {
+            // The control plane represents a harmless column by an empty tag.
+            let classified = classifications.iter().find(|old| column_path(old) == *path);
+            let old_tag = match classified {
                 None => "unclassified",
                 Some(old) if old.tag.is_empty() => HARMLESS_TAG,
                 Some(old) => old.tag.as_str(),
@@ -85,13 +88,13 @@ pub(super) async fn column_tag_steps(
             };
 
             let [schema, relation, column] = split_column_path(path)?;
-            let tag = if tag == HARMLESS_TAG { String::new() } else { tag.clone() };
+            let stored_tag = if tag == HARMLESS_TAG { String::new() } else { tag.clone() };
             let classification = v1::OverrideClassification {
                 database: database.clone(),
                 schema,
                 relation,
                 column,
-                tag,
+                tag: stored_tag,
                 reason: TAG_REASON.to_owned(),
                 allow_missing_column: false,
                 allow_unknown_tag: false,
@@ -100,6 +103,7 @@ pub(super) async fn column_tag_steps(
             steps.push(Step { action: Action::Change, label, details: vec![detail], change });
         }
 
+        // Only tags that came from the file are reset. Their reason identifies them.
         for old in classifications {
             let path = column_path(&old);
             let was_set_by_file = old.reason == TAG_REASON;
@@ -190,18 +194,20 @@ pub(super) async fn template_steps(
     let list_request = v1::ListApprovalsRequest { all: true, recent: 0 };
     let approvals = admin.list_approvals(list_request).await?.into_inner().approvals;
 
+    // A template is an approval request. It is open while it is pending or granted.
     let mut open_templates = Vec::new();
     for listed in approvals {
         let is_open = matches!(listed.status(), ApprovalStatus::Pending | ApprovalStatus::Granted);
         if is_open && let Some(template) = listed.request.and_then(|request| request.template) {
             // The list has only the start of the SQL.
-            let reply =
-                admin.show_approval(v1::ShowApprovalRequest { id: listed.id.clone() }).await?;
+            let show_request = v1::ShowApprovalRequest { id: listed.id.clone() };
+            let reply = admin.show_approval(show_request).await?;
             let request = reply.into_inner().request.unwrap_or_default();
             open_templates.push((listed.id, template, request));
         }
     }
 
+    // Two versions of a template are equal if they have the same terms and SQL.
     let settings = |template: &v1::Template, sql: &str| {
         let mut value = templates::template_terms_json(template);
         value["sql"] = json!(sql);
@@ -215,6 +221,7 @@ pub(super) async fn template_steps(
         let name = &proposal.template.name;
         let new_settings = settings(&(&proposal.template).into(), &proposal.sql);
 
+        // Take this template's versions out of the list. The file may qualify the database's name.
         let open_versions = open_templates.extract_if(.., |(_, template, request)| {
             let is_same_database = request.database == database
                 || qualified_name(&request.environment, &request.database) == database;
@@ -224,15 +231,12 @@ pub(super) async fn template_steps(
             .map(|(_, template, request)| settings(&template, &request.statement_text))
             .collect();
 
+        // Propose the template unless an identical version is already open.
         if !old_settings.contains(&new_settings) {
             let label = format!("template {name} in {database}");
             let change = (database, proposal);
-            proposals.push(Step::create_or_update(
-                label,
-                old_settings.last(),
-                &new_settings,
-                change,
-            ));
+            let step = Step::create_or_update(label, old_settings.last(), &new_settings, change);
+            proposals.push(step);
         }
     }
 

@@ -50,17 +50,21 @@ fn mentioned_commands(text: &str, is_page: bool) -> Vec<String> {
         }
     }
 
+    // A mention starts with the first text of a pair, and ends at any character of the second.
     let delimiters =
         [("`writ ", "`"), ("list: \"writ ", "\""), (", \"writ ", "\""), (": writ ", "\";")];
     let mut commands = Vec::new();
     for (opening, closing_chars) in delimiters {
-        for rest in joined.split(opening).skip(1) {
-            let command = rest.split(|c| closing_chars.contains(c)).next().unwrap_or_default();
+        for after_opening in joined.split(opening).skip(1) {
+            let command =
+                after_opening.split(|c| closing_chars.contains(c)).next().unwrap_or_default();
             commands.push(command.to_owned());
         }
     }
 
     if is_page {
+        // An example is a line that starts with the program's name, at the margin or as indented
+        // code. A backslash continues it on the next line.
         let text = text.replace("\\\n", " ");
         for line in text.lines() {
             let is_example = line.starts_with("    ") || !line.starts_with(' ');
@@ -69,6 +73,7 @@ fn mentioned_commands(text: &str, is_page: bool) -> Vec<String> {
             }
         }
         for line in text.lines() {
+            // A shell substitution can hold a command too.
             let Some(substitution) = line.split("$(writ ").nth(1) else { continue };
             let command = substitution.split(')').next().unwrap_or_default();
             commands.push(command.to_owned());
@@ -106,16 +111,19 @@ fn find_unknown_argument(line: &str) -> Option<String> {
     let mut command: &Command = &cli;
     let mut words = split_command_line(line).into_iter().peekable();
     while let Some(word) = words.next() {
+        // Punctuation of the surrounding sentence is not part of the word.
         let word = word.trim_end_matches([';', ',', '.', ':', ')', '\'']);
         let chars: Vec<char> = word.chars().collect();
 
         if let Some(flag) = word.strip_prefix("--") {
+            // A long flag is written as `--name`, `--name=value` or `--name value`.
             let has_value = flag.contains('=');
             let name = flag.split('=').next().unwrap_or_default();
             let argument = command.get_arguments().find(|arg| arg.get_long() == Some(name));
             let Some(argument) = argument else { return Some(format!("no --{name}")) };
 
             let takes_value = matches!(argument.get_action(), ArgAction::Set | ArgAction::Append);
+            // Skip the value. A mention may leave it out and continue with another flag.
             if takes_value && !has_value {
                 words.next_if(|next| !next.starts_with("--"));
             }
@@ -130,6 +138,7 @@ fn find_unknown_argument(line: &str) -> Option<String> {
         } else if let Some(subcommand) = command.find_subcommand(word) {
             command = subcommand;
         } else if command.get_positionals().next().is_none() {
+            // Any other word must be a positional argument, but this command takes none.
             return Some(format!("no `{word}`"));
         }
     }

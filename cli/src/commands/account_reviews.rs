@@ -30,25 +30,29 @@ struct ReviewAnswer {
 /// Parses answers, one per line: principal, `keep` or `disable`, and a reason. Skips the header and
 /// lines without an answer.
 fn parse_answers(text: &str) -> Result<BTreeMap<String, ReviewAnswer>> {
-    let mut answers = BTreeMap::new();
+    // A spreadsheet may start the file with a byte order mark.
     let text = text.trim_start_matches('\u{feff}');
-    let has_groups = text.starts_with(CSV_HEADER);
+    let has_groups_column = text.starts_with(CSV_HEADER);
 
-    for (number, line) in (1..).zip(text.lines()) {
+    let mut answers = BTreeMap::new();
+    for (index, line) in text.lines().enumerate() {
+        let number = index + 1;
         let mut cells = line.splitn(3, ',').map(str::trim);
         let id = cells.next().unwrap_or_default();
         let answer = cells.next().unwrap_or_default();
-        let rest = cells.next().unwrap_or_default();
+        let remaining_cells = cells.next().unwrap_or_default();
 
-        let note = match rest.rsplit_once(',') {
-            Some((note, _)) if has_groups => note,
-            _ => rest,
+        // The reason may contain commas. The form's last column lists the groups, and is ignored.
+        let reason_cell = match remaining_cells.rsplit_once(',') {
+            Some((reason, _groups)) if has_groups_column => reason,
+            _ => remaining_cells,
         };
-        let note = note.trim().trim_matches('"').to_owned();
+        let note = reason_cell.trim().trim_matches('"').to_owned();
 
         let keep = match answer {
             "keep" => true,
             "disable" => false,
+            // The line has no answer, or is the header.
             "" | "answer" => continue,
             other => {
                 return Err(Failure::usage(format!(
@@ -57,7 +61,8 @@ fn parse_answers(text: &str) -> Result<BTreeMap<String, ReviewAnswer>> {
             }
         };
 
-        if answers.insert(id.to_owned(), ReviewAnswer { keep, note }).is_some() {
+        let earlier_answer = answers.insert(id.to_owned(), ReviewAnswer { keep, note });
+        if earlier_answer.is_some() {
             return Err(Failure::usage(format!("{id} has two answers")));
         }
     }
@@ -111,22 +116,13 @@ fn reviewable_accounts(everyone: &[v1::Principal], me: &str) -> Vec<v1::Principa
 fn prompt_for_answers(accounts: &[v1::Principal]) -> Result<BTreeMap<String, ReviewAnswer>> {
     let mut answers = BTreeMap::new();
     for account in accounts {
-        let question = format!("{} [keep/disable/later]", describe_account(account));
-        let keep = loop {
-            let reply = prompt_line(&question)?;
-            match reply.as_str() {
-                "k" | "keep" => break Some(true),
-                "d" | "disable" => break Some(false),
-                "" | "l" | "later" => break None,
-                _ => {}
-            }
-        };
-
-        let Some(keep) = keep else { continue };
+        let Some(keep) = prompt_to_keep(account)? else { continue };
+        // Only disabling an account needs a reason.
         let note = if keep { String::new() } else { prompt_line("  why?")? };
         answers.insert(account.id.clone(), ReviewAnswer { keep, note });
     }
 
+    // The reviewer confirms the answers as a whole. Without any, there is nothing to sign.
     let count = answers.len();
     let disabled = answers.values().filter(|answer| !answer.keep).count();
     let question = format!("Sign off on {count} accounts, {disabled} of them disabled? [yes/no]");
@@ -138,8 +134,25 @@ fn prompt_for_answers(accounts: &[v1::Principal]) -> Result<BTreeMap<String, Rev
     Ok(answers)
 }
 
-/// Runs a review.
-pub(crate) async fn run(settings: &ClientSettings, given: Option<&Path>) -> Result<CommandOutcome> {
+/// Asks whether to keep `account`, until the reply is valid. Returns `None` to decide later.
+fn prompt_to_keep(account: &v1::Principal) -> Result<Option<bool>> {
+    let question = format!("{} [keep/disable/later]", describe_account(account));
+    loop {
+        let reply = prompt_line(&question)?;
+        match reply.as_str() {
+            "k" | "keep" => return Ok(Some(true)),
+            "d" | "disable" => return Ok(Some(false)),
+            "" | "l" | "later" => return Ok(None),
+            _ => {}
+        }
+    }
+}
+
+/// Runs a review. The answers come from `answers_file`, or else from prompts on the terminal.
+pub(crate) async fn run(
+    settings: &ClientSettings,
+    answers_file: Option<&Path>,
+) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let caller = admin.who_am_i(v1::Empty {}).await?.into_inner();
     let reviewer_id = caller.principal.unwrap_or_default().id;
@@ -147,7 +160,7 @@ pub(crate) async fn run(settings: &ClientSettings, given: Option<&Path>) -> Resu
     let accounts = reviewable_accounts(&everyone, &reviewer_id);
 
     // Without a file or a terminal, print a form to fill in.
-    if given.is_none() && !io::stdin().is_terminal() {
+    if answers_file.is_none() && !io::stdin().is_terminal() {
         say!("{CSV_HEADER}");
         for account in &accounts {
             say!("{},,,{}", account.id, account.groups.join(" "));
@@ -155,7 +168,7 @@ pub(crate) async fn run(settings: &ClientSettings, given: Option<&Path>) -> Resu
         return Ok(CommandOutcome::Done);
     }
 
-    let mut answers = match given {
+    let mut answers = match answers_file {
         Some(path) => {
             let text = std::fs::read_to_string(path).map_err(|error| file_error(path, error))?;
             parse_answers(&text)?
@@ -163,6 +176,7 @@ pub(crate) async fn run(settings: &ClientSettings, given: Option<&Path>) -> Resu
         None => prompt_for_answers(&accounts)?,
     };
 
+    // Pair each account with its answer.
     let mut reviewed = Vec::new();
     for account in accounts {
         let v1::Principal { id, groups, on_behalf_of, .. } = account;
@@ -174,6 +188,7 @@ pub(crate) async fn run(settings: &ClientSettings, given: Option<&Path>) -> Resu
         }
     }
 
+    // An answer that is left over names an account that this reviewer may not review.
     if let Some(id) = answers.keys().next() {
         return Err(Failure::usage(format!(
             "you cannot review {id}: it does not exist, is disabled, or is you or in your delegation chain"
@@ -183,8 +198,8 @@ pub(crate) async fn run(settings: &ClientSettings, given: Option<&Path>) -> Resu
     // The token may have expired during the review.
     let mut admin = client::connect(settings).await?;
     let mut last_reply = None;
-    for accounts in reviewed.chunks(ACCOUNTS_PER_COMMAND_MAX) {
-        let review = v1::ReviewAccess { accounts: accounts.to_vec() };
+    for chunk in reviewed.chunks(ACCOUNTS_PER_COMMAND_MAX) {
+        let review = v1::ReviewAccess { accounts: chunk.to_vec() };
         let reply = client::submit(&mut admin, Command::ReviewAccess(review)).await?;
         last_reply = Some(reply);
     }

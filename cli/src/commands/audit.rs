@@ -63,17 +63,20 @@ pub(crate) async fn run(
     }
 }
 
-/// Returns a target for the lake and for each of its standbys.
+/// Returns a connection target for the lake and for each of its standbys.
 async fn resolve_lake_targets(
     settings: &ClientSettings,
     lake: &LakeAddress,
 ) -> Result<Vec<PgTarget>> {
     // A URL takes precedence, and carries its own credentials.
-    if let Some(url) = lake.lake_url.as_deref().filter(|url| !url.is_empty()) {
+    if let Some(url) = lake.lake_url.as_deref()
+        && !url.is_empty()
+    {
         let target = PgTarget::parse(url)?;
         return Ok(vec![target]);
     }
 
+    // Otherwise the addresses come from `--lake`, or else from the control plane.
     let mut address_list = lake.lake.clone().unwrap_or_default();
     if address_list.is_empty() {
         address_list = fetch_lake_address(settings).await?;
@@ -92,17 +95,21 @@ async fn resolve_lake_targets(
         addresses.push(host_and_port);
     }
 
+    // All targets use the same token as their password.
     let login = token_exchange::for_lake(settings).await?;
     let ca = settings.ca_path()?;
-    let target = |(host, port): (&str, u16)| PgTarget {
-        host: host.to_owned(),
-        port,
-        user: login.principal.clone(),
-        password: login.token.clone(),
-        dbname: LAKE_DATABASE.to_owned(),
-        ca: Some(ca.to_owned()),
-    };
-    Ok(addresses.into_iter().map(target).collect())
+    let mut targets = Vec::new();
+    for (host, port) in addresses {
+        targets.push(PgTarget {
+            host: host.to_owned(),
+            port,
+            user: login.principal.clone(),
+            password: login.token.clone(),
+            dbname: LAKE_DATABASE.to_owned(),
+            ca: Some(ca.to_owned()),
+        });
+    }
+    Ok(targets)
 }
 
 /// Connects to the lake that answers.
@@ -233,7 +240,8 @@ async fn run_sql(
     Ok(CommandOutcome::Done)
 }
 
-/// Answers a predefined question, and prints the SQL that it ran.
+/// Answers the predefined question `name` with the parameters `values`, and prints the SQL that
+/// it ran.
 async fn run_predefined_question(
     settings: &ClientSettings,
     name: &str,
@@ -242,27 +250,34 @@ async fn run_predefined_question(
 ) -> Result<CommandOutcome> {
     let PreparedQuestion { question, query, query_with_extra_row, limit } =
         questions::prepare_question(name, values)?;
+
     let client = connect_and_warn_if_restricted(settings, lake).await?;
     let mut answer = run_query(&client, &query_with_extra_row).await?;
     drop(client);
 
+    // The query asks for one row beyond the limit, which shows whether the answer is truncated.
     let has_more = answer.rows.len() > limit;
     answer.rows.truncate(limit);
 
     match settings.format {
-        OutputFormat::Json => crate::output::print_json(&json!({
-            "question": question.title,
-            "sql": query,
-            "rows": answer.into_json_objects(),
-            "more": has_more,
-        })),
+        OutputFormat::Json => {
+            let value = json!({
+                "question": question.title,
+                "sql": query,
+                "rows": answer.into_json_objects(),
+                "more": has_more,
+            });
+            crate::output::print_json(&value);
+        }
         OutputFormat::Table => {
             crate::output::say!("{}\n", question.title);
+
             let is_empty = answer.rows.is_empty();
             answer.print_table(has_more);
             if is_empty && let Some(hint) = questions::empty_result_hint(values) {
                 crate::output::say!("{hint}");
             }
+
             crate::output::say!("\n{query};");
         }
     }
@@ -323,49 +338,55 @@ impl LakeCursor {
         Ok(Self { query, last: LakePosition { index, ingested_by_us }, is_caught_up: false })
     }
 
-    /// Waits for the next rows.
+    /// Polls the lake until it has rows after the cursor. Returns them, and advances the cursor.
     pub(super) async fn next_rows(
         &mut self,
         client: &tokio_postgres::Client,
     ) -> Result<Vec<Value>> {
         loop {
+            // A backlog is read without a pause.
             if self.is_caught_up {
                 tokio::time::sleep(TAIL_POLL_INTERVAL).await;
             }
 
-            let rows = &self.query;
-            let last = self.last.index;
-            let newer = format!(
-                "{rows} WHERE lake_index > {last} ORDER BY lake_index LIMIT {TAIL_ROWS_MAX}"
+            let select = &self.query;
+            let last_index = self.last.index;
+            let query = format!(
+                "{select} WHERE lake_index > {last_index} ORDER BY lake_index LIMIT {TAIL_ROWS_MAX}"
             );
-            let found = run_query(client, &newer).await?;
+            let batch = run_query(client, &query).await?;
+            self.is_caught_up = batch.rows.len() < TAIL_ROWS_MAX;
 
-            self.is_caught_up = found.rows.len() < TAIL_ROWS_MAX;
-            if let Some(index) = found.rows.last().and_then(|row| first_column_as_i64(row)) {
-                self.last = LakePosition {
-                    index,
-                    ingested_by_us: query_number(client, NOW_US_QUERY).await?,
-                };
-                return Ok(found.into_json_objects());
+            // The first column of each row is its `lake_index`.
+            if let Some(last_row) = batch.rows.last()
+                && let Some(index) = first_column_as_i64(last_row)
+            {
+                let ingested_by_us = query_number(client, NOW_US_QUERY).await?;
+                self.last = LakePosition { index, ingested_by_us };
+                return Ok(batch.into_json_objects());
             }
         }
     }
 }
 
-/// Prints statements as they are recorded.
+/// Prints statements as they are recorded, and reconnects after each failure.
 async fn tail(settings: &ClientSettings, lake: &LakeAddress) -> Result<CommandOutcome> {
+    // Only a failure of the first connection ends the command.
     let client = connect_and_warn_if_restricted(settings, lake).await?;
     let mut first_client = Some(client);
+
+    // A position beyond the end makes the cursor start after the lake's newest record.
     let mut position = LakePosition { index: i64::MAX, ingested_by_us: None };
     let mut backoff = ReconnectBackoff::default();
 
     loop {
         let start_index = position.index;
-        let follow = async {
+        let print_until_failure = async {
             let client = match first_client.take() {
                 Some(client) => client,
                 None => connect_and_warn_if_restricted(settings, lake).await?,
             };
+
             let mut cursor = LakeCursor::new(TAIL_QUERY.to_owned(), position, &client).await?;
             loop {
                 position = cursor.last;
@@ -375,9 +396,9 @@ async fn tail(settings: &ClientSettings, lake: &LakeAddress) -> Result<CommandOu
                 }
             }
         };
+        let Err(failure): Result<Infallible> = print_until_failure.await;
 
-        // Only a failure ends it. The next connection continues from `position`.
-        let Err(failure): Result<Infallible> = follow.await;
+        // The next connection continues from `position`.
         let has_progressed = position.index != start_index;
         backoff.print_failure_and_sleep(&failure, has_progressed).await;
     }

@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal;
 
-use serde_json::{Value, json};
+use serde_json::json;
 use writ_model::config::DatabaseEngine;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
@@ -26,56 +26,33 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
         return logout(settings).await;
     }
 
+    // `--invitation` without a value reads the invitation from standard input.
     let mut invitation = login.invitation.clone();
     if invitation.as_deref() == Some("") {
         invitation = Some(read_secret_from_stdin("invitation")?);
     }
-    let cluster_token = invitation.as_deref().filter(|text| text.contains('.'));
-    let settings = &match cluster_token {
-        Some(text) => ClusterToken::parse(text)?.settings_for_user(settings).await?,
-        None => settings.clone(),
-    };
 
-    let ca = settings.ca_path()?;
-    let ca = std::path::absolute(ca).map_err(|error| file_error(ca, error))?;
-    let control_plane = settings.control_plane_url()?.to_owned();
-    let cluster =
-        SavedLogin { control_plane: Some(control_plane), ca: Some(ca), ..SavedLogin::default() };
-
-    let is_default = !federated_login::has_sso_option(login);
-    let (saved_login, name, expires_at) = if let Some(invitation) = invitation {
-        let key = LoginKey::generate()?;
-        let reply = login_key::redeem_invitation(settings, &invitation, &key).await?;
-        saved_login_from_key(cluster, key.to_hex(), reply)
-    } else if is_default && let Some(token) = settings.explicit_token() {
-        saved_login_from_token(settings, cluster, token.to_owned()).await?
-    } else if is_default && let Some((principal, key_hex)) = settings.principal_and_key() {
-        let key = LoginKey::from_hex(key_hex)?;
-        match login_key::log_in(settings, principal, &key).await {
-            Ok(reply) => saved_login_from_key(cluster, key_hex.to_owned(), reply),
-            Err(refusal) => {
-                // The user may have been moved to single sign-on.
-                let sso_reply = federated_login::log_in(settings, login).await?;
-                saved_login_from_sso_reply(cluster, sso_reply.ok_or(refusal)?)
-            }
+    // An invitation with a dot is a cluster token, which also identifies the cluster.
+    let settings = &match invitation.as_deref() {
+        Some(token) if token.contains('.') => {
+            ClusterToken::parse(token)?.settings_for_user(settings).await?
         }
-    } else if let Some(reply) = federated_login::log_in(settings, login).await? {
-        saved_login_from_sso_reply(cluster, reply)
-    } else {
-        print_note("Single sign-on is not set up. Give a token, or run `writ login --invitation`.");
-        let token = read_secret_from_stdin("token")?;
-        saved_login_from_token(settings, cluster, token).await?
+        _ => settings.clone(),
     };
 
+    let (saved_login, name, expires_at) = authenticate(settings, login, invitation).await?;
+
+    // Only one process at a time may change the saved login.
     let _lock = federated_login::lock_saved_login().await?;
-    if let Some(path) = SavedLogin::back_up_if_key_replaced(&saved_login)? {
-        let path = path.display();
+    if let Some(backup_path) = SavedLogin::back_up_if_key_replaced(&saved_login)? {
+        let path = backup_path.display();
         print_note(&format!("Your previous login and its key are in {path} until you log out."));
     }
     saved_login.save()?;
 
-    // This connection saves the addresses of all nodes.
-    let _ = client::connect_anonymous(&ClientSettings::from_login(saved_login.clone())).await;
+    // Connecting saves the addresses of all nodes. The login is valid even if this fails.
+    let saved_settings = ClientSettings::from_login(saved_login.clone());
+    let _ = client::connect_anonymous(&saved_settings).await;
 
     if saved_login.refresh_token.is_some() {
         crate::output::say!("You are {name}.");
@@ -88,6 +65,53 @@ pub(crate) async fn login(settings: &ClientSettings, login: &LoginArgs) -> Resul
         crate::output::say!("You are {name}. The token is valid until {until}.");
     }
     Ok(CommandOutcome::Done)
+}
+
+/// Logs in with the first method that applies. Returns the login to save, the user's name, and
+/// the time at which the token expires.
+async fn authenticate(
+    settings: &ClientSettings,
+    login: &LoginArgs,
+    invitation: Option<String>,
+) -> Result<(SavedLogin, String, i64)> {
+    // Every method saves the control plane's URL and the path of its CA certificate.
+    let ca_path = settings.ca_path()?;
+    let ca = std::path::absolute(ca_path).map_err(|error| file_error(ca_path, error))?;
+    let control_plane = settings.control_plane_url()?.to_owned();
+    let cluster =
+        SavedLogin { control_plane: Some(control_plane), ca: Some(ca), ..SavedLogin::default() };
+
+    // An invitation registers a new login key for this machine.
+    if let Some(invitation) = invitation {
+        let key = LoginKey::generate()?;
+        let reply = login_key::redeem_invitation(settings, &invitation, &key).await?;
+        return Ok(saved_login_from_key(cluster, key.to_hex(), reply));
+    }
+
+    // An existing token or key is used unless an option asks for single sign-on.
+    let wants_sso = federated_login::has_sso_option(login);
+    if !wants_sso && let Some(token) = settings.explicit_token() {
+        return saved_login_from_token(settings, cluster, token.to_owned()).await;
+    }
+    if !wants_sso && let Some((principal, key_hex)) = settings.principal_and_key() {
+        let key = LoginKey::from_hex(key_hex)?;
+        let refusal = match login_key::log_in(settings, principal, &key).await {
+            Ok(reply) => return Ok(saved_login_from_key(cluster, key_hex.to_owned(), reply)),
+            Err(refusal) => refusal,
+        };
+
+        // The key was refused, but the user may have been moved to single sign-on.
+        let sso_reply = federated_login::log_in(settings, login).await?.ok_or(refusal)?;
+        return Ok(saved_login_from_sso_reply(cluster, sso_reply));
+    }
+
+    if let Some(sso_reply) = federated_login::log_in(settings, login).await? {
+        return Ok(saved_login_from_sso_reply(cluster, sso_reply));
+    }
+
+    print_note("Single sign-on is not set up. Give a token, or run `writ login --invitation`.");
+    let token = read_secret_from_stdin("token")?;
+    saved_login_from_token(settings, cluster, token).await
 }
 
 async fn saved_login_from_token(
@@ -137,8 +161,11 @@ pub(crate) async fn logout(settings: &ClientSettings) -> Result<CommandOutcome> 
     let _lock = federated_login::lock_saved_login().await?;
     let SavedLogin { control_plane, ca, refresh_token, .. } = SavedLogin::load()?;
 
+    // Only a single sign-on login has a refresh token to revoke.
     let mut is_revoked = false;
-    if let (Some(control_plane), Some(ca), Some(refresh_token)) = (control_plane, ca, refresh_token)
+    if let Some(refresh_token) = refresh_token
+        && let Some(control_plane) = control_plane
+        && let Some(ca) = ca
     {
         // The refresh token goes only to the control plane that issued it.
         let issuer = ClientSettings::from_parts(control_plane, ca, String::new());
@@ -148,6 +175,7 @@ pub(crate) async fn logout(settings: &ClientSettings) -> Result<CommandOutcome> 
         }
     }
 
+    // The login is deleted from this machine even if the revocation failed.
     delete_saved_logins()?;
 
     let text = if is_revoked {
@@ -207,25 +235,28 @@ pub(crate) async fn open_console(settings: &ClientSettings, print: bool) -> Resu
     Ok(CommandOutcome::Done)
 }
 
-/// Prints the principal behind the token.
+/// Prints the principal behind the token. With `database`, also prints its role in that database.
 pub(crate) async fn whoami(
     settings: &ClientSettings,
     database: Option<String>,
 ) -> Result<CommandOutcome> {
-    let me = client::connect(settings).await?.who_am_i(v1::Empty {}).await?.into_inner();
-    let principal = me.principal.unwrap_or_default();
-    let ends = me.token_expires_at_micros;
+    let caller = client::connect(settings).await?.who_am_i(v1::Empty {}).await?.into_inner();
+    let principal = caller.principal.unwrap_or_default();
+    let expires_at = caller.token_expires_at_micros;
 
     let mut value = json!({
         "principal": principal.id,
         "display_name": principal.display_name,
         "groups": principal.shown_groups(now_micros()),
-        "on_behalf_of": me.on_behalf_of,
-        "token_expires_at": format_time(ends),
+        "on_behalf_of": caller.on_behalf_of,
+        "token_expires_at": format_time(expires_at),
     });
+
+    // The table also shows how much time remains.
     if settings.format == OutputFormat::Table {
-        value["token_expires_at"] =
-            json!(format!("{} ({})", format_time(ends), format_relative(ends, now_micros())));
+        let absolute = format_time(expires_at);
+        let relative = format_relative(expires_at, now_micros());
+        value["token_expires_at"] = json!(format!("{absolute} ({relative})"));
     }
 
     let mut fields = vec![
@@ -236,6 +267,7 @@ pub(crate) async fn whoami(
         ("Token expires", "token_expires_at"),
     ];
 
+    // The database role is read from a session with the database.
     if let Some(database) = database {
         let credentials = token_exchange::for_database(settings, &database).await?;
         let engine = credentials.engine.unwrap_or(DatabaseEngine::USER_DEFAULT);
@@ -275,24 +307,29 @@ pub(crate) async fn run_token_command(
     }
 }
 
+/// Prints the issued tokens that are still valid.
 async fn list_tokens(settings: &ClientSettings) -> Result<CommandOutcome> {
     let reply = client::connect(settings).await?.list_tokens(v1::Empty {}).await?.into_inner();
 
-    let row = |token: v1::IssuedToken| {
+    let mut rows = Vec::new();
+    for token in reply.tokens {
         let v1::IssuedToken {
             id,
             principal,
             audience,
-            issued_by: by,
-            issued_at_micros: given_at_micros,
+            issued_by,
+            issued_at_micros,
             expires_at_micros,
         } = token;
-        json!({
-            "id": id, "principal": principal, "audience": audience, "by": by,
-            "given_at": format_time(given_at_micros), "expires_at": format_time(expires_at_micros),
-        })
-    };
-    let list: Vec<Value> = reply.tokens.into_iter().map(row).collect();
+        rows.push(json!({
+            "id": id,
+            "principal": principal,
+            "audience": audience,
+            "by": issued_by,
+            "given_at": format_time(issued_at_micros),
+            "expires_at": format_time(expires_at_micros),
+        }));
+    }
 
     let columns = [
         ("ID", "id"),
@@ -301,12 +338,8 @@ async fn list_tokens(settings: &ClientSettings) -> Result<CommandOutcome> {
         ("GIVEN BY", "by"),
         ("ENDS", "expires_at"),
     ];
-    print_rows(
-        settings.format,
-        &columns,
-        &list,
-        "no valid tokens; issue one with `writ token issue`",
-    );
+    let empty_text = "no valid tokens; issue one with `writ token issue`";
+    print_rows(settings.format, &columns, &rows, empty_text);
     Ok(CommandOutcome::Done)
 }
 

@@ -24,53 +24,53 @@ pub(crate) async fn run(
         ChannelsCommand::Add(channel) => add(settings, &mut admin, *channel).await?,
         ChannelsCommand::Secret { name } => {
             let secret = fetch_webhook_secret(&mut admin, &name).await?;
-            print_result(settings.format, &secret, &json!({ "name": name, "secret": secret }));
+            let value = json!({ "name": name, "secret": secret });
+            print_result(settings.format, &secret, &value);
         }
         ChannelsCommand::Test { name } => {
-            admin.test_channel(v1::ChannelRequest { name: name.clone() }).await?;
+            let request = v1::ChannelRequest { name: name.clone() };
+            admin.test_channel(request).await?;
+
             let text = format!("The target of {name} accepted the test message.");
-            print_result(settings.format, &text, &json!({ "name": name, "delivered": true }));
+            let value = json!({ "name": name, "delivered": true });
+            print_result(settings.format, &text, &value);
         }
         ChannelsCommand::Remove { name } => {
+            // The removal may need the approval of a second administrator.
             let request = v1::ChannelRequest { name: name.clone() };
-            client::submit_with_approval(&mut admin, false, async |admin| {
+            let always_wait = false;
+            client::submit_with_approval(&mut admin, always_wait, async |admin| {
                 admin.remove_channel(request.clone()).await
             })
             .await?;
-            print_result(
-                settings.format,
-                &format!("Channel {name} is removed."),
-                &json!({ "name": name }),
-            );
+
+            let text = format!("Channel {name} is removed.");
+            print_result(settings.format, &text, &json!({ "name": name }));
         }
     }
     Ok(CommandOutcome::Done)
 }
 
+/// Adds a notification channel, or replaces one. For a webhook, prints its signing secret.
 async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChannel) -> Result<()> {
-    let given_or_stdin = |text: String, what| {
-        if text == "-" { read_secret_from_stdin(what) } else { Ok(text) }
-    };
-    let env_or_stdin =
-        |variable, what| std::env::var(variable).or_else(|_| read_secret_from_stdin(what));
-
+    // The options select one kind of target. Email is the default.
     let is_webhook = args.webhook.is_some();
-    let target = if let Some(url) = args.webhook {
-        let url = given_or_stdin(url, "URL")?;
+    let target = if let Some(argument) = args.webhook {
+        let url = argument_or_stdin(argument, "URL")?;
         Target::Webhook(v1::WebhookTarget { url, secret: Vec::new() })
-    } else if let Some(url) = args.slack {
-        let url = given_or_stdin(url, "URL")?;
+    } else if let Some(argument) = args.slack {
+        let url = argument_or_stdin(argument, "URL")?;
         Target::Slack(v1::SlackTarget { url })
-    } else if let Some(url) = args.teams {
-        let url = given_or_stdin(url, "URL")?;
+    } else if let Some(argument) = args.teams {
+        let url = argument_or_stdin(argument, "URL")?;
         Target::Teams(v1::TeamsTarget { url })
-    } else if let Some(key) = args.pagerduty {
-        let routing_key = given_or_stdin(key, "integration key")?;
+    } else if let Some(argument) = args.pagerduty {
+        let routing_key = argument_or_stdin(argument, "integration key")?;
         let url = args.pagerduty_api.unwrap_or_default();
         Target::Pagerduty(v1::PagerDutyTarget { routing_key, url })
     } else if let Some(conversation) = args.slack_app {
-        let bot_token = env_or_stdin("WRIT_SLACK_BOT_TOKEN", "bot token")?;
-        let app_token = env_or_stdin("WRIT_SLACK_APP_TOKEN", "app-level token")?;
+        let bot_token = variable_or_stdin("WRIT_SLACK_BOT_TOKEN", "bot token")?;
+        let app_token = variable_or_stdin("WRIT_SLACK_APP_TOKEN", "app-level token")?;
         let api_url = args.slack_api.unwrap_or_default();
         Target::SlackApp(v1::SlackAppTarget { conversation, bot_token, app_token, api_url })
     } else {
@@ -97,16 +97,20 @@ async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChanne
         replace: args.replace,
     };
 
+    // If the change needs a second administrator, the call fails and names the approval request.
     if let Err(status) = admin.add_channel(request).await {
         if is_webhook && client::pending_approval_id(&status).is_some() {
             print_note(&format!(
                 "After the approval, `writ channels secret {name}` shows you the signing secret."
             ));
         }
-        client::wait_for_approval(admin, false, status).await?;
+        let always_wait = false;
+        client::wait_for_approval(admin, always_wait, status).await?;
     }
 
+    // Only a webhook has a signing secret.
     let secret = if is_webhook { Some(fetch_webhook_secret(admin, &name).await?) } else { None };
+
     let mut text = format!("Channel {name} is saved.");
     if let Some(secret) = &secret {
         text += &format!("\nGive this signing secret to the receiver:\n\n    {secret}\n");
@@ -114,6 +118,17 @@ async fn add(settings: &ClientSettings, admin: &mut AdminClient, args: AddChanne
     text += &format!("\nTo try it: writ channels test {name}");
     print_result(settings.format, &text, &json!({ "name": name, "secret": secret }));
     Ok(())
+}
+
+/// Returns `argument`, or reads the secret called `label` from standard input if it is `-`.
+fn argument_or_stdin(argument: String, label: &'static str) -> Result<String> {
+    if argument == "-" { read_secret_from_stdin(label) } else { Ok(argument) }
+}
+
+/// Returns the value of an environment variable, or reads the secret called `label` from
+/// standard input if the variable is not set.
+fn variable_or_stdin(variable: &str, label: &'static str) -> Result<String> {
+    std::env::var(variable).or_else(|_| read_secret_from_stdin(label))
 }
 
 /// Returns a webhook's secret in the format of Standard Webhooks.

@@ -22,63 +22,69 @@ pub(crate) async fn run(
 ) -> Result<CommandOutcome> {
     match command {
         ClusterCommand::Status => print_status(settings).await,
-        ClusterCommand::Invite { config } => {
-            members::invite(settings, &planes::load_given_or_default_path(config.as_deref())?).await
+        ClusterCommand::Events { from, follow } => print_events(settings, from, follow).await,
+        ClusterCommand::Finalize => finalize_upgrade(settings).await,
+
+        // These commands change the cluster's members or their roles.
+        ClusterCommand::Invite { config: path } => {
+            let config = planes::load_given_or_default_path(path.as_deref())?;
+            members::invite(settings, &config).await
         }
-        ClusterCommand::Join { config } => {
-            members::join(settings, &planes::load_given_or_default_path(config.as_deref())?).await
+        ClusterCommand::Join { config: path } => {
+            let config = planes::load_given_or_default_path(path.as_deref())?;
+            members::join(settings, &config).await
         }
         ClusterCommand::Promote { node: id } => {
-            client::connect_cluster(settings).await?.promote_node(v1::NodeRequest { id }).await?;
+            let request = v1::NodeRequest { id };
+            client::connect_cluster(settings).await?.promote_node(request).await?;
             print_node_result(settings, id, "is now a voter")
         }
         ClusterCommand::Transfer { node: id } => {
-            client::connect_cluster(settings)
-                .await?
-                .transfer_leadership(v1::NodeRequest { id })
-                .await?;
+            let request = v1::NodeRequest { id };
+            client::connect_cluster(settings).await?.transfer_leadership(request).await?;
             print_node_result(settings, id, "is now the leader")
         }
         ClusterCommand::Remove { node: id } => {
-            client::connect_cluster(settings).await?.remove_node(v1::NodeRequest { id }).await?;
+            let request = v1::NodeRequest { id };
+            client::connect_cluster(settings).await?.remove_node(request).await?;
             let message = "is removed; its ID will not be reused. Its disk still holds the cluster's keys: unless you have erased that disk and all its snapshots, run `writ cluster rotate-keys` now";
             print_node_result(settings, id, message)
         }
+
+        // These commands change the cluster's keys and its two-administrator rule.
         ClusterCommand::RotateKeys { finish: true, .. } => {
             key_rotation::end_overlap(settings).await
         }
         ClusterCommand::RotateKeys { overlap, .. } => key_rotation::rotate(settings, overlap).await,
-        ClusterCommand::Finalize => finalize_upgrade(settings).await,
         ClusterCommand::TwoAdministrators { state: None, open_groups, step_up } => {
             let open_groups = open_groups.map(|names| v1::GroupList { names });
             set_two_admin_options(settings, v1::RuleOptions { open_groups, step_up }).await
         }
         ClusterCommand::TwoAdministrators { state: Some(state), .. } => {
-            set_two_admin_rule(settings.format, settings, state == "on").await
+            let enabled = state == "on";
+            set_two_admin_rule(settings.format, settings, enabled).await
         }
-        ClusterCommand::Recover { config, single_administrator: true, .. } => {
-            set_two_admin_rule(
-                settings.format,
-                &members::recovery_settings(config.as_deref())?,
-                false,
-            )
-            .await
+
+        // These commands recover from the loss of access or of data.
+        ClusterCommand::Recover { config: path, single_administrator: true, .. } => {
+            let recovery_settings = members::recovery_settings(path.as_deref())?;
+            let enabled = false;
+            set_two_admin_rule(settings.format, &recovery_settings, enabled).await
         }
-        ClusterCommand::Recover { config, id, .. } => {
-            invite_for_recovery(settings, config.as_deref(), id).await
+        ClusterCommand::Recover { config: path, id, .. } => {
+            invite_for_recovery(settings, path.as_deref(), id).await
         }
-        ClusterCommand::Backup { file, config, new_recovery_key } => {
-            let config = planes::load_given_or_default_path(config.as_deref())?;
+        ClusterCommand::Backup { file, config: path, new_recovery_key } => {
+            let config = planes::load_given_or_default_path(path.as_deref())?;
             backups::create(settings, &config, &file, new_recovery_key).await
         }
-        ClusterCommand::Restore { file, config, without_lake } => {
-            let config = planes::load_given_or_default_path(config.as_deref())?;
+        ClusterCommand::Restore { file, config: path, without_lake } => {
+            let config = planes::load_given_or_default_path(path.as_deref())?;
             backups::restore(settings, &config, &file, without_lake).await
         }
-        ClusterCommand::DeclareRestore { config } => {
-            backups::declare_restored(settings, config.as_deref())
+        ClusterCommand::DeclareRestore { config: path } => {
+            backups::declare_restored(settings, path.as_deref())
         }
-        ClusterCommand::Events { from, follow } => print_events(settings, from, follow).await,
     }
 }
 
@@ -172,35 +178,38 @@ async fn invite_for_recovery(
     Ok(CommandOutcome::Done)
 }
 
-fn member_status_row(member: &v1::Member, is_led: bool) -> Value {
-    let v1::Member {
-        id,
-        address,
-        voter,
-        unresponsive: silent,
-        entries_behind: behind,
-        clock_ahead_ms,
-        level,
-    } = member;
+/// Describes a member of the cluster for `writ cluster status`.
+fn member_status_row(member: &v1::Member, has_leader: bool) -> Value {
+    const MINUTE_MS: u64 = 60_000;
+    let v1::Member { id, address, voter, unresponsive, entries_behind, clock_ahead_ms, level } =
+        member;
 
     let role = if *voter { "voter" } else { "learner" };
-    let state = if !is_led {
+
+    // A member's state is measured against the leader, so it is unknown without one.
+    let state = if !has_leader {
         "not known".to_owned()
-    } else if *silent {
+    } else if *unresponsive {
         "silent".to_owned()
     } else if *clock_ahead_ms != 0 {
+        // A clock skew is reported only if it is too large. It is rounded to the nearest minute.
+        let minutes = (clock_ahead_ms.unsigned_abs() + MINUTE_MS / 2) / MINUTE_MS;
         let direction = if *clock_ahead_ms > 0 { "ahead" } else { "behind" };
-        let minutes = (clock_ahead_ms.unsigned_abs() + 30_000) / 60_000;
         format!("its clock is {minutes} min {direction}; synchronize it")
-    } else if *behind == 0 {
+    } else if *entries_behind == 0 {
         "up to date".to_owned()
     } else {
         "catching up".to_owned()
     };
 
     json!({
-        "id": id, "address": address, "role": role, "state": state, "behind": behind,
-        "clock_ahead_ms": clock_ahead_ms, "level": level,
+        "id": id,
+        "address": address,
+        "role": role,
+        "state": state,
+        "behind": entries_behind,
+        "clock_ahead_ms": clock_ahead_ms,
+        "level": level,
     })
 }
 
@@ -216,28 +225,19 @@ fn describe_upgrade(status: &v1::ClusterStatusReply) -> &'static str {
     }
 }
 
+/// Prints the state of the cluster and of each of its members.
 async fn print_status(settings: &ClientSettings) -> Result<CommandOutcome> {
-    let reply = client::connect(settings).await?.cluster_status(v1::Empty {}).await?.into_inner();
-    let is_led = reply.leader != 0;
-    let needed = reply.members.iter().filter(|member| member.voter).count() / 2 + 1;
-    let unled = format!(
-        "no changes are possible until a quorum of {needed} voters is connected; start the missing nodes"
-    );
-    let upgrade = if is_led { describe_upgrade(&reply) } else { "" };
-    let members: Vec<Value> = reply.members.iter().map(|m| member_status_row(m, is_led)).collect();
+    let status = client::connect(settings).await?.cluster_status(v1::Empty {}).await?.into_inner();
 
-    let value = json!({
-        "node": reply.node, "leader": reply.leader, "unled": if is_led { "" } else { &unled }, "term": reply.term, "epoch": reply.epoch,
-        "last_applied": reply.last_applied, "last_event": reply.last_event,
-        "last_event_hash": hex::encode(&reply.last_event_hash), "members": members,
-        "recorded": reply.last_event_in_lake, "unrecorded": reply.lake_problem, "diverged": reply.diverged,
-        "level": reply.level, "upgrade": upgrade, "address": setup::token::encode_cluster_address(settings, reply.cluster.clone()),
-        "two_administrators": reply.two_administrators, "rule_summary": describe_two_admin_rule(reply.two_administrators),
-        "keys": reply.keys.as_ref().map(key_rotation::to_json),
-        "keys_summary": reply.keys.as_ref().map(key_rotation::describe_keys).unwrap_or_default(),
-    });
+    // The ID 0 means that there is no leader.
+    let has_leader = status.leader != 0;
+    let mut members = Vec::new();
+    for member in &status.members {
+        members.push(member_status_row(member, has_leader));
+    }
+    let value = status_to_json(settings, &status, &members);
 
-    let fields = [
+    let mut fields = vec![
         ("Node", "node"),
         ("Leader", "leader"),
         ("No leader", "unled"),
@@ -255,29 +255,66 @@ async fn print_status(settings: &ClientSettings) -> Result<CommandOutcome> {
         ("Address", "address"),
     ];
     // Omit problem fields that are empty.
-    let shown = |(_, key): &&(&str, &str)| value[*key].as_str() != Some("");
-    let fields: Vec<_> = fields.iter().filter(shown).copied().collect();
+    fields.retain(|(_, key)| value[*key].as_str() != Some(""));
     print_object(settings.format, &fields, &value);
 
+    // The JSON output already includes the members.
     if settings.format == OutputFormat::Table {
+        let columns = [
+            ("MEMBER", "id"),
+            ("ADDRESS", "address"),
+            ("ROLE", "role"),
+            ("STATE", "state"),
+            ("KNOWS LEVEL", "level"),
+        ];
         crate::output::say!("");
-        print_rows(
-            settings.format,
-            &[
-                ("MEMBER", "id"),
-                ("ADDRESS", "address"),
-                ("ROLE", "role"),
-                ("STATE", "state"),
-                ("KNOWS LEVEL", "level"),
-            ],
-            &members,
-            "no members",
-        );
+        print_rows(settings.format, &columns, &members, "no members");
     }
 
     // Exit with 1 if the cluster has no leader, or if its events do not reach the lake.
-    let is_well = is_led && reply.lake_problem.is_empty();
-    Ok(if is_well { CommandOutcome::Done } else { CommandOutcome::No })
+    let is_healthy = has_leader && status.lake_problem.is_empty();
+    Ok(if is_healthy { CommandOutcome::Done } else { CommandOutcome::No })
+}
+
+/// Builds the JSON output of `writ cluster status`. `members` has one row for each member.
+fn status_to_json(
+    settings: &ClientSettings,
+    status: &v1::ClusterStatusReply,
+    members: &[Value],
+) -> Value {
+    // Electing a leader takes a majority of the voters.
+    let voter_count = status.members.iter().filter(|member| member.voter).count();
+    let quorum = voter_count / 2 + 1;
+    let no_leader_advice = format!(
+        "no changes are possible until a quorum of {quorum} voters is connected; start the missing nodes"
+    );
+
+    let has_leader = status.leader != 0;
+    let leader_problem = if has_leader { "" } else { no_leader_advice.as_str() };
+    let upgrade = if has_leader { describe_upgrade(status) } else { "" };
+    let keys = status.keys.as_ref();
+
+    json!({
+        "node": status.node,
+        "leader": status.leader,
+        "unled": leader_problem,
+        "term": status.term,
+        "epoch": status.epoch,
+        "last_applied": status.last_applied,
+        "last_event": status.last_event,
+        "last_event_hash": hex::encode(&status.last_event_hash),
+        "members": members,
+        "recorded": status.last_event_in_lake,
+        "unrecorded": status.lake_problem,
+        "diverged": status.diverged,
+        "level": status.level,
+        "upgrade": upgrade,
+        "address": setup::token::encode_cluster_address(settings, status.cluster.clone()),
+        "two_administrators": status.two_administrators,
+        "rule_summary": describe_two_admin_rule(status.two_administrators),
+        "keys": keys.map(key_rotation::to_json),
+        "keys_summary": keys.map(key_rotation::describe_keys).unwrap_or_default(),
+    })
 }
 
 /// Prints one event per line, also with `--json`, so that the output can be followed and piped.
@@ -290,18 +327,19 @@ async fn print_events(
     let mut events = client::connect(settings).await?.list_events(request).await?.into_inner();
 
     while let Some(event) = events.next().await {
-        let event = event_row(event?);
+        let row = event_row(event?);
         match settings.format {
-            OutputFormat::Json => crate::output::print_json_line(&event),
+            OutputFormat::Json => crate::output::print_json_line(&row),
             OutputFormat::Table => {
-                let word = |key: &str| crate::output::format_inline(event.get(key));
+                // The columns have fixed widths, because later events are not known yet.
+                let cell = |key: &str| crate::output::format_inline(row.get(key));
                 crate::output::say!(
                     "{:>6}  {}  {:<20} {:<24} {}",
-                    word("seq"),
-                    word("at"),
-                    word("actor"),
-                    word("kind"),
-                    event["payload"]
+                    cell("seq"),
+                    cell("at"),
+                    cell("actor"),
+                    cell("kind"),
+                    row["payload"]
                 );
             }
         }

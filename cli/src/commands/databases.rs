@@ -44,65 +44,73 @@ pub(crate) fn print_submit_result(
     Ok(CommandOutcome::Done)
 }
 
-/// Runs `writ databases …`.
+/// Runs a `writ databases` subcommand.
 pub(crate) async fn run(
     settings: &ClientSettings,
     command: DatabasesCommand,
 ) -> Result<CommandOutcome> {
-    match command {
-        DatabasesCommand::List => list(settings).await,
-        DatabasesCommand::Add(add) => add_database(settings, *add).await,
-        DatabasesCommand::Harden(harden) => super::harden::run(settings, *harden).await,
+    // Each arm either returns, or yields a change and the message that reports its success.
+    let (message, change) = match command {
+        DatabasesCommand::List => return list(settings).await,
+        DatabasesCommand::Add(add) => return add_database(settings, *add).await,
+        DatabasesCommand::Harden(harden) => return super::harden::run(settings, *harden).await,
         DatabasesCommand::Remove { name } => {
-            let what = format!("{name} is removed");
-            let mut admin = client::connect(settings).await?;
-            let command = Command::RemoveDatabase(v1::RemoveDatabase { name });
-            print_submit_result(settings, &what, client::submit(&mut admin, command).await?)
+            let message = format!("{name} is removed");
+            (message, Command::RemoveDatabase(v1::RemoveDatabase { name }))
         }
-        DatabasesCommand::Classify { name, column: None, all, .. } => {
-            show_classifications(settings, name, None, all).await
-        }
-        DatabasesCommand::Classify { name, column: Some(column), reset: true, .. } => {
-            let [schema, relation, column_name] = split_column_path(&column)?;
-            let reset =
-                v1::ResetClassification { database: name, schema, relation, column: column_name };
-            let what = format!("{column} is classified automatically again");
-            let mut admin = client::connect(settings).await?;
-            let command = Command::ResetClassification(reset);
-            print_submit_result(settings, &what, client::submit(&mut admin, command).await?)
-        }
-        DatabasesCommand::Classify {
-            name,
-            column: Some(column),
-            set: None,
-            harmless: false,
-            ..
-        } => show_classifications(settings, name, Some(column), true).await,
-        DatabasesCommand::Classify { name, column: Some(column), set, reason, ahead, .. } => {
-            let tag = set.unwrap_or_default();
-            let what = match tag.as_str() {
-                "" => format!("{column} is harmless"),
-                tag => format!("{column} holds {tag}"),
-            };
-            let command = build_classification_override(name, &column, tag, reason, ahead)?;
-            let mut admin = client::connect(settings).await?;
-            print_submit_result(settings, &what, client::submit(&mut admin, command).await?)
-        }
-    }
-}
 
-async fn add_database(settings: &ClientSettings, add: AddDatabase) -> Result<CommandOutcome> {
-    let name = add.name.clone();
-    let environment = add.environment.clone();
-    let engine = add.engine;
-    let command =
-        Command::AddDatabase(v1::AddDatabase { database: Some(database_from_args(add)?) });
+        // Without a column, `classify` lists the database's columns.
+        DatabasesCommand::Classify { name, column: None, all, .. } => {
+            return show_classifications(settings, name, None, all).await;
+        }
+
+        // `--reset` removes the column's override.
+        DatabasesCommand::Classify { name, column: Some(path), reset: true, .. } => {
+            let [schema, relation, column] = split_column_path(&path)?;
+            let reset = v1::ResetClassification { database: name, schema, relation, column };
+            let message = format!("{path} is classified automatically again");
+            (message, Command::ResetClassification(reset))
+        }
+
+        // Without `--set` or `--harmless`, the column is only shown.
+        DatabasesCommand::Classify {
+            name, column: Some(path), set: None, harmless: false, ..
+        } => {
+            let include_harmless = true;
+            return show_classifications(settings, name, Some(path), include_harmless).await;
+        }
+
+        // Otherwise the classification is overridden. An empty tag marks the column as harmless.
+        DatabasesCommand::Classify { name, column: Some(path), set, reason, ahead, .. } => {
+            let tag = set.unwrap_or_default();
+            let message = if tag.is_empty() {
+                format!("{path} is harmless")
+            } else {
+                format!("{path} holds {tag}")
+            };
+            (message, build_classification_override(name, &path, tag, reason, ahead)?)
+        }
+    };
 
     let mut admin = client::connect(settings).await?;
+    let reply = client::submit(&mut admin, change).await?;
+    print_submit_result(settings, &message, reply)
+}
+
+/// Adds a database, and reports whether an edge can connect to it.
+async fn add_database(settings: &ClientSettings, args: AddDatabase) -> Result<CommandOutcome> {
+    let name = args.name.clone();
+    let environment = args.environment.clone();
+    let engine = args.engine;
+    let database = database_from_args(args)?;
+
+    let mut admin = client::connect(settings).await?;
+    let command = Command::AddDatabase(v1::AddDatabase { database: Some(database) });
     let reply = client::submit(&mut admin, command).await?;
 
-    let reach = poll_reachability(&mut admin, &name, &environment, reply.epoch).await?;
-    if reach == DatabaseReachability::Pooler {
+    // The entry is saved at this point. Wait for the edges to try it.
+    let reachability = poll_reachability(&mut admin, &name, &environment, reply.epoch).await?;
+    if reachability == DatabaseReachability::Pooler {
         return Err(Failure::other(format!(
             "{name} cannot be served: {BEHIND_POOLER_REASON}. Add it again with the host and port of PostgreSQL itself \
                      (Writ pools with --pooling transaction), or run `writ databases remove {name}`"
@@ -110,24 +118,31 @@ async fn add_database(settings: &ClientSettings, add: AddDatabase) -> Result<Com
     }
 
     let value = json!({
-        "first_event": reply.first_event, "last_event": reply.last_event,
-        "epoch": reply.epoch, "reached_by": reach.edge_that_connected(),
+        "first_event": reply.first_event,
+        "last_event": reply.last_event,
+        "epoch": reply.epoch,
+        "reached_by": reachability.edge_that_connected(),
     });
-    let text = format!("{name} is added (epoch {}); {}", reply.epoch, reach.describe(&environment));
+    let description = reachability.describe(&environment);
+    let text = format!("{name} is added (epoch {}); {description}", reply.epoch);
     print_result(settings.format, &text, &value);
 
-    if let Some(hint) = engines::commands_for(engine).doctor.missing_port_hint(&name)
+    // An engine has a hint only if each of its databases needs its own port on an edge.
+    let port_hint = engines::commands_for(engine).doctor.missing_port_hint(&name);
+    if let Some(hint) = port_hint
         && !client::has_edge_port(&mut admin, &environment, &name).await?
     {
         crate::output::print_note(&format!("note: no edge has a port for {name} yet. {hint}"));
     }
+
+    // Two entries for the same database do not share their rules, so the user is warned.
     if let Some(other) = find_entry_with_same_target(&mut admin, &environment, &name).await? {
         crate::output::print_note(&format!(
             "note: {name} is the same database as {other}. Classification overrides and policies for {other} do not apply to {name}"
         ));
     }
 
-    Ok(reach.command_outcome())
+    Ok(reachability.command_outcome())
 }
 
 /// Waits until an edge serves the entry of `epoch`, and fails if edges are connected but none does.
@@ -204,17 +219,18 @@ impl DatabaseReachability {
         }
     }
 
-    /// Derives the result from the edges' status, for a database that was added in `epoch`.
+    /// Derives the reachability of the database `name`, which was added in `epoch`, from the
+    /// status that the edges report.
     fn from_edge_status(
-        edges: Vec<v1::EdgeStatus>,
+        mut edges: Vec<v1::EdgeStatus>,
         name: &str,
         environment: &str,
         epoch: u64,
     ) -> Self {
-        let is_serving = |edge: &v1::EdgeStatus| {
+        // Only the connected edges of the database's environment can serve it.
+        edges.retain(|edge| {
             edge.kind() == v1::NodeKind::Edge && edge.connected && edge.environment == environment
-        };
-        let edges: Vec<v1::EdgeStatus> = edges.into_iter().filter(is_serving).collect();
+        });
         if edges.is_empty() {
             return Self::NoEdge;
         }
@@ -224,11 +240,14 @@ impl DatabaseReachability {
             edges.iter().filter(|edge| edge.served_epoch >= epoch).collect();
         let lists_database = |names: &[String]| names.iter().any(|listed| listed == name);
 
-        if let Some(edge) =
-            current_edges.iter().find(|edge| !lists_database(&edge.unreachable_databases))
-        {
-            return Self::By(edge.id.clone());
+        // One edge that has reached the database is enough.
+        for edge in &current_edges {
+            if !lists_database(&edge.unreachable_databases) {
+                return Self::By(edge.id.clone());
+            }
         }
+
+        // No edge has reached it. Report the cause if an edge knows one.
         if current_edges.iter().any(|edge| lists_database(&edge.behind_pooler)) {
             return Self::Pooler;
         }
@@ -238,7 +257,8 @@ impl DatabaseReachability {
             }
         }
 
-        Self::Not(edges.into_iter().map(|edge| edge.id).collect())
+        let edge_ids = edges.into_iter().map(|edge| edge.id).collect();
+        Self::Not(edge_ids)
     }
 }
 
@@ -283,6 +303,7 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     Ok(CommandOutcome::Done)
 }
 
+/// Describes a database for `writ databases list`. The row omits all credentials.
 fn database_row(database: v1::Database) -> Value {
     let engine = client::engine_of(&database).map_or("unknown", DatabaseEngine::as_str);
     let tls = match database.tls() {
@@ -315,21 +336,35 @@ fn database_row(database: v1::Database) -> Value {
         engine: _,
     } = database;
 
+    // Only transaction pooling has a limit on its connections.
     let pooling = if pool_connections_max == 0 { "session" } else { "transaction" };
-    // Only administrators receive the address.
+
     let address = if host.is_empty() {
+        // Only administrators receive the address.
         String::new()
     } else if host.contains([',', ':']) {
+        // A list of hosts, or a host with a colon, is shown without the port.
         format!("{host}/{dbname}")
     } else {
         format!("{host}:{port}/{dbname}")
     };
 
     json!({
-        "name": name, "environment": environment, "engine": engine, "owner": owner, "tags": tags, "host": host,
-        "port": port, "dbname": dbname, "username": username, "tls": tls,
-        "pooling": pooling, "pool_connections_max": pool_connections_max,
-        "target_session_attrs": target_session_attrs, "label": label, "roles": roles,
+        "name": name,
+        "environment": environment,
+        "engine": engine,
+        "owner": owner,
+        "tags": tags,
+        "host": host,
+        "port": port,
+        "dbname": dbname,
+        "username": username,
+        "tls": tls,
+        "pooling": pooling,
+        "pool_connections_max": pool_connections_max,
+        "target_session_attrs": target_session_attrs,
+        "label": label,
+        "roles": roles,
         "restricted_username": restricted.map(|login| login.username),
         "writer_username": writer.map(|login| login.username),
         "at": address,
@@ -358,32 +393,33 @@ pub(super) struct LoginOptions {
 
 impl LoginOptions {
     /// Returns the options for the restricted role, and those for the writer role.
-    pub(super) fn from_args(all: LimitedLogins) -> [Self; 2] {
-        let of = |username,
-                  file: Option<String>,
-                  variable: Option<String>,
-                  source: Option<CredentialRef>| {
-            let is_given = file.is_some() || variable.is_some() || source.is_some();
-            Self {
-                username,
-                credential: is_given.then(|| credential_ref_from_options(file, variable, source)),
-            }
-        };
+    pub(super) fn from_args(args: LimitedLogins) -> [Self; 2] {
+        let restricted = Self::for_role(
+            args.restricted_username,
+            args.restricted_password_file,
+            args.restricted_password_variable,
+            args.restricted_password_from,
+        );
+        let writer = Self::for_role(
+            args.writer_username,
+            args.writer_password_file,
+            args.writer_password_variable,
+            args.writer_password_from,
+        );
+        [restricted, writer]
+    }
 
-        [
-            of(
-                all.restricted_username,
-                all.restricted_password_file,
-                all.restricted_password_variable,
-                all.restricted_password_from,
-            ),
-            of(
-                all.writer_username,
-                all.writer_password_file,
-                all.writer_password_variable,
-                all.writer_password_from,
-            ),
-        ]
+    /// Combines the options of one role. The role has a credential only if a password option is
+    /// given.
+    fn for_role(
+        username: Option<String>,
+        file: Option<String>,
+        variable: Option<String>,
+        source: Option<CredentialRef>,
+    ) -> Self {
+        let has_password = file.is_some() || variable.is_some() || source.is_some();
+        let credential = has_password.then(|| credential_ref_from_options(file, variable, source));
+        Self { username, credential }
     }
 
     fn into_login(self, prefix: &str) -> Result<Option<v1::LimitedLogin>> {
@@ -400,49 +436,61 @@ impl LoginOptions {
     }
 }
 
-/// Converts the options of a database to its message.
-pub(crate) fn database_from_args(add: AddDatabase) -> Result<v1::Database> {
-    let certificate = add.files.client_certificate_file.zip(add.files.client_key_file);
-    let [restricted, writer] = LoginOptions::from_args(add.login);
-    let tls = match add.tls {
+/// Converts the command-line options of a database to its protocol message.
+pub(crate) fn database_from_args(args: AddDatabase) -> Result<v1::Database> {
+    let tls = match args.tls {
         TlsMode::Disable => v1::UpstreamTls::Disable,
         TlsMode::Require => v1::UpstreamTls::Require,
         TlsMode::VerifyCa => v1::UpstreamTls::VerifyCa,
         TlsMode::VerifyFull => v1::UpstreamTls::VerifyFull,
     };
-
-    let tags = parse_tags(&add.tags)?;
-    let ca_file_tag =
-        add.files.tls_ca_file.map(|file| (writ_model::config::CA_FILE_TAG.to_owned(), file));
-    let credential =
-        credential_ref_from_options(add.password_file, add.password_variable, add.password_from);
-    let restricted = restricted.into_login("restricted")?;
-    let writer = writer.into_login("writer")?;
-    let pool_connections_max = match add.pooling {
-        PoolingMode::Session => 0,
-        PoolingMode::Transaction => add.connections_max.into(),
+    let client_certificate = match (args.files.client_certificate_file, args.files.client_key_file)
+    {
+        (Some(certificate_file), Some(key_file)) => {
+            Some(v1::ClientCertificate { certificate_file, key_file })
+        }
+        _ => None,
     };
-    let client_certificate = certificate
-        .map(|(certificate_file, key_file)| v1::ClientCertificate { certificate_file, key_file });
+
+    // The message has no field for the CA file, so its name is stored as a tag.
+    let user_tags = parse_tags(&args.tags)?;
+    let ca_file_tag =
+        args.files.tls_ca_file.map(|file| (writ_model::config::CA_FILE_TAG.to_owned(), file));
+    let tags = user_tags.into_iter().chain(ca_file_tag).collect();
+
+    // Besides its main login, a database can have a restricted login and a writer login.
+    let credential =
+        credential_ref_from_options(args.password_file, args.password_variable, args.password_from);
+    let [restricted_options, writer_options] = LoginOptions::from_args(args.login);
+    let restricted = restricted_options.into_login("restricted")?;
+    let writer = writer_options.into_login("writer")?;
+
+    // A limit of zero selects session pooling.
+    let pool_connections_max = match args.pooling {
+        PoolingMode::Session => 0,
+        PoolingMode::Transaction => args.connections_max.into(),
+    };
+    let dbname = args.dbname.unwrap_or_else(|| args.name.clone());
+    let port = args.port.unwrap_or(args.engine.default_port());
 
     Ok(v1::Database {
-        dbname: add.dbname.unwrap_or_else(|| add.name.clone()),
-        name: add.name,
-        environment: add.environment,
-        owner: add.owner,
-        tags: tags.into_iter().chain(ca_file_tag).collect(),
-        host: add.host,
-        engine: add.engine.as_str().to_owned(),
-        port: add.port.unwrap_or(add.engine.default_port()).into(),
-        username: add.username,
+        dbname,
+        name: args.name,
+        environment: args.environment,
+        owner: args.owner,
+        tags,
+        host: args.host,
+        engine: args.engine.as_str().to_owned(),
+        port: port.into(),
+        username: args.username,
         credential: Some(credential),
         restricted,
         writer,
         tls: tls.into(),
         pool_connections_max,
-        target_session_attrs: add.target_session_attrs.to_string(),
-        label: add.label.to_string(),
-        roles: add.roles.iter().map(ToString::to_string).collect(),
+        target_session_attrs: args.target_session_attrs.to_string(),
+        label: args.label.to_string(),
+        roles: args.roles.iter().map(ToString::to_string).collect(),
         client_certificate,
     })
 }
@@ -457,22 +505,24 @@ fn parse_tags(texts: &[String]) -> Result<BTreeMap<String, String>> {
     texts.iter().map(pair).collect()
 }
 
+/// Prints the classification of a database's columns, or only that of `only_column`.
 async fn show_classifications(
     settings: &ClientSettings,
-    name: String,
-    only: Option<String>,
-    all: bool,
+    database: String,
+    only_column: Option<String>,
+    include_harmless: bool,
 ) -> Result<CommandOutcome> {
-    let request = v1::ShowClassificationRequest { database: name };
+    let request = v1::ShowClassificationRequest { database };
     let reply = client::connect(settings).await?.show_classification(request).await?.into_inner();
-
     let is_classified = !reply.columns.is_empty();
-    let wanted = |value: &Value| match &only {
-        Some(column) => value["column"] == json!(column),
-        None => all || value["holds"] != json!("harmless") || value["untrusted"] == json!(true),
-    };
-    let list: Vec<Value> =
-        reply.columns.into_iter().map(classification_row).filter(wanted).collect();
+
+    let mut rows: Vec<Value> = reply.columns.into_iter().map(classification_row).collect();
+    if let Some(column) = &only_column {
+        rows.retain(|row| row["column"] == json!(column));
+    } else if !include_harmless {
+        // A harmless column is still shown if its text is untrusted.
+        rows.retain(|row| row["holds"] != json!("harmless") || row["untrusted"] == json!(true));
+    }
 
     let columns = [
         ("COLUMN", "column"),
@@ -487,14 +537,16 @@ async fn show_classifications(
     } else {
         "not classified yet: edges classify a database within a minute after it is added, and all columns are masked until then"
     };
-    print_rows(settings.format, &columns, &list, empty_text);
+    print_rows(settings.format, &columns, &rows, empty_text);
 
-    let found = only.is_none() || !list.is_empty();
-    Ok(if found { CommandOutcome::Done } else { CommandOutcome::No })
+    // An empty list is a negative answer only if the user asked for a specific column.
+    let is_column_missing = only_column.is_some() && rows.is_empty();
+    Ok(if is_column_missing { CommandOutcome::No } else { CommandOutcome::Done })
 }
 
-fn classification_row(column: v1::ColumnClassification) -> Value {
-    let source = match column.source() {
+/// Describes the classification of one column for `writ databases classify`.
+fn classification_row(classification: v1::ColumnClassification) -> Value {
+    let source = match classification.source() {
         v1::ClassificationSource::Override => "a person",
         _ => "detection",
     };
@@ -505,27 +557,28 @@ fn classification_row(column: v1::ColumnClassification) -> Value {
         column,
         tag,
         confidence_percent,
-        reason,
+        mut reason,
         untrusted,
         other_tags,
         source: _,
-    } = column;
+    } = classification;
 
-    let reason = if other_tags.is_empty() {
-        reason
-    } else {
-        format!("{reason}; it also holds {}", other_tags.join(", "))
-    };
+    // A column without a tag is harmless. If it has several tags, the reason lists the others.
+    let holds = if tag.is_empty() { "harmless" } else { tag.as_str() };
+    if !other_tags.is_empty() {
+        reason += &format!("; it also holds {}", other_tags.join(", "));
+    }
+    let text_label = if untrusted { "untrusted" } else { "" };
 
     json!({
         "column": format!("{schema}.{relation}.{column}"),
-        "holds": if tag.is_empty() { "harmless" } else { tag.as_str() },
+        "holds": holds,
         "also_holds": other_tags,
         "confidence": format!("{confidence_percent} %"),
         "source": source,
         "reason": reason,
         "untrusted": untrusted,
-        "text": if untrusted { "untrusted" } else { "" },
+        "text": text_label,
     })
 }
 

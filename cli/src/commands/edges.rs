@@ -30,11 +30,15 @@ pub(crate) async fn run(
     }
 }
 
+/// Prints the edges and the lake nodes, each with its state.
 async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let reply = client::connect(settings).await?.list_edges(v1::Empty {}).await?.into_inner();
+
     let now = now_micros();
-    let list: Vec<Value> =
-        reply.edges.into_iter().map(|edge| edge_row(&edge, reply.epoch, now)).collect();
+    let mut rows = Vec::new();
+    for edge in &reply.edges {
+        rows.push(edge_row(edge, reply.epoch, now));
+    }
 
     let columns = [
         ("NODE", "id"),
@@ -48,18 +52,15 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
         ("SEEN", "seen"),
         ("VERSION", "software_version"),
     ];
-    print_rows(
-        settings.format,
-        &columns,
-        &list,
-        "no edges yet; get a join token with `writ join-token edge`",
-    );
+    let empty_text = "no edges yet; get a join token with `writ join-token edge`";
+    print_rows(settings.format, &columns, &rows, empty_text);
     Ok(CommandOutcome::Done)
 }
 
 /// Interval at which the nodes' status is polled. Edges send a heartbeat every two seconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Stops `edge` from accepting new sessions. If `wait` is set, waits until its last session ends.
 async fn drain(
     settings: &ClientSettings,
     edge: String,
@@ -67,22 +68,25 @@ async fn drain(
     reason: String,
     wait: bool,
 ) -> Result<CommandOutcome> {
+    // A deadline of zero selects the control plane's default.
+    let deadline_ms = deadline.unwrap_or(0);
+    let drain = v1::DrainEdge { id: edge.clone(), deadline_ms, reason };
     let mut admin = client::connect(settings).await?;
-    let drain = v1::DrainEdge { id: edge.clone(), deadline_ms: deadline.unwrap_or(0), reason };
     let reply = client::submit(&mut admin, Command::DrainEdge(drain)).await?;
 
     if wait {
-        // An earlier heartbeat may describe a previous drain, or miss the newest session.
-        let previous_report_micros =
-            draining_edge_status(&mut admin, &edge).await?.last_seen_micros;
-        while !is_drained(&mut admin, &edge, previous_report_micros).await? {
+        // Only a heartbeat after this point counts. An earlier one may describe a previous drain,
+        // or miss the newest session.
+        let status = draining_edge_status(&mut admin, &edge).await?;
+        while !is_drained(&mut admin, &edge, status.last_seen_micros).await? {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    let done = if wait { "is drained and has no sessions" } else { "accepts no new sessions" };
-    let text = format!("{edge} {done} (event {})", reply.last_event);
-    print_result(settings.format, &text, &json!({"edge": edge, "event": reply.last_event}));
+    let state = if wait { "is drained and has no sessions" } else { "accepts no new sessions" };
+    let text = format!("{edge} {state} (event {})", reply.last_event);
+    let value = json!({ "edge": edge, "event": reply.last_event });
+    print_result(settings.format, &text, &value);
     Ok(CommandOutcome::Done)
 }
 
@@ -180,6 +184,7 @@ fn describe_drain_progress(edge: &v1::EdgeStatus) -> String {
     }
 }
 
+/// Describes a node for `writ edges list`. `epoch` is the control plane's newest epoch.
 fn edge_row(edge: &v1::EdgeStatus, epoch: u64, now: i64) -> Value {
     let kind = match edge.kind() {
         v1::NodeKind::Edge => "edge",
@@ -187,11 +192,15 @@ fn edge_row(edge: &v1::EdgeStatus, epoch: u64, now: i64) -> Value {
         v1::NodeKind::Unspecified => "unknown",
     };
 
+    // A drain shows if the edge reports it, or if the event log records it.
+    let has_drain = edge.draining || !edge.drained_by.is_empty();
+
+    // The state names only the first condition that applies.
     let state = if !edge.connected {
         "away".to_owned()
     } else if !edge.diverged.is_empty() {
         format!("cannot ship records to the lake: {}", edge.diverged)
-    } else if edge.draining || !edge.drained_by.is_empty() {
+    } else if has_drain {
         describe_drain_progress(edge)
     } else if edge.epoch_rejected > 0 {
         format!("rejected epoch {}: {}", edge.epoch_rejected, edge.reject_reason)
@@ -200,21 +209,33 @@ fn edge_row(edge: &v1::EdgeStatus, epoch: u64, now: i64) -> Value {
     } else if edge.epoch_acknowledged > epoch {
         format!("ignores updates: its epoch is ahead of the control plane's ({epoch}); see its log")
     } else if !edge.unreachable_databases.is_empty() {
-        format!("has not reached {}; see its log", edge.unreachable_databases.join(", "))
+        let databases = edge.unreachable_databases.join(", ");
+        format!("has not reached {databases}; see its log")
     } else {
         "up to date".to_owned()
     };
 
     json!({
-        "id": edge.id, "kind": kind, "environment": edge.environment, "state": state,
-        "connected": edge.connected, "epoch_acknowledged": edge.epoch_acknowledged,
-        "epoch_rejected": edge.epoch_rejected, "reject_reason": edge.reject_reason,
-        "sessions": edge.sessions, "held": edge.held_statements, "spool_bytes": edge.spool_bytes,
-        "last_seen": format_time(edge.last_seen_micros), "seen": format_ago(edge.last_seen_micros, now),
+        "id": edge.id,
+        "kind": kind,
+        "environment": edge.environment,
+        "state": state,
+        "connected": edge.connected,
+        "epoch_acknowledged": edge.epoch_acknowledged,
+        "epoch_rejected": edge.epoch_rejected,
+        "reject_reason": edge.reject_reason,
+        "sessions": edge.sessions,
+        "held": edge.held_statements,
+        "spool_bytes": edge.spool_bytes,
+        "last_seen": format_time(edge.last_seen_micros),
+        "seen": format_ago(edge.last_seen_micros, now),
         "certificate_expires_at": format_time(edge.certificate_expires_at_micros),
-        "software_version": edge.software_version, "draining": edge.draining,
-        "drained_by": edge.drained_by, "drain_reason": edge.drain_reason,
-        "drain_deadline": format_time(edge.drain_deadline_micros), "diverged": edge.diverged,
+        "software_version": edge.software_version,
+        "draining": edge.draining,
+        "drained_by": edge.drained_by,
+        "drain_reason": edge.drain_reason,
+        "drain_deadline": format_time(edge.drain_deadline_micros),
+        "diverged": edge.diverged,
         "unreachable_databases": edge.unreachable_databases,
     })
 }

@@ -43,6 +43,7 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     Ok(CommandOutcome::Done)
 }
 
+/// Describes an environment for `writ environments list`.
 fn environment_row(environment: v1::Environment) -> Value {
     let when_stale = match environment.when_stale() {
         v1::WhenStale::Refuse => "refuse",
@@ -61,21 +62,29 @@ fn environment_row(environment: v1::Environment) -> Value {
         console_query,
     } = environment;
 
-    let mut features = Vec::new();
-    if console_connect.unwrap_or(true) {
-        features.push("connect");
+    // These two options are on unless the environment turns them off.
+    let is_protected = protected.unwrap_or(true);
+    let console_can_connect = console_connect.unwrap_or(true);
+
+    let mut console_features = Vec::new();
+    if console_can_connect {
+        console_features.push("connect");
     }
     if console_query {
-        features.push("query");
+        console_features.push("query");
     }
+
     let v1::LoginOptions { certificates, oauth } = logins.unwrap_or_default();
-    let names = certificates.as_ref().map(cert_identity_field_label);
+    let certificate_names = certificates.as_ref().map(cert_identity_field_label);
 
     json!({
-        "protected": protected.unwrap_or(true),
-        "console": features,
-        "name": name, "staleness_max_ms": staleness_max_ms, "age_max": format_duration(staleness_max_ms),
-        "when_stale": when_stale, "certificate_names": names,
+        "protected": is_protected,
+        "console": console_features,
+        "name": name,
+        "staleness_max_ms": staleness_max_ms,
+        "age_max": format_duration(staleness_max_ms),
+        "when_stale": when_stale,
+        "certificate_names": certificate_names,
         "oauth_issuer": oauth.map(|issuer| issuer.url),
     })
 }
@@ -88,9 +97,10 @@ fn cert_identity_field_label(certificates: &v1::CertificateLogin) -> &'static st
     }
 }
 
+/// Adds an environment, or replaces the one that has the same name.
 async fn add_or_replace_environment(
     settings: &ClientSettings,
-    add: AddEnvironment,
+    args: AddEnvironment,
 ) -> Result<CommandOutcome> {
     let AddEnvironment {
         name,
@@ -103,26 +113,29 @@ async fn add_or_replace_environment(
         client_names,
         oauth_issuer,
         oauth_scope,
-    } = add;
+    } = args;
+    let message = format!("environment {name} is added");
 
-    let what = format!("environment {name} is added");
-    let logins = v1::LoginOptions {
-        certificates: client_ca.map(|path| read_client_ca(&path, client_names)).transpose()?,
-        oauth: oauth_issuer.map(|url| v1::OauthIssuer { url, scope: oauth_scope }),
+    // Logins with a client certificate or with OAuth are enabled only if their options are given.
+    let certificates = match client_ca {
+        Some(path) => Some(read_client_ca(&path, client_names)?),
+        None => None,
     };
-    let environment = set_environment_command(v1::Environment {
+    let oauth = oauth_issuer.map(|url| v1::OauthIssuer { url, scope: oauth_scope });
+
+    let command = set_environment_command(v1::Environment {
         name,
         staleness_max_ms: staleness_max,
         when_stale: v1::WhenStale::from(when_stale).into(),
-        logins: Some(logins),
+        logins: Some(v1::LoginOptions { certificates, oauth }),
         protected,
         console_connect,
         console_query: console_query.unwrap_or(false),
     });
 
     let mut admin = client::connect(settings).await?;
-    let reply = client::submit(&mut admin, environment).await?;
-    print_submit_result(settings, &what, reply)
+    let reply = client::submit(&mut admin, command).await?;
+    print_submit_result(settings, &message, reply)
 }
 
 fn read_client_ca(path: &Path, names: ClientNames) -> Result<v1::CertificateLogin> {

@@ -36,31 +36,19 @@ pub(crate) async fn run(
     command: IdentitiesCommand,
 ) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
-    let (what, command) = match command {
+
+    // Each arm either returns, or yields a change and the message that reports its success.
+    let (message, change) = match command {
         IdentitiesCommand::List => {
             let reply = admin.list_identities(v1::Empty {}).await?.into_inner();
-            let list: Vec<Value> = reply.principals.into_iter().map(principal_row).collect();
-
-            let columns = [
-                ("WHO", "id"),
-                ("NAME", "display_name"),
-                ("GROUPS", "groups"),
-                ("ON BEHALF OF", "on_behalf_of"),
-                ("DISABLED", "disabled"),
-            ];
-            print_rows(settings.format, &columns, &list, "no identities yet");
-
-            for v1::WithheldMembership { user, group } in reply.withheld {
-                crate::output::print_note(&format!(
-                    "note: only SCIM lists {user} in {group}. That takes effect when a login confirms it, or with `writ identities groups`."
-                ));
-            }
+            print_identities(settings, reply.principals, reply.withheld);
             return Ok(CommandOutcome::Done);
         }
         IdentitiesCommand::Add { id, name, groups, on_behalf_of } => {
+            let message = format!("{id} is added");
             let display_name = if name.is_empty() { id.clone() } else { name };
             let principal = v1::Principal {
-                id: id.clone(),
+                id,
                 display_name,
                 groups,
                 on_behalf_of,
@@ -68,17 +56,19 @@ pub(crate) async fn run(
                 token_generation: 0,
                 temporary: Vec::new(),
             };
-            let add = v1::AddPrincipal { principal: Some(principal) };
-            (format!("{id} is added"), Command::AddPrincipal(add))
+            (message, Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) }))
         }
         IdentitiesCommand::Disable { id } => return disable(settings, &mut admin, id).await,
         IdentitiesCommand::Enable { id } => {
-            (format!("{id} is enabled"), Command::EnablePrincipal(v1::EnablePrincipal { id }))
+            let message = format!("{id} is enabled");
+            (message, Command::EnablePrincipal(v1::EnablePrincipal { id }))
         }
         IdentitiesCommand::Groups { id, groups, none: _ } => {
-            (format!("{id} has new groups"), Command::SetGroups(v1::SetGroups { id, groups }))
+            let message = format!("{id} has new groups");
+            (message, Command::SetGroups(v1::SetGroups { id, groups }))
         }
         IdentitiesCommand::Invite { id, valid } => {
+            // A validity of zero selects the default, which is one day.
             let request = v1::InviteRequest { principal: id, valid_ms: valid.unwrap_or(0) };
             let reply = client::fetch_approved_secret(&mut admin, async |admin| {
                 admin.invite(request.clone()).await
@@ -93,7 +83,31 @@ pub(crate) async fn run(
         IdentitiesCommand::Password { command } => return passwords::run(settings, command).await,
     };
 
-    print_submit_result(settings, &what, client::submit(&mut admin, command).await?)
+    let reply = client::submit(&mut admin, change).await?;
+    print_submit_result(settings, &message, reply)
+}
+
+/// Prints the principals, and a note for each group membership that is not in effect yet.
+fn print_identities(
+    settings: &ClientSettings,
+    principals: Vec<v1::Principal>,
+    withheld: Vec<v1::WithheldMembership>,
+) {
+    let rows: Vec<Value> = principals.into_iter().map(principal_row).collect();
+    let columns = [
+        ("WHO", "id"),
+        ("NAME", "display_name"),
+        ("GROUPS", "groups"),
+        ("ON BEHALF OF", "on_behalf_of"),
+        ("DISABLED", "disabled"),
+    ];
+    print_rows(settings.format, &columns, &rows, "no identities yet");
+
+    for v1::WithheldMembership { user, group } in withheld {
+        crate::output::print_note(&format!(
+            "note: only SCIM lists {user} in {group}. That takes effect when a login confirms it, or with `writ identities groups`."
+        ));
+    }
 }
 
 /// Disables a principal, and reports the nodes that have not applied the change, because disabling

@@ -23,46 +23,56 @@ pub(crate) async fn run(
     command: IdentityProvidersCommand,
 ) -> Result<CommandOutcome> {
     use IdentityProvidersCommand as Subcommand;
-    let (what, change) = match command {
+
+    // Each arm either returns, or yields a change and the message that reports its success.
+    let (message, change) = match command {
         Subcommand::List => return list(settings).await,
-        Subcommand::Add(provider) => (
-            format!("identity provider {} is added", provider.name),
-            build_add_provider_change(provider)?,
-        ),
-        Subcommand::Remove { name } => {
-            (format!("identity provider {name} is removed"), Change::RemoveProvider(name))
+        Subcommand::Add(provider) => {
+            let message = format!("identity provider {} is added", provider.name);
+            (message, build_add_provider_change(provider)?)
         }
-        Subcommand::Map(map) => (
-            format!(
+        Subcommand::Remove { name } => {
+            let message = format!("identity provider {name} is removed");
+            (message, Change::RemoveProvider(name))
+        }
+        Subcommand::Map(args) => {
+            let message = format!(
                 "members of {} get {} at their next login or refresh",
-                map.provider_group, map.group
-            ),
-            build_add_trust_change(Kind::Mapping(group_mapping_from_args(map))),
-        ),
-        Subcommand::Unmap(map) => (
-            format!("{} no longer grants {}", map.provider_group, map.group),
-            Change::RemoveMapping(group_mapping_from_args(map)),
-        ),
-        Subcommand::Link { provider, user, subject } => (
-            format!("{user} now logs in with {provider}"),
-            build_add_trust_change(Kind::Link(v1::AccountLink { provider, subject, user })),
-        ),
+                args.provider_group, args.group
+            );
+            let mapping = group_mapping_from_args(args);
+            (message, build_add_trust_change(Kind::Mapping(mapping)))
+        }
+        Subcommand::Unmap(args) => {
+            let message = format!("{} no longer grants {}", args.provider_group, args.group);
+            let mapping = group_mapping_from_args(args);
+            (message, Change::RemoveMapping(mapping))
+        }
+        Subcommand::Link { provider, user, subject } => {
+            let message = format!("{user} now logs in with {provider}");
+            let link = v1::AccountLink { provider, subject, user };
+            (message, build_add_trust_change(Kind::Link(link)))
+        }
         Subcommand::ScimToken { provider, revoke: false } => {
             return generate_and_print_scim_token(settings, provider).await;
         }
         Subcommand::ScimToken { provider, revoke: true } => {
-            (format!("the SCIM token of {provider} is revoked"), Change::RemoveScimToken(provider))
+            let message = format!("the SCIM token of {provider} is revoked");
+            (message, Change::RemoveScimToken(provider))
         }
         Subcommand::AddWorkload(rule) => {
-            (format!("workload rule {} is added", rule.name), build_add_workload_change(rule)?)
+            let message = format!("workload rule {} is added", rule.name);
+            (message, build_add_workload_change(rule)?)
         }
         Subcommand::RemoveWorkload { name } => {
-            (format!("workload rule {name} is removed"), Change::RemoveWorkload(name))
+            let message = format!("workload rule {name} is removed");
+            (message, Change::RemoveWorkload(name))
         }
     };
 
-    let reply = submit_federation_change(&mut client::connect(settings).await?, change).await?;
-    print_submit_result(settings, &what, reply)
+    let mut admin = client::connect(settings).await?;
+    let reply = submit_federation_change(&mut admin, change).await?;
+    print_submit_result(settings, &message, reply)
 }
 
 /// Generates a SCIM token, and prints it alone on its line so that it can be captured.
@@ -191,29 +201,12 @@ async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     Ok(CommandOutcome::Done)
 }
 
-fn federation_setting_row(trust: v1::FederationSetting) -> Value {
-    let (kind, name, details) = match trust.kind {
+/// Describes one setting for `writ identity-providers list`.
+fn federation_setting_row(setting: v1::FederationSetting) -> Value {
+    let (kind, name, details) = match setting.kind {
         Some(Kind::Provider(provider)) => {
-            let mut details =
-                vec![describe_issuer(provider.issuer), format!("client {:?}", provider.client_id)];
-            let subject_claim = if provider.subject_is_oid { "oid" } else { "" };
-            let options = [
-                ("groups from", provider.groups_claim, "groups"),
-                ("names from", provider.name_claim, ""),
-                ("subject from", subject_claim.to_owned(), ""),
-                ("scopes", provider.scopes.join(" "), ""),
-                ("omitted scopes", provider.omitted_scopes.join(" "), ""),
-            ];
-            for (label, value, default) in options {
-                if value != default {
-                    details.push(format!("{label} {value:?}"));
-                }
-            }
-            for parameter in format_required_claims(provider.authorization_parameters) {
-                details.push(format!("parameter {parameter}"));
-            }
-            details.extend(format_required_claims(provider.required_claims));
-            ("provider", provider.name, details.join(", "))
+            let name = provider.name.clone();
+            ("provider", name, describe_provider(provider))
         }
         Some(Kind::Mapping(v1::GroupMapping { provider, provider_group, group })) => {
             ("group", provider, format!("{provider_group:?} grants {group}"))
@@ -228,12 +221,41 @@ fn federation_setting_row(trust: v1::FederationSetting) -> Value {
             ("link", provider, format!("subject {subject:?} is {user}"))
         }
         Some(Kind::ScimToken(v1::ScimToken { provider, sha256 })) => {
-            ("scim", provider, format!("token with SHA-256 {:.16}…", hex::encode(sha256)))
+            let digest = hex::encode(sha256);
+            ("scim", provider, format!("token with SHA-256 {digest:.16}…"))
         }
+        // A newer control plane can send a kind that this version does not know.
         None => ("unknown", String::new(), "upgrade writ to see this entry".to_owned()),
     };
 
     json!({ "kind": kind, "name": name, "details": details })
+}
+
+/// Describes an identity provider's issuer, client and options in one line.
+fn describe_provider(provider: v1::IdentityProvider) -> String {
+    let mut details = vec![describe_issuer(provider.issuer)];
+    details.push(format!("client {:?}", provider.client_id));
+
+    // An option is listed only if its value differs from the default.
+    let subject_claim = if provider.subject_is_oid { "oid" } else { "" };
+    let options = [
+        ("groups from", provider.groups_claim, "groups"),
+        ("names from", provider.name_claim, ""),
+        ("subject from", subject_claim.to_owned(), ""),
+        ("scopes", provider.scopes.join(" "), ""),
+        ("omitted scopes", provider.omitted_scopes.join(" "), ""),
+    ];
+    for (label, value, default) in options {
+        if value != default {
+            details.push(format!("{label} {value:?}"));
+        }
+    }
+
+    for parameter in format_required_claims(provider.authorization_parameters) {
+        details.push(format!("parameter {parameter}"));
+    }
+    details.extend(format_required_claims(provider.required_claims));
+    details.join(", ")
 }
 
 fn format_required_claims(claims: BTreeMap<String, String>) -> impl Iterator<Item = String> {

@@ -68,29 +68,31 @@ async fn list(settings: &ClientSettings, id: String) -> Result<CommandOutcome> {
     Ok(CommandOutcome::Done)
 }
 
+/// Sets a password for the service `id`. The password is read from standard input if `from_stdin`
+/// is set. Otherwise it is generated, and printed once.
 async fn set(
     settings: &ClientSettings,
     id: String,
     environments: Vec<String>,
-    stdin: bool,
+    from_stdin: bool,
 ) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let request = v1::ListPasswordsRequest { id: id.clone() };
-    let known = admin.list_passwords(request).await?.into_inner();
+    let existing = admin.list_passwords(request).await?.into_inner();
 
     // A service's passwords share one salt, because SCRAM sends the salt before the client proves
     // which password it knows.
-    let salt = match known.salt.as_slice() {
+    let salt = match existing.salt.as_slice() {
         [] => random_bytes::<SALT_BYTES>(),
-        salt => salt
+        existing_salt => existing_salt
             .try_into()
             .map_err(|_| Failure::other("unsupported salt length; upgrade `writ`"))?,
     };
 
-    let password = if stdin { read_password()? } else { generate_password() };
+    // The control plane receives only the keys that are derived from the password.
+    let password = if from_stdin { read_password()? } else { generate_password() };
     let keys = derive_scram_keys(password.expose(), &salt);
-
-    let wire = v1::SetPassword {
+    let change = v1::SetPassword {
         id: id.clone(),
         salt: salt.to_vec(),
         keys: Some(v1::PasswordKeys {
@@ -99,22 +101,21 @@ async fn set(
         }),
         environments,
     };
-    let reply = client::submit(&mut admin, Command::SetPassword(wire)).await?;
+    let reply = client::submit(&mut admin, Command::SetPassword(change)).await?;
 
-    let how =
-        format!("the password of {id} is set (epoch {}); connect with user={id}", reply.epoch);
-    let mut value = json!({ "id": id, "epoch": reply.epoch });
-    if stdin {
-        print_result(settings.format, &how, &value);
-        return Ok(CommandOutcome::Done);
-    }
+    let epoch = reply.epoch;
+    let text = format!("the password of {id} is set (epoch {epoch}); connect with user={id}");
+    let mut value = json!({ "id": id, "epoch": epoch });
 
-    value["password"] = json!(password.expose());
-    if settings.format == OutputFormat::Json {
-        print_result(settings.format, &how, &value);
+    if from_stdin {
+        // A password that the user supplied is never printed.
+        print_result(settings.format, &text, &value);
+    } else if settings.format == OutputFormat::Json {
+        value["password"] = json!(password.expose());
+        print_result(settings.format, &text, &value);
     } else {
         // Print only the password on standard output, so that a script can redirect it.
-        eprintln!("{how}\nThe password will not be shown again:");
+        eprintln!("{text}\nThe password will not be shown again:");
         crate::output::say!("{}", password.expose());
     }
     Ok(CommandOutcome::Done)

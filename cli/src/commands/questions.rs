@@ -26,45 +26,44 @@ pub(super) struct PreparedQuestion {
     pub(super) limit: usize,
 }
 
-/// Looks up a question by name or number, and fills in `values` (`name=value`).
-pub(super) fn prepare_question(which: &str, values: &[String]) -> Result<PreparedQuestion> {
+/// Looks up a question by name or number, and fills in `values`, which have the form `name=value`.
+pub(super) fn prepare_question(
+    name_or_number: &str,
+    values: &[String],
+) -> Result<PreparedQuestion> {
     let usage = |error: questions::QuestionError| Failure::usage(error.to_string());
-    let question = questions::find(which).map_err(usage)?;
+    let question = questions::find(name_or_number).map_err(usage)?;
 
-    let mut pairs = Vec::new();
+    let mut parameters = Vec::new();
     for value in values {
-        let pair = value.split_once('=');
-        pairs.push(pair.ok_or_else(|| {
-            Failure::usage(format!("`{value}` is not NAME=VALUE, such as since=30d"))
-        })?);
+        let Some(name_and_value) = value.split_once('=') else {
+            return Err(Failure::usage(format!("`{value}` is not NAME=VALUE, such as since=30d")));
+        };
+        parameters.push(name_and_value);
     }
 
     // The default period (the last 30 days) may start after `until`, which would give a misleading
-    // empty result.
-    let is_given = |name: &str| pairs.iter().any(|(given, _)| *given == name);
-    if is_given("until") && !is_given("since") && question.render_sql(&pairs).is_ok() {
-        pairs.push(("since", EARLIEST_DATE));
+    // empty result. Invalid parameters are left as they are, and reported below.
+    let has_until = parameters.iter().any(|(name, _)| *name == "until");
+    let has_since = parameters.iter().any(|(name, _)| *name == "since");
+    if has_until && !has_since && question.render_sql(&parameters).is_ok() {
+        parameters.push(("since", EARLIEST_DATE));
     }
+    let query = question.render_sql(&parameters).map_err(usage)?;
 
-    let query = question.render_sql(&pairs).map_err(usage)?;
-    let Some(limit) = question.row_limit(&pairs) else {
-        return Ok(PreparedQuestion {
-            question,
-            query_with_extra_row: query.clone(),
-            query,
-            limit: usize::MAX,
-        });
+    // A question without a row limit cannot be truncated.
+    let Some(row_limit) = question.row_limit(&parameters) else {
+        let query_with_extra_row = query.clone();
+        return Ok(PreparedQuestion { question, query, query_with_extra_row, limit: usize::MAX });
     };
 
-    let more = limit.saturating_add(1).to_string();
-    pairs.push((LIMIT_PARAMETER, &more));
-    let one_more = question.render_sql(&pairs).map_err(usage)?;
-    Ok(PreparedQuestion {
-        question,
-        query,
-        query_with_extra_row: one_more,
-        limit: usize::try_from(limit).unwrap_or(usize::MAX),
-    })
+    // A query for one more row shows whether the limit truncates the answer.
+    let raised_limit = row_limit.saturating_add(1).to_string();
+    parameters.push((LIMIT_PARAMETER, &raised_limit));
+    let query_with_extra_row = question.render_sql(&parameters).map_err(usage)?;
+
+    let limit = usize::try_from(row_limit).unwrap_or(usize::MAX);
+    Ok(PreparedQuestion { question, query, query_with_extra_row, limit })
 }
 
 /// Returns a hint for an empty result that was filtered by name. Without it, a misspelled name
@@ -101,27 +100,28 @@ fn question_json(number: usize, question: &AuditQuestion) -> Value {
     json!({ "number": number, "name": name, "group": group, "question": title, "parameters": parameters })
 }
 
+/// Returns the numbered list of the predefined questions, with a heading for each group.
 fn format_question_list() -> String {
-    let width = |of: fn(&AuditQuestion) -> &str| {
-        QUESTIONS.iter().map(|question| of(question).chars().count()).max().unwrap_or(0)
-    };
-    let names = width(|question| question.name);
-    let titles = width(|question| question.title);
+    // Each column is as wide as its longest entry.
+    let mut name_width = 0;
+    let mut title_width = 0;
+    for question in QUESTIONS {
+        name_width = question.name.chars().count().max(name_width);
+        title_width = question.title.chars().count().max(title_width);
+    }
 
     let mut lines = Vec::new();
-    let mut group = "";
-    for (place, question) in QUESTIONS.iter().enumerate() {
-        if question.group != group {
-            group = question.group;
-            lines.push(format!("\n{group}"));
+    let mut current_group = "";
+    for (index, question) in QUESTIONS.iter().enumerate() {
+        if question.group != current_group {
+            current_group = question.group;
+            lines.push(format!("\n{current_group}"));
         }
 
         let AuditQuestion { name, title, parameters, .. } = question;
-        let line = format!(
-            "{:>4}  {name:names$}  {title:titles$}  {}",
-            place + 1,
-            format_parameters(parameters)
-        );
+        let number = index + 1;
+        let usage = format_parameters(parameters);
+        let line = format!("{number:>4}  {name:name_width$}  {title:title_width$}  {usage}");
         lines.push(line.trim_end().to_owned());
     }
 
@@ -130,6 +130,8 @@ fn format_question_list() -> String {
          Nearly all questions accept since, until and limit. Parameters in brackets are optional."
             .to_owned(),
     );
+
+    // The first heading needs no blank line above it.
     lines.join("\n").trim_start().to_owned()
 }
 

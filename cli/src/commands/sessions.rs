@@ -23,7 +23,7 @@ const COLUMNS: [(&str, &str); 9] = [
     ("TEXT", "statement_text"),
 ];
 
-/// Prints the sessions of all edges, or of one.
+/// Prints the sessions of all edges, or only those of `edge`.
 pub(crate) async fn print_live_sessions(
     settings: &ClientSettings,
     edge: Option<String>,
@@ -32,31 +32,36 @@ pub(crate) async fn print_live_sessions(
     let reply = client::connect(settings).await?.list_sessions(request).await?.into_inner();
 
     let now = now_micros();
-    let mut list: Vec<Value> = Vec::new();
+    let mut rows: Vec<Value> = Vec::new();
     for edge_reply in &reply.edges {
         for session in &edge_reply.sessions {
-            list.push(session_row(&edge_reply.edge, session, now));
+            rows.push(session_row(&edge_reply.edge, session, now));
         }
     }
-    let notes: Vec<String> = reply.edges.iter().filter_map(incomplete_list_note).collect();
 
+    // Both formats also report the edges whose lists are incomplete.
     match settings.format {
         OutputFormat::Table => {
-            print_rows(settings.format, &COLUMNS, &list, "no sessions");
-            for note in &notes {
-                crate::output::print_note(note);
+            print_rows(settings.format, &COLUMNS, &rows, "no sessions");
+            for note in reply.edges.iter().filter_map(incomplete_list_note) {
+                crate::output::print_note(&note);
             }
         }
         OutputFormat::Json => {
             let edges: Vec<Value> = reply.edges.iter().map(edge_reply_status_row).collect();
-            let all = json!({"sessions": list, "edges": edges, "deadline_ms": reply.deadline_ms});
-            print_object(settings.format, &[], &all);
+            let value = json!({
+                "sessions": rows,
+                "edges": edges,
+                "deadline_ms": reply.deadline_ms,
+            });
+            print_object(settings.format, &[], &value);
         }
     }
 
-    // Exit with 1 if the requested edge did not answer.
-    let silent = edge.is_some() && reply.edges.iter().any(|of| !of.problem.is_empty());
-    Ok(if silent { CommandOutcome::No } else { CommandOutcome::Done })
+    // Exit with 1 if the user asked for one edge, and it did not answer.
+    let has_problem = reply.edges.iter().any(|edge_reply| !edge_reply.problem.is_empty());
+    let is_requested_edge_silent = edge.is_some() && has_problem;
+    Ok(if is_requested_edge_silent { CommandOutcome::No } else { CommandOutcome::Done })
 }
 
 /// Terminates one session.

@@ -51,36 +51,39 @@ pub(super) const fn sample_principal(
     SamplePrincipal { role, id, display_name, groups, on_behalf_of }
 }
 
-/// Registers whatever is missing.
-pub(super) async fn run(admin: &mut AdminClient, dir: &Path, choices: &DevSettings) -> Result<()> {
-    let mut databases = Vec::new();
-    for database in engines::dev::databases_in_use(choices) {
-        let entry = database.build_entry(dir, choices).await?;
-        databases.push(v1::Database {
+/// Registers the environment, the sample principals and the databases of `writ dev`. An earlier
+/// run may have registered some of them already.
+pub(super) async fn run(admin: &mut AdminClient, dir: &Path, settings: &DevSettings) -> Result<()> {
+    let mut wanted_databases = Vec::new();
+    for database in engines::dev::databases_in_use(settings) {
+        let entry = database.build_entry(dir, settings).await?;
+        wanted_databases.push(v1::Database {
             environment: ENVIRONMENT.to_owned(),
             owner: OWNER.to_owned(),
             ..entry
         });
     }
 
-    let known = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
-    if known.iter().all(|d| d.environment != ENVIRONMENT) {
+    // If the environment has a database, an earlier run has set it up.
+    let mut registered = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
+    registered.retain(|entry| entry.environment == ENVIRONMENT);
+    if registered.is_empty() {
         let environment =
             v1::Environment { console_query: true, ..default_environment(ENVIRONMENT) };
         submit_ignoring_conflict(admin, set_environment_command(environment)).await?;
     }
 
-    let people = admin.list_identities(v1::Empty {}).await?.into_inner().principals;
+    let principals = admin.list_identities(v1::Empty {}).await?.into_inner().principals;
     for sample in &SAMPLE_PRINCIPALS {
-        if people.iter().all(|p| p.id != sample.id) {
+        let exists = principals.iter().any(|principal| principal.id == sample.id);
+        if !exists {
             submit(admin, add_principal_command(sample)).await?;
         }
     }
 
-    for database in databases {
-        let known =
-            known.iter().find(|it| it.name == database.name && it.environment == ENVIRONMENT);
-        add_or_update_database(dir, known.cloned(), database).await?;
+    for database in wanted_databases {
+        let current_entry = registered.iter().find(|entry| entry.name == database.name).cloned();
+        add_or_update_database(dir, current_entry, database).await?;
     }
 
     Ok(())
@@ -144,8 +147,7 @@ pub(super) fn add_principal_command(sample: &SamplePrincipal) -> Command {
     Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) })
 }
 
-/// Returns a join token if the node has no certificate or was removed, and `None` otherwise. If the
-/// directory of an enrolled node was deleted, the token lets it re-enroll with a new key.
+/// Returns a join token if the node has no certificate or was removed, and `None` otherwise.
 pub(super) async fn join_token_if_needed(
     admin: &mut AdminClient,
     dir: &Path,
@@ -159,15 +161,20 @@ pub(super) async fn join_token_if_needed(
         return Ok(None);
     }
 
-    let environment =
-        if kind == v1::NodeKind::Edge { ENVIRONMENT.to_owned() } else { String::new() };
+    // Only an edge belongs to an environment.
+    let is_edge = kind == v1::NodeKind::Edge;
+    let environment = if is_edge { ENVIRONMENT.to_owned() } else { String::new() };
+
+    // An enrolled node without a certificate has lost its directory. A token that names the node
+    // lets it enroll again with a new key.
+    let replaces = if is_enrolled { name.to_owned() } else { String::new() };
+
     let request = v1::IssueJoinTokenRequest {
         kind: kind.into(),
         environment,
         valid_ms: JOIN_TOKEN_LIFETIME_MS,
-        replaces: if is_enrolled { name.to_owned() } else { String::new() },
+        replaces,
     };
-
     let reply = super::sample_logins::call_and_approve(dir, async |admin| {
         admin.issue_join_token(request.clone()).await
     })

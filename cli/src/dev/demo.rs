@@ -136,49 +136,64 @@ pub(super) fn spawn(dir: &Path) -> Result<u32> {
 
 /// Generates traffic until `writ dev` stops.
 pub(super) async fn run(dir: &Path) -> Result<CommandOutcome> {
-    let user = |role: &str| PgTarget::parse(&env::read_variable(dir, &format!("WRIT_URL_{role}"))?);
-    let developer = poll_until("writ dev", || Ok(()), || async { user("DEVELOPER") }).await?;
+    // `writ dev` writes the developer's URL to `dev.env` once everything is ready.
+    let always_alive = || Ok(());
+    let read_developer = || async move { sample_user_target(dir, "DEVELOPER") };
+    let developer = poll_until("writ dev", always_alive, read_developer).await?;
+
     let mut admin = sample_logins::admin_client(dir).await?;
-    let dir: Arc<Path> = dir.into();
-
     for service in &SERVICES {
-        bootstrap::submit_ignoring_conflict(&mut admin, bootstrap::add_principal_command(service))
-            .await?;
+        let command = bootstrap::add_principal_command(service);
+        bootstrap::submit_ignoring_conflict(&mut admin, command).await?;
     }
 
+    // Start the clients that run ordinary statements. Each is a service or a sample user.
     for client in &CLIENTS {
-        let is_principal_id = client.role.contains(':');
-        let target = if is_principal_id {
-            let principal = client.role.to_owned();
-            let audience = format!("edge/{ENVIRONMENT}");
-            let request = v1::IssueTokenRequest { principal, valid_ms: 0, audience };
-            let reply = sample_logins::call_and_approve(&dir, async |admin| {
-                admin.issue_token(request.clone()).await
-            })
-            .await?;
-            let user = client.role.trim_start_matches("service:").to_owned();
-            PgTarget { user, password: reply.token, ..developer.clone() }
+        let is_service = client.role.contains(':');
+        let target = if is_service {
+            service_target(dir, client.role, &developer).await?
         } else {
-            user(client.role)?
+            sample_user_target(dir, client.role)?
         };
-        tokio::spawn(repeat_forever_with_pause(RETRY_MS, move || {
-            run_random_statements(client, target.clone())
-        }));
+        let run_client = move || run_random_statements(client, target.clone());
+        tokio::spawn(repeat_forever_with_pause(RETRY_MS, run_client));
     }
 
-    tokio::spawn(run_incident(Arc::clone(&dir), developer.clone()));
+    // Start the incident, and the statements that are held for approval.
+    tokio::spawn(run_incident(Arc::from(dir), developer.clone()));
     for (sql, verdict) in HELD_STATEMENTS {
-        let dir = Arc::clone(&dir);
+        let task_dir: Arc<Path> = Arc::from(dir);
         let target = developer.clone();
-        tokio::spawn(repeat_forever_with_pause(HOLD_PAUSE_MS, move || {
-            run_held_statement(Arc::clone(&dir), target.clone(), sql, verdict)
-        }));
+        let run_statement =
+            move || run_held_statement(Arc::clone(&task_dir), target.clone(), sql, verdict);
+        tokio::spawn(repeat_forever_with_pause(HOLD_PAUSE_MS, run_statement));
     }
 
+    // `writ dev` removes this file when it stops.
     while dir.join("dev.env").exists() {
         sleep_with_jitter(RETRY_MS).await;
     }
     Ok(CommandOutcome::Done)
+}
+
+/// Reads the connection settings of the sample user `role` from `dev.env`.
+fn sample_user_target(dir: &Path, role: &str) -> Result<PgTarget> {
+    let url = env::read_variable(dir, &format!("WRIT_URL_{role}"))?;
+    PgTarget::parse(&url)
+}
+
+/// Issues a token for the service `id`, and returns `base` with that service's login.
+async fn service_target(dir: &Path, id: &str, base: &PgTarget) -> Result<PgTarget> {
+    // A validity of zero selects the default.
+    let audience = format!("edge/{ENVIRONMENT}");
+    let request = v1::IssueTokenRequest { principal: id.to_owned(), valid_ms: 0, audience };
+    let reply = sample_logins::call_and_approve(dir, async |admin| {
+        admin.issue_token(request.clone()).await
+    })
+    .await?;
+
+    let user = id.trim_start_matches("service:").to_owned();
+    Ok(PgTarget { user, password: reply.token, ..base.clone() })
 }
 
 async fn sleep_with_jitter(average_ms: u64) {
@@ -213,40 +228,45 @@ async fn run_random_statements(client: &DemoClient, target: PgTarget) -> Result<
     Err(Failure::other(format!("the session of {} ended", target.user)))
 }
 
-/// Plays the incident once. Its session stays open, so that the user can end it from the alert.
+/// Plays the incident once, and retries if it cannot be started.
 async fn run_incident(dir: Arc<Path>, developer: PgTarget) {
-    let play = async || {
-        let (mut dana, _) = sample_logins::log_in(&dir, "user:dana").await?;
-        let request = v1::StartDelegationRequest {
-            agent: "agent:copilot".to_owned(),
-            environment: ENVIRONMENT.to_owned(),
-            purpose: "Answer support ticket 42".to_owned(),
-            valid_ms: INCIDENT_DELEGATION_MS,
-            ..Default::default()
-        };
-
-        let password = dana.start_delegation(request).await?.into_inner().token;
-        let target = PgTarget { user: "copilot".to_owned(), password, ..developer.clone() };
-        let session = pg_client::connect_with_app_name(&target, PeerRole::Edge, "copilot").await?;
-
-        for sql in INCIDENT_STATEMENTS {
-            // The changes are meant to be refused.
-            let _ = session.simple_query(sql).await;
-        }
-        Ok::<_, Failure>(session)
-    };
-
-    loop {
-        match play().await {
-            Ok(_session) => {
-                return tokio::time::sleep(Duration::from_millis(INCIDENT_DELEGATION_MS)).await;
-            }
+    let _session = loop {
+        match play_incident(&dir, &developer).await {
+            Ok(session) => break session,
             Err(failure) => eprintln!("{failure}"),
         }
         sleep_with_jitter(RETRY_MS).await;
-    }
+    };
+
+    // The session stays open, so that the user can end it from the alert.
+    tokio::time::sleep(Duration::from_millis(INCIDENT_DELEGATION_MS)).await;
 }
 
+/// Runs the incident's statements as an agent that acts for a user. Returns the agent's session.
+async fn play_incident(dir: &Path, developer: &PgTarget) -> Result<tokio_postgres::Client> {
+    let (mut dana, _) = sample_logins::log_in(dir, "user:dana").await?;
+    let request = v1::StartDelegationRequest {
+        agent: "agent:copilot".to_owned(),
+        environment: ENVIRONMENT.to_owned(),
+        purpose: "Answer support ticket 42".to_owned(),
+        valid_ms: INCIDENT_DELEGATION_MS,
+        ..Default::default()
+    };
+
+    // The delegation's token is the agent's password.
+    let password = dana.start_delegation(request).await?.into_inner().token;
+    let target = PgTarget { user: "copilot".to_owned(), password, ..developer.clone() };
+    let session = pg_client::connect_with_app_name(&target, PeerRole::Edge, "copilot").await?;
+
+    for sql in INCIDENT_STATEMENTS {
+        // The changes are meant to be refused.
+        let _ = session.simple_query(sql).await;
+    }
+    Ok(session)
+}
+
+/// Runs a statement that is held for approval. The sample DBA approves it if `verdict` is true, and
+/// denies it if `verdict` is false. Without a verdict, the decision is left to the user.
 async fn run_held_statement(
     dir: Arc<Path>,
     target: PgTarget,
@@ -254,27 +274,35 @@ async fn run_held_statement(
     verdict: Option<bool>,
 ) -> Result<()> {
     let session = pg_client::connect_with_app_name(&target, PeerRole::Edge, "psql").await?;
-    let decide = async {
-        let Some(approve) = verdict else { return Ok(()) };
-        sleep_with_jitter(DECISION_DELAY_MS).await;
-        let (mut dba, _) = sample_logins::log_in(&dir, APPROVER).await?;
-
-        let pending =
-            dba.list_approvals(v1::ListApprovalsRequest::default()).await?.into_inner().approvals;
-        let is_ours =
-            |it: &v1::Approval| it.request.as_ref().is_some_and(|it| it.statement_text == sql);
-        let Some(v1::Approval { id, .. }) = pending.into_iter().find(is_ours) else {
-            return Ok(());
-        };
-
-        let reason =
-            if approve { "" } else { "Prices change through the catalog service" }.to_owned();
-        let vote = v1::VoteApproval { id, approve, reason, sessions: 0 };
-        dba.submit(v1::Command { command: Some(v1::command::Command::VoteApproval(vote)) }).await?;
-        Ok(())
+    let decision = async {
+        match verdict {
+            Some(approve) => vote_on_statement(&dir, sql, approve).await,
+            None => Ok(()),
+        }
     };
 
     // The statement waits for the decision, so both must run at once.
-    let (_statement_result, decision_result) = tokio::join!(session.simple_query(sql), decide);
+    let (_statement_result, decision_result) = tokio::join!(session.simple_query(sql), decision);
     decision_result
+}
+
+/// After a short delay, votes as the sample DBA on the request for `sql`, if it is still pending.
+async fn vote_on_statement(dir: &Path, sql: &str, approve: bool) -> Result<()> {
+    sleep_with_jitter(DECISION_DELAY_MS).await;
+    let (mut dba, _) = sample_logins::log_in(dir, APPROVER).await?;
+
+    let pending = dba.list_approvals(v1::ListApprovalsRequest::default()).await?.into_inner();
+    let is_for_statement = |approval: &v1::Approval| {
+        approval.request.as_ref().is_some_and(|request| request.statement_text == sql)
+    };
+    let Some(approval) = pending.approvals.into_iter().find(is_for_statement) else {
+        return Ok(());
+    };
+
+    let reason = if approve { "" } else { "Prices change through the catalog service" };
+    let vote =
+        v1::VoteApproval { id: approval.id, approve, reason: reason.to_owned(), sessions: 0 };
+    let command = v1::command::Command::VoteApproval(vote);
+    dba.submit(v1::Command { command: Some(command) }).await?;
+    Ok(())
 }

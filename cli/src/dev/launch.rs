@@ -125,28 +125,30 @@ pub(super) fn stop(dir: &Path) -> Result<CommandOutcome> {
 /// Runs `writ dev start PLANE`, which restarts a plane that has exited.
 pub(super) async fn restart(dir: &Path, plane: Plane) -> Result<CommandOutcome> {
     state_files::check_formats(dir, &[plane])?;
+    let settings = state_files::load_settings(dir)?;
+    let name = plane.name();
 
-    let choices = state_files::load_settings(dir)?;
-    let mut run = RunFile::load(dir)?.ok_or_else(|| not_running_error(dir))?;
-    let Some(old) = *run.pid_mut(plane) else {
+    // The run file has a process ID for the plane only if it was started with `--separate`.
+    let mut run_file = RunFile::load(dir)?.ok_or_else(|| not_running_error(dir))?;
+    let Some(old_pid) = *run_file.pid_mut(plane) else {
         return Err(Failure::usage(format!(
-            "{} is not running as a separate process; start with `writ dev --separate`",
-            plane.name()
+            "{name} is not running as a separate process; start with `writ dev --separate`"
         )));
     };
-
-    if process::is_writ_process_for_dir(old, dir) {
-        println!("{} is already running as process {old}", plane.name());
+    if process::is_writ_process_for_dir(old_pid, dir) {
+        println!("{name} is already running as process {old_pid}");
         return Ok(CommandOutcome::Done);
     }
 
+    // Start the plane, and record its new process ID in the run file and in `dev.env`.
     let mut child = spawn(dir, plane)?;
-    *run.pid_mut(plane) = Some(child.id());
-    run.save(dir)?;
-    env::update_variable(dir, env::pid_variable_name(plane), &child.id().to_string())?;
+    let new_pid = child.id();
+    *run_file.pid_mut(plane) = Some(new_pid);
+    run_file.save(dir)?;
+    env::update_variable(dir, env::pid_variable_name(plane), &new_pid.to_string())?;
 
-    let check = || check_child_running(dir, plane, &mut child);
-    super::ready::wait_for_restart(dir, &choices, plane, check).await?;
-    println!("{} was restarted as process {}", plane.name(), child.id());
+    let check_alive = || check_child_running(dir, plane, &mut child);
+    super::ready::wait_for_restart(dir, &settings, plane, check_alive).await?;
+    println!("{name} was restarted as process {new_pid}");
     Ok(CommandOutcome::Done)
 }

@@ -84,35 +84,41 @@ fn log_path(dir: &Path) -> PathBuf {
     dir.join("log/oidc.log")
 }
 
-/// Waits for the provider, and adds it, its SCIM token and its mappings. Every step is idempotent.
-pub(super) async fn register(dir: &Path, choices: &DevSettings, process: &mut Child) -> Result<()> {
-    let alive = || match process.try_wait() {
+/// Waits for the identity provider that runs as `child`, and registers it with the control plane.
+/// Every step is idempotent.
+pub(super) async fn register(dir: &Path, settings: &DevSettings, child: &mut Child) -> Result<()> {
+    // Wait until the provider accepts connections, and fail if its process exits first.
+    let check_alive = || match child.try_wait() {
         Ok(None) => Ok(()),
         _ => Err(process::early_exit_error("the identity provider", &log_path(dir))),
     };
-    let listens = || async {
-        let connected = tokio::net::TcpStream::connect(choices.oidc_addr()).await;
+    let check_listening = || async {
+        let connected = tokio::net::TcpStream::connect(settings.oidc_addr()).await;
         connected.map_err(|error| Failure::other(error.to_string()))
     };
-    poll_until("the identity provider", alive, listens).await?;
+    poll_until("the identity provider", check_alive, check_listening).await?;
+
+    // The control plane needs the provider, its SCIM token, and its group mappings.
     let provider = Kind::Provider(v1::IdentityProvider {
         name: PROVIDER_NAME.to_owned(),
-        issuer: Some(v1::TokenIssuer { url: issuer_url(choices), ca_pem: String::new() }),
+        issuer: Some(v1::TokenIssuer { url: issuer_url(settings), ca_pem: String::new() }),
         client_id: "writ".to_owned(),
         ..v1::IdentityProvider::default()
     });
     let secret = scim_secret(dir)?;
-    let mut trusts = vec![provider, scim_token_trust(PROVIDER_NAME.to_owned(), &secret)];
+    let scim_token = scim_token_trust(PROVIDER_NAME.to_owned(), &secret);
+
+    let mut additions = vec![provider, scim_token];
     for (provider_group, group) in GROUP_MAPPINGS {
-        trusts.push(Kind::Mapping(v1::GroupMapping {
+        additions.push(Kind::Mapping(v1::GroupMapping {
             provider: PROVIDER_NAME.to_owned(),
             provider_group: provider_group.to_owned(),
             group: group.to_owned(),
         }));
     }
 
-    for trust in trusts {
-        let request = v1::FederationChange { change: Some(build_add_trust_change(trust)) };
+    for addition in additions {
+        let request = v1::FederationChange { change: Some(build_add_trust_change(addition)) };
         sample_logins::call_and_approve(dir, async |admin| {
             admin.change_trust(request.clone()).await
         })

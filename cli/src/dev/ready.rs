@@ -41,32 +41,40 @@ pub(super) async fn check_columns_classified(
     }
 }
 
-/// Waits until a restarted plane is ready: the control plane answers, or the node listens and is
-/// connected.
+/// Waits until a restarted plane is ready. Fails as soon as `check_alive` reports that the plane's
+/// process has exited.
 pub(super) async fn wait_for_restart(
     dir: &Path,
-    choices: &DevSettings,
+    settings: &DevSettings,
     plane: Plane,
-    mut alive: impl FnMut() -> Result<()>,
+    mut check_alive: impl FnMut() -> Result<()>,
 ) -> Result<()> {
-    let (kind, address) = match plane {
-        Plane::ControlPlane => (None, choices.control_plane_addr()),
-        Plane::Edge => (Some(v1::NodeKind::Edge), choices.edge_addr()),
-        Plane::Lake => (Some(v1::NodeKind::Lake), choices.lake_sql_addr()),
+    let (node_kind, address) = match plane {
+        Plane::ControlPlane => (None, settings.control_plane_addr()),
+        Plane::Edge => (Some(v1::NodeKind::Edge), settings.edge_addr()),
+        Plane::Lake => (Some(v1::NodeKind::Lake), settings.lake_sql_addr()),
     };
 
-    let listens = || async move {
-        let connected = tokio::net::TcpStream::connect(address).await;
-        connected.map(drop).map_err(|error| Failure::other(format!("{address}: {error}")))
+    // Every plane must first accept connections.
+    let check_listening = || async move {
+        match tokio::net::TcpStream::connect(address).await {
+            Ok(_connection) => Ok(()),
+            Err(error) => Err(Failure::other(format!("{address}: {error}"))),
+        }
     };
-    poll_until(plane.name(), &mut alive, listens).await?;
+    poll_until(plane.name(), &mut check_alive, check_listening).await?;
 
-    let Some(kind) = kind else {
-        poll_until("the control plane", &mut alive, || sample_logins::admin_client(dir)).await?;
+    // The control plane is ready once an administrator can log in.
+    let Some(node_kind) = node_kind else {
+        let log_in = || sample_logins::admin_client(dir);
+        poll_until("the control plane", &mut check_alive, log_in).await?;
         return Ok(());
     };
 
     // An edge serves without its control plane, so do not wait if the control plane is down.
     let Ok(admin) = sample_logins::admin_client(dir).await else { return Ok(()) };
-    poll_until(plane.name(), &mut alive, || check_node_has_latest_epoch(admin.clone(), kind)).await
+
+    // Otherwise a node is ready once it has acknowledged the newest configuration.
+    let check_epoch = || check_node_has_latest_epoch(admin.clone(), node_kind);
+    poll_until(plane.name(), &mut check_alive, check_epoch).await
 }

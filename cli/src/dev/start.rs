@@ -29,22 +29,19 @@ const LAKE_NAME: &str = "lake-1";
 /// Timeout for a detached start as a whole.
 const DETACHED_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(180);
 
-/// Runs `writ dev`.
+/// Runs `writ dev`, which starts a complete installation on this machine. Without `--detach`, it
+/// stops the installation again on Ctrl-C.
 pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
     let dir = super::absolute_path(&args.dir.data_dir)?;
-    state_files::prepare_directory(&dir, server_user::runs_as_other_user()?)?;
+    let has_other_server_user = server_user::runs_as_other_user()?;
+    state_files::prepare_directory(&dir, has_other_server_user)?;
+    check_not_running(&dir)?;
+    let settings = prepare_settings(&dir, args)?;
 
-    let running = RunFile::load(&dir)?.unwrap_or_default();
-    if let Some(pid) = running.pids().find(|pid| process::is_writ_process_for_dir(*pid, &dir)) {
-        return Err(Failure::other(format!(
-            "writ dev is already running in {} (process {pid}); stop it with `writ dev stop --data-dir {}`",
-            dir.display(),
-            dir.display()
-        )));
-    }
-
-    let choices = prepare_settings(&dir, args)?;
+    // `dev.env` signals that everything is ready, so an earlier run's file must go.
     let _ = std::fs::remove_file(dir.join("dev.env"));
+
+    // Unless the planes have their own processes, detaching needs another process to run them.
     if args.detach && !args.separate {
         return run_in_background(&dir, args.demo).await;
     }
@@ -54,7 +51,7 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
     eprintln!("Starting Writ in {}", dir.display());
 
     let mut planes = StartedPlanes::new(args.separate);
-    let mut provider = if choices.oidc { Some(oidc::spawn(&dir, &choices)?) } else { None };
+    let mut provider = if settings.oidc { Some(oidc::spawn(&dir, &settings)?) } else { None };
     let provider_pid = provider.as_ref().map(Child::id);
     let stop_provider = || {
         if let Some(pid) = provider_pid {
@@ -62,18 +59,22 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
         }
     };
 
-    let up = tokio::select! {
-        up = start_services(&mut planes, provider.as_mut(), &dir, &choices, args) => up,
-        ended = planes::wait_for_stop_signal() => ended.and(Err(Failure::other("interrupted before everything was ready"))),
+    // If the startup fails or is interrupted, stop whatever has started.
+    let startup = tokio::select! {
+        result = start_services(&mut planes, provider.as_mut(), &dir, &settings, args) => result,
+        signal = planes::wait_for_stop_signal() => match signal {
+            Ok(()) => Err(Failure::other("interrupted before everything was ready")),
+            Err(failure) => Err(failure),
+        },
     };
-    if let Err(failure) = up {
+    if let Err(failure) = startup {
         planes.stop(&dir).await;
         stop_provider();
-        let _ = engines::dev::stop_sample_servers(&dir, &choices);
+        let _ = engines::dev::stop_sample_servers(&dir, &settings);
         return Err(failure);
     }
 
-    print!("{}", getting_started_text(&dir, &choices));
+    print!("{}", getting_started_text(&dir, &settings));
     if args.detach {
         return Ok(CommandOutcome::Done);
     }
@@ -81,54 +82,77 @@ pub(super) async fn run(args: &DevStartArgs) -> Result<CommandOutcome> {
     println!("\nPress Ctrl-C to stop.");
     planes::wait_for_stop_signal().await?;
 
+    // Stop the demo's clients first, and the database servers last.
     eprintln!("\nStopping");
-    let run_file = RunFile::load(&dir)?;
-    if let Some(demo_pid) = run_file.and_then(|run| run.demo) {
+    if let Some(run_file) = RunFile::load(&dir)?
+        && let Some(demo_pid) = run_file.demo
+    {
         process::terminate(demo_pid, &dir);
     }
     planes.stop(&dir).await;
     stop_provider();
-    engines::dev::stop_sample_servers(&dir, &choices)?;
+    engines::dev::stop_sample_servers(&dir, &settings)?;
 
     let _ = std::fs::remove_file(dir.join("dev.env"));
     let _ = std::fs::remove_file(dir.join("run.toml"));
     Ok(CommandOutcome::Done)
 }
 
-/// Chooses the settings of this run, and checks or installs what they need.
+/// Fails if a process of an earlier `writ dev` is still running in `dir`.
+fn check_not_running(dir: &Path) -> Result<()> {
+    let run_file = RunFile::load(dir)?.unwrap_or_default();
+    if let Some(pid) = run_file.pids().find(|pid| process::is_writ_process_for_dir(*pid, dir)) {
+        let path = dir.display();
+        return Err(Failure::other(format!(
+            "writ dev is already running in {path} (process {pid}); stop it with `writ dev stop --data-dir {path}`"
+        )));
+    }
+    Ok(())
+}
+
+/// Chooses and saves the settings of this run, and checks or installs what they need.
 fn prepare_settings(dir: &Path, args: &DevStartArgs) -> Result<DevSettings> {
     // Refuse a bad URL before the directory is bound to it.
     if let Some(url) = &args.database_url {
         engines::dev::database_for_url(url).check_url(url)?;
     }
 
-    let mut choices = resolve_settings(dir, args.port_base, args.database_url.as_deref())?;
-    choices.oidc |= args.oidc;
-    choices.mysql |= args.mysql;
-    choices.in_container |= args.in_container;
-    choices.sample_server = args.sample_server.clone().or(choices.sample_server);
+    // Once given, these options stay in effect for later runs in the same directory.
+    let mut settings = resolve_settings(dir, args.port_base, args.database_url.as_deref())?;
+    settings.oidc |= args.oidc;
+    settings.mysql |= args.mysql;
+    settings.in_container |= args.in_container;
+    if let Some(url) = &args.sample_server {
+        settings.sample_server = Some(url.clone());
+    }
 
-    if (args.demo || args.mysql) && choices.database_url.is_some() {
+    let needs_sample_database = args.demo || args.mysql;
+    let has_external_database = settings.database_url.is_some();
+    if needs_sample_database && has_external_database {
         let option = if args.demo { "--demo" } else { "--mysql" };
         return Err(Failure::usage(format!(
             "{option} needs the sample database; use another --data-dir"
         )));
     }
 
-    let databases = engines::dev::databases_in_use(&choices);
-    choices.check_ports_free(databases.iter().map(|it| it.edge_port(&choices).address))?;
-    if choices.oidc {
+    let databases = engines::dev::databases_in_use(&settings);
+    let edge_addresses = databases.iter().map(|database| database.edge_port(&settings).address);
+    settings.check_ports_free(edge_addresses)?;
+    if settings.oidc {
         oidc::install(dir)?;
     }
 
-    state_files::write_toml(&dir.join("dev.toml"), &choices)?;
-    Ok(choices)
+    state_files::write_toml(&dir.join("dev.toml"), &settings)?;
+    Ok(settings)
 }
 
 /// Runs `writ dev` again as a background process, and waits until it is ready.
 async fn run_in_background(dir: &Path, demo: bool) -> Result<CommandOutcome> {
+    const READY_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
     let log = dir.join("log/dev.log");
-    let program = std::env::current_exe().map_err(|e| file_error(Path::new("writ"), e))?;
+    let program = std::env::current_exe().map_err(|error| file_error(Path::new("writ"), error))?;
+
+    // The database URL, which may contain a password, and the ports are passed in `dev.toml`.
     let mut command = Command::new(program);
     command.arg("dev").arg("--data-dir").arg(dir);
     if demo {
@@ -139,20 +163,21 @@ async fn run_in_background(dir: &Path, demo: bool) -> Result<CommandOutcome> {
         command.env("WRIT_LOG", logging::DEFAULT_SERVER_FILTER);
     }
 
-    // The database URL, which may contain a password, and the ports are passed in `dev.toml`.
     process::detach_from_terminal(&mut command, &log)?;
     let mut child = command.spawn().map_err(|error| file_error(Path::new("writ"), error))?;
 
+    // The child writes `dev.env` when everything is ready.
     let deadline = std::time::Instant::now() + DETACHED_TIMEOUT;
     while !dir.join("dev.env").exists() {
-        if !matches!(child.try_wait(), Ok(None)) {
+        let is_running = matches!(child.try_wait(), Ok(None));
+        if !is_running {
             return Err(process::early_exit_error("writ dev", &log));
         }
         if std::time::Instant::now() >= deadline {
             process::terminate(child.id(), dir);
             return Err(process::early_exit_error("writ dev timed out and", &log));
         }
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        tokio::time::sleep(READY_POLL_INTERVAL).await;
     }
 
     let settings = state_files::load_settings(dir)?;
@@ -160,6 +185,8 @@ async fn run_in_background(dir: &Path, demo: bool) -> Result<CommandOutcome> {
     Ok(CommandOutcome::Done)
 }
 
+/// Starts the sample databases and the three planes in order, and waits until each is ready.
+/// `provider` is the process of the identity provider, if there is one.
 async fn start_services(
     planes: &mut StartedPlanes,
     mut provider: Option<&mut Child>,
@@ -167,12 +194,14 @@ async fn start_services(
     settings: &DevSettings,
     args: &DevStartArgs,
 ) -> Result<()> {
-    if settings.database_url.is_none() {
+    let uses_sample_databases = settings.database_url.is_none();
+    if uses_sample_databases {
         for database in engines::dev::databases_in_use(settings) {
             database.start_sample_server(dir, settings).await?;
         }
     }
 
+    // The control plane is the first plane, because the others enroll with it.
     let mut admin = start_control_plane(planes, dir, settings).await?;
     print_progress("control plane: adding users, environment and database");
     bootstrap::run(&mut admin, dir, settings).await?;
@@ -181,27 +210,32 @@ async fn start_services(
         oidc::register(dir, settings, provider).await?;
     }
 
+    // Start the lake, and wait until it has the newest configuration.
     let join_token = join_token_for(&mut admin, dir, Plane::Lake).await?;
-    let lake = lake_config(dir, settings, join_token);
-    state_files::write_toml(&config_path(dir, Plane::Lake), &lake)?;
+    let lake_file = lake_config(dir, settings, join_token);
+    state_files::write_toml(&config_path(dir, Plane::Lake), &lake_file)?;
     planes.start(dir, Plane::Lake).await?;
     let check_lake_epoch = || ready::check_node_has_latest_epoch(admin.clone(), v1::NodeKind::Lake);
     poll_until("the lake", || planes.check_running(dir), check_lake_epoch).await?;
 
     let targets = SampleTargets { dir, settings, tokens: &tokens };
     start_edge(planes, &mut admin, &targets).await?;
+
+    // Wait until an auditor can query the lake.
     let auditor = targets.lake_target("AUDITOR")?;
     let check_lake_sql = || check_accepts_queries(&auditor, PeerRole::Lake);
     poll_until("the lake's SQL", || planes.check_running(dir), check_lake_sql).await?;
 
+    // Record the process IDs, so that `writ dev stop` can find them.
     let demo = if args.demo { Some(demo::spawn(dir)?) } else { None };
     let identity_provider = provider.map(|process| process.id());
-    let run = RunFile { identity_provider, demo, ..planes.pids_as_run_file(args.detach) };
-    run.save(dir)?;
+    let run_file = RunFile { identity_provider, demo, ..planes.pids_as_run_file(args.detach) };
+    run_file.save(dir)?;
 
+    // `dev.env` is written last, because its existence signals that everything is ready.
     let services = targets.pg_service_entries()?;
     env::write_pg_service_file(&pg_service_file_path(dir), &services)?;
-    let env_file = targets.build_env_file(run)?;
+    let env_file = targets.build_env_file(run_file)?;
     env_file.write(dir)
 }
 
@@ -214,19 +248,22 @@ async fn start_edge(
     let SampleTargets { dir, settings, .. } = *targets;
     let databases = engines::dev::databases_in_use(settings);
 
+    // Write the edge's configuration, to which each database adds its own options.
     let join_token = join_token_for(admin, dir, Plane::Edge).await?;
-    let mut edge = edge_config(dir, settings, join_token);
+    let mut config = edge_config(dir, settings, join_token);
     let mut names = Vec::new();
     for database in &databases {
         let name = database.entry_name(settings)?;
-        database.configure_edge(&mut edge, settings, &name);
+        database.configure_edge(&mut config, settings, &name);
         names.push(name);
     }
     if settings.database_url.is_none() {
-        edge.always_watched.clone_from(&names);
+        // The edge never disconnects from the sample databases.
+        config.always_watched.clone_from(&names);
     }
-    state_files::write_toml(&config_path(dir, Plane::Edge), &edge)?;
+    state_files::write_toml(&config_path(dir, Plane::Edge), &config)?;
 
+    // Each database prepares for the start, and returns the steps that follow it.
     let administrator = targets.edge_login("ADMIN")?;
     let mut startups = Vec::new();
     for database in &databases {
@@ -235,76 +272,77 @@ async fn start_edge(
     }
     planes.start(dir, Plane::Edge).await?;
 
+    // Wait until the edge has reached each database and classified its columns.
     print_progress(&format!("edge: classifying the columns of {}", names.join(" and ")));
-    let mut alive = || planes.check_running(dir);
+    let mut check_alive = || planes.check_running(dir);
     let mut to_classify = Vec::new();
     for (startup, name) in startups.iter().zip(names) {
-        let needs_classifying =
-            poll_until("the edge", &mut alive, || startup.check_reached(admin.clone())).await?;
+        let check_reached = || startup.check_reached(admin.clone());
+        let needs_classifying = poll_until("the edge", &mut check_alive, check_reached).await?;
         if needs_classifying {
             to_classify.push(name);
         }
     }
     for name in to_classify {
-        poll_until("the edge", &mut alive, || {
-            ready::check_columns_classified(admin.clone(), name.clone())
-        })
-        .await?;
+        let check_classified = || ready::check_columns_classified(admin.clone(), name.clone());
+        poll_until("the edge", &mut check_alive, check_classified).await?;
     }
 
-    poll_until("the edge", &mut alive, || {
-        ready::check_node_has_latest_epoch(admin.clone(), v1::NodeKind::Edge)
-    })
-    .await?;
+    // Once the edge has applied the newest configuration, finish each database's setup.
+    let check_epoch = || ready::check_node_has_latest_epoch(admin.clone(), v1::NodeKind::Edge);
+    poll_until("the edge", &mut check_alive, check_epoch).await?;
     for startup in &startups {
-        poll_until("the edge", &mut alive, || startup.check_serves_clients()).await?;
+        poll_until("the edge", &mut check_alive, || startup.check_serves_clients()).await?;
         startup.finish().await?;
     }
     Ok(())
 }
 
+/// Starts a control plane with a single node. Returns an administrator's client once it answers.
 async fn start_control_plane(
     planes: &mut StartedPlanes,
     dir: &Path,
-    choices: &DevSettings,
+    settings: &DevSettings,
 ) -> Result<AdminClient> {
-    let config = ControlPlaneFile {
+    let config = control_plane_config(dir, settings);
+    state_files::write_toml(&config_path(dir, Plane::ControlPlane), &config)?;
+    planes.start(dir, Plane::ControlPlane).await?;
+
+    let log_in = || sample_logins::admin_client(dir);
+    poll_until("the control plane", || planes.check_running(dir), log_in).await
+}
+
+/// Returns the configuration file of the control plane that `writ dev` runs.
+fn control_plane_config(dir: &Path, settings: &DevSettings) -> ControlPlaneFile {
+    const HOUR_SECONDS: u64 = 3_600;
+    let first_admin = sample_logins::ADMIN.strip_prefix("user:").map(str::to_owned);
+    let lake_sql = format!("{HOST}:{}", settings.lake_sql_addr().port());
+
+    // In a container, the console listens on all addresses, so its URL must be given.
+    let console_url = settings.in_container.then(|| format!("http://{}", settings.console_addr()));
+
+    ControlPlaneFile {
         node_id: 1,
         data_dir: dir.join("control-plane"),
-        listen: choices.client_listen_addr(choices.control_plane_addr()),
+        listen: settings.client_listen_addr(settings.control_plane_addr()),
         host_names: certificate_host_names(),
-        lake_ingest: Some(choices.lake_ingest_addr().to_string()),
-        token_valid_seconds: 12 * 3_600,
+        lake_ingest: Some(settings.lake_ingest_addr().to_string()),
+        token_valid_seconds: 12 * HOUR_SECONDS,
         sso_token_valid_seconds: None,
-        bootstrap: crate::planes::BootstrapOptions {
-            first_admin: sample_logins::ADMIN.strip_prefix("user:").map(str::to_owned),
-            ..Default::default()
-        },
-        http_listen: Some(choices.client_listen_addr(choices.http_addr())),
+        bootstrap: crate::planes::BootstrapOptions { first_admin, ..Default::default() },
+        http_listen: Some(settings.client_listen_addr(settings.http_addr())),
         http_cert_file: None,
         http_key_file: None,
         trusted_proxies: Vec::new(),
-        http_plaintext: choices.in_container,
-        console_listen: Some(choices.client_listen_addr(choices.console_addr())),
-        console_url: choices.in_container.then(|| format!("http://{}", choices.console_addr())),
-        metrics_listen: Some(choices.metrics_addr(Plane::ControlPlane)),
+        http_plaintext: settings.in_container,
+        console_listen: Some(settings.client_listen_addr(settings.console_addr())),
+        console_url,
+        metrics_listen: Some(settings.metrics_addr(Plane::ControlPlane)),
         shares_host: false,
         election_timeout_ms: None,
         kubernetes: None,
-        lake: crate::planes::LakeQueryOptions {
-            lake_sql: Some(format!("{HOST}:{}", choices.lake_sql_addr().port())),
-            ..Default::default()
-        },
-    };
-
-    state_files::write_toml(&config_path(dir, Plane::ControlPlane), &config)?;
-    planes.start(dir, Plane::ControlPlane).await?;
-    poll_until(
-        "the control plane",
-        || planes.check_running(dir),
-        || sample_logins::admin_client(dir),
-    )
-    .await
+        lake: crate::planes::LakeQueryOptions { lake_sql: Some(lake_sql), ..Default::default() },
+    }
 }
 
 /// Returns a join token if the node needs one.
@@ -349,19 +387,24 @@ fn lake_config(dir: &Path, choices: &DevSettings, join_token: Option<String>) ->
     }
 }
 
-fn edge_config(dir: &Path, choices: &DevSettings, join_token: Option<String>) -> EdgeFile {
+/// Returns the configuration file of the edge that `writ dev` runs. `join_token` is `None` if the
+/// edge is already enrolled.
+fn edge_config(dir: &Path, settings: &DevSettings, join_token: Option<String>) -> EdgeFile {
+    // In a container, the MCP server listens on all addresses, so its URL must be given.
+    let mcp_url = settings.in_container.then(|| format!("http://{}/mcp", settings.mcp_addr()));
+
     EdgeFile {
         name: EDGE_NAME.to_owned(),
         environment: ENVIRONMENT.to_owned(),
         data_dir: dir.join("edge"),
-        listen: choices.client_listen_addr(choices.edge_addr()),
+        listen: settings.client_listen_addr(settings.edge_addr()),
         host_names: certificate_host_names(),
-        control_plane: control_plane_url(choices),
+        control_plane: control_plane_url(settings),
         ca_file: ca_file(dir),
         join_token,
-        lake_ingest: Some(format!("{HOST}:{}", choices.lake_ingest_addr().port())),
+        lake_ingest: Some(format!("{HOST}:{}", settings.lake_ingest_addr().port())),
         spool_bytes_max: 1024 * 1024 * 1024,
-        metrics_listen: Some(choices.metrics_addr(Plane::Edge)),
+        metrics_listen: Some(settings.metrics_addr(Plane::Edge)),
         plaintext: false,
         proxy_protocol_networks: Vec::new(),
         sessions_max: 10_000,
@@ -391,11 +434,11 @@ fn edge_config(dir: &Path, choices: &DevSettings, join_token: Option<String>) ->
         mask_key_file: None,
         otlp_endpoint: None,
         otlp_people: true,
-        mcp_listen: Some(choices.client_listen_addr(choices.mcp_addr())),
-        mcp_url: choices.in_container.then(|| format!("http://{}/mcp", choices.mcp_addr())),
+        mcp_listen: Some(settings.client_listen_addr(settings.mcp_addr())),
+        mcp_url,
         mcp_cert_file: None,
         mcp_key_file: None,
-        mcp_plaintext: choices.in_container,
-        console_url: Some(format!("http://{}", choices.console_addr())),
+        mcp_plaintext: settings.in_container,
+        console_url: Some(format!("http://{}", settings.console_addr())),
     }
 }

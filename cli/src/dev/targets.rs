@@ -89,9 +89,13 @@ impl SampleTargets<'_> {
         Ok(services)
     }
 
-    pub(super) fn build_env_file(&self, run: RunFile) -> Result<EnvFile> {
+    /// Builds `dev.env`, which has the addresses, the sample logins and the process IDs of this
+    /// run.
+    pub(super) fn build_env_file(&self, mut run_file: RunFile) -> Result<EnvFile> {
         let Self { dir, settings, .. } = self;
         let mut env = EnvFile::default();
+
+        // These variables tell clients where each service listens.
         env.set("WRIT_CONTROL_PLANE", control_plane_url(settings));
         env.set("WRIT_CONSOLE", format!("http://{}", settings.console_addr()));
         env.set("WRIT_API_URL", format!("http://{}/api/v1", settings.http_addr()));
@@ -100,11 +104,11 @@ impl SampleTargets<'_> {
         env.set("WRIT_LAKE", format!("{HOST}:{}", settings.lake_sql_addr().port()));
         env.set("WRIT_CA", ca_file(dir).display());
 
+        // The sample principals get URLs for the databases, and tokens for the control plane.
         let logins = self.edge_logins()?;
         for database in databases_in_use(settings) {
             database.set_url_variables(&mut env, dir, settings, &logins)?;
         }
-
         env.set("PGSERVICEFILE", pg_service_file_path(dir).display());
         for (sample, tokens) in SAMPLE_PRINCIPALS.iter().zip(self.tokens) {
             env.set(format!("WRIT_TOKEN_{}", sample.role), &tokens.control_plane);
@@ -113,21 +117,20 @@ impl SampleTargets<'_> {
         env.set("WRIT_LAKE_URL", self.lake_target("AUDITOR")?.url());
         env.set("WRIT_LAKE_DIR", dir.join("lake").display());
         env.set("WRIT_DATA_DIR", dir.display());
-        env.set(
-            "WRIT_METRICS",
-            Plane::ALL.map(|plane| settings.metrics_addr(plane).to_string()).join(","),
-        );
+        let metrics_addresses = Plane::ALL.map(|plane| settings.metrics_addr(plane).to_string());
+        env.set("WRIT_METRICS", metrics_addresses.join(","));
 
-        if let Some(pid) = run.identity_provider {
+        // The identity provider runs only with `--oidc`.
+        if let Some(pid) = run_file.identity_provider {
             env.set("WRIT_OIDC_ISSUER", oidc::issuer_url(settings));
             env.set("WRIT_SCIM_URL", format!("http://{}/scim/v2", settings.http_addr()));
             env.set("WRIT_SCIM_TOKEN", oidc::scim_secret(dir)?);
             env.set("WRIT_PID_OIDC", pid);
         }
 
-        let mut run = run;
+        // A plane has its own process only with `--separate`.
         for plane in [Plane::ControlPlane, Plane::Edge, Plane::Lake] {
-            if let Some(pid) = *run.pid_mut(plane) {
+            if let Some(pid) = *run_file.pid_mut(plane) {
                 env.set(pid_variable_name(plane), pid);
             }
         }

@@ -164,24 +164,14 @@ pub(crate) fn resolve_settings(
     database_url: Option<&str>,
 ) -> Result<DevSettings> {
     let path = dir.join("dev.toml");
-    let kept: Option<DevSettings> = read_toml(&path)?;
-    if let (Some(kept), Some(url)) = (&kept, database_url)
-        && kept.database_url.as_deref().map(url_without_password) != Some(url_without_password(url))
-    {
-        return Err(Failure::usage(format!(
-            "{} was created for another database; use another --data-dir",
-            dir.display()
-        )));
-    }
+    let saved: Option<DevSettings> = read_toml(&path)?;
 
-    let mut choices = match kept {
-        Some(kept) => DevSettings {
-            database_url: database_url.map(str::to_owned).or(kept.database_url),
-            ..kept
-        },
+    let is_new_directory = saved.is_none();
+    let mut settings = match saved {
+        Some(settings) => settings,
         None => DevSettings {
             port_base: PORT_BASE,
-            database_url: database_url.map(str::to_owned),
+            database_url: None,
             postgres_dir: super::server_user::data_dir(dir)?,
             oidc: false,
             mysql: false,
@@ -190,16 +180,28 @@ pub(crate) fn resolve_settings(
         },
     };
 
-    choices.port_base = port_base.unwrap_or(choices.port_base);
-    if choices.port_base > u16::MAX - PORT_COUNT {
-        return Err(Failure::usage(format!(
-            "--port-base must be at most {}",
-            u16::MAX - PORT_COUNT
-        )));
+    if let Some(url) = database_url {
+        // In an existing directory, the URL may differ from the saved one only in its password.
+        let saved_database = settings.database_url.as_deref().map(url_without_password);
+        let is_same_database = saved_database == Some(url_without_password(url));
+        if !is_new_directory && !is_same_database {
+            return Err(Failure::usage(format!(
+                "{} was created for another database; use another --data-dir",
+                dir.display()
+            )));
+        }
+        settings.database_url = Some(url.to_owned());
     }
 
-    write_toml(&path, &choices)?;
-    Ok(choices)
+    // All ports that follow the base must be valid port numbers.
+    const PORT_BASE_MAX: u16 = u16::MAX - PORT_COUNT;
+    settings.port_base = port_base.unwrap_or(settings.port_base);
+    if settings.port_base > PORT_BASE_MAX {
+        return Err(Failure::usage(format!("--port-base must be at most {PORT_BASE_MAX}")));
+    }
+
+    write_toml(&path, &settings)?;
+    Ok(settings)
 }
 
 fn url_without_password(url: &str) -> String {

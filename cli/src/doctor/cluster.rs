@@ -13,57 +13,56 @@ const SKEW_FAILURE_MS: u64 = 30_000;
 /// The longest acceptable wait of an audit record, in milliseconds.
 const AUDIT_LAG_MS_MAX: u64 = 30_000;
 
+/// Checks that the control plane has a leader, and enough healthy voters to survive a failure.
 pub(super) fn check_control_plane_members(report: &mut Report, status: &v1::ClusterStatusReply) {
     const CHECK: &str = "control plane";
+    const FAULT_TOLERANT_NODES_MIN: usize = 3;
+    let members = &status.members;
+
+    // The ID 0 means that there is no leader, and then the members' state is unknown.
     if status.leader == 0 {
-        return report.fail(
-            CHECK,
-            "there is no leader",
-            "Start the stopped nodes; `writ cluster status` lists all nodes.",
-        );
+        let fix = "Start the stopped nodes; `writ cluster status` lists all nodes.";
+        report.fail(CHECK, "there is no leader", fix);
+        return;
     }
 
-    for v1::Member { id, address, voter, unresponsive: silent, .. } in &status.members {
-        if *silent {
+    for member in members {
+        let v1::Member { id, address, .. } = member;
+        if member.unresponsive {
             let fix = format!(
                 "Start it, and check that the leader can reach it. If it is gone, run `writ cluster remove {id}`."
             );
             report.fail(CHECK, format!("node {id} at {address} does not answer the leader"), fix);
-        } else if !voter {
-            report.warn(
-                CHECK,
-                format!("node {id} is not a voter yet"),
-                format!("If this lasts, run `writ cluster promote {id}`."),
-            );
+        } else if !member.voter {
+            let fix = format!("If this lasts, run `writ cluster promote {id}`.");
+            report.warn(CHECK, format!("node {id} is not a voter yet"), fix);
         }
     }
 
-    let voters = status.members.iter().filter(|member| member.voter).count();
-    if voters < 3 && status.members.len() < 3 {
-        report.warn(
-            CHECK,
-            "with fewer than 3 nodes, it cannot survive the loss of one",
-            "For production, add nodes with `writ join-token control-plane`.",
-        );
+    if members.len() < FAULT_TOLERANT_NODES_MIN {
+        let fix = "For production, add nodes with `writ join-token control-plane`.";
+        report.warn(CHECK, "with fewer than 3 nodes, it cannot survive the loss of one", fix);
     }
 
-    if status.members.len() > 1 && status.members.iter().all(|member| member.level > status.level) {
-        report.warn(
-            CHECK,
-            "all nodes are upgraded, but the new features are off",
-            "When you no longer need to roll back, run `writ cluster finalize`.",
-        );
+    // A rolling upgrade awaits finalization if every node supports a higher level than the log.
+    let are_all_upgraded = members.iter().all(|member| member.level > status.level);
+    if members.len() > 1 && are_all_upgraded {
+        let fix = "When you no longer need to roll back, run `writ cluster finalize`.";
+        report.warn(CHECK, "all nodes are upgraded, but the new features are off", fix);
     }
 
-    report.pass_if_no_findings(
-        CHECK,
-        format!("{voters} voters; node {} is the leader", status.leader),
-    );
+    let voter_count = members.iter().filter(|member| member.voter).count();
+    let summary = format!("{voter_count} voters; node {} is the leader", status.leader);
+    report.pass_if_no_findings(CHECK, summary);
 }
 
+/// Checks that there is an edge and a lake, and that every such node is in service.
 pub(super) fn check_edges_and_lakes(report: &mut Report, reply: &v1::ListEdgesReply) {
     const CHECK: &str = "edges and lakes";
-    let has_node = |kind: v1::NodeKind| reply.edges.iter().any(|node| node.kind() == kind);
+
+    // The reply lists lakes as well as edges.
+    let nodes = &reply.edges;
+    let has_node = |kind: v1::NodeKind| nodes.iter().any(|node| node.kind() == kind);
     if !has_node(v1::NodeKind::Lake) {
         report.fail(CHECK, "there is no lake", "Add one with `writ join-token lake`.");
     }
@@ -72,7 +71,8 @@ pub(super) fn check_edges_and_lakes(report: &mut Report, reply: &v1::ListEdgesRe
         report.fail(CHECK, "there is no edge", fix);
     }
 
-    for node in &reply.edges {
+    // Only the first problem of each node is reported.
+    for node in nodes {
         let id = &node.id;
         if !node.connected {
             let fix = format!(
@@ -80,21 +80,15 @@ pub(super) fn check_edges_and_lakes(report: &mut Report, reply: &v1::ListEdgesRe
             );
             report.fail(CHECK, format!("{id} is not connected"), fix);
         } else if node.epoch_rejected > 0 {
-            report.fail(
-                CHECK,
-                format!("{id} rejected the configuration: {}", node.reject_reason),
-                "Upgrade that node, or undo the last change.",
-            );
+            let message = format!("{id} rejected the configuration: {}", node.reject_reason);
+            report.fail(CHECK, message, "Upgrade that node, or undo the last change.");
         } else if !node.drained_by.is_empty() {
-            report.warn(
-                CHECK,
-                format!("{id} is drained"),
-                format!("After the maintenance, run `writ edges resume {id}`."),
-            );
+            let fix = format!("After the maintenance, run `writ edges resume {id}`.");
+            report.warn(CHECK, format!("{id} is drained"), fix);
         }
     }
 
-    report.pass_if_no_findings(CHECK, format!("all {} are connected", reply.edges.len()));
+    report.pass_if_no_findings(CHECK, format!("all {} are connected", nodes.len()));
 }
 
 /// Checks the nodes' certificates, and the client's copy of the CA, which expires at `ca_expiry`.
@@ -105,39 +99,41 @@ pub(super) fn check_certificates(
     ca_expiry: Option<i64>,
 ) {
     const CHECK: &str = "certificates";
+    const CA_WARNING_MICROS: i64 = 90 * DAY_MICROS;
     let now = status.now_micros;
 
     // A node renews its certificate while more than two days are left.
-    for node in
-        nodes.iter().filter(|node| node.certificate_expires_at_micros < now + 2 * DAY_MICROS)
+    let renewal_horizon = now + 2 * DAY_MICROS;
+    for node in nodes {
+        if node.certificate_expires_at_micros < renewal_horizon {
+            let id = &node.id;
+            let expiry = format_relative(node.certificate_expires_at_micros, now);
+            let message =
+                format!("the certificate of {id} was not renewed; its expiry is {expiry}");
+            report.fail(CHECK, message, "Start the node, and look for renewal errors in its log.");
+        }
+    }
+
+    if let Some(expiry) = ca_expiry
+        && expiry < now + CA_WARNING_MICROS
     {
-        let message = format!(
-            "the certificate of {} was not renewed; its expiry is {}",
-            node.id,
-            format_relative(node.certificate_expires_at_micros, now)
-        );
-        report.fail(CHECK, message, "Start the node, and look for renewal errors in its log.");
+        let message = format!("the expiry of the CA is {}", format_relative(expiry, now));
+        let fix = "Run `writ cluster rotate-keys`, and distribute the new ca.pem.";
+        report.warn(CHECK, message, fix);
     }
 
-    if let Some(expiry) = ca_expiry.filter(|expiry| *expiry < now + 90 * DAY_MICROS) {
-        report.warn(
-            CHECK,
-            format!("the expiry of the CA is {}", format_relative(expiry, now)),
-            "Run `writ cluster rotate-keys`, and distribute the new ca.pem.",
-        );
-    }
-
-    if status.keys.as_ref().is_some_and(|keys| !keys.exposed_to_nodes.is_empty()) {
-        report.warn(
-            CHECK,
-            "the disk of a removed node holds the current keys",
-            "Unless you have erased that disk, run `writ cluster rotate-keys`.",
-        );
+    if let Some(keys) = &status.keys
+        && !keys.exposed_to_nodes.is_empty()
+    {
+        let fix = "Unless you have erased that disk, run `writ cluster rotate-keys`.";
+        report.warn(CHECK, "the disk of a removed node holds the current keys", fix);
     }
 
     report.pass_if_no_findings(CHECK, "those of the CA, the edges and the lake are valid");
 }
 
+/// Compares the clock of each node, and of this machine, with the leader's. `local_now` is this
+/// machine's time when it received `status`, in microseconds.
 pub(super) fn check_clock_skew(
     report: &mut Report,
     status: &v1::ClusterStatusReply,
@@ -145,6 +141,8 @@ pub(super) fn check_clock_skew(
     local_now: i64,
 ) {
     const CHECK: &str = "clocks";
+
+    // Collect how far each clock is ahead. A negative value means that it is behind.
     let mut clocks = Vec::new();
     for member in &status.members {
         clocks.push((format!("node {}", member.id), member.clock_ahead_ms));
@@ -152,82 +150,72 @@ pub(super) fn check_clock_skew(
     for node in nodes.iter().filter(|node| node.connected) {
         clocks.push((node.id.clone(), node.clock_ahead_ms));
     }
-    clocks.push(("this machine".to_owned(), (local_now - status.now_micros) / 1_000));
+    let local_ahead_ms = (local_now - status.now_micros) / 1_000;
+    clocks.push(("this machine".to_owned(), local_ahead_ms));
 
     for (name, ahead_ms) in clocks {
-        if ahead_ms.unsigned_abs() <= SKEW_WARNING_MS {
+        let skew_ms = ahead_ms.unsigned_abs();
+        if skew_ms <= SKEW_WARNING_MS {
             continue;
         }
-        let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
-        let message = format!(
-            "the clock of {name} is {} {direction} the leader's",
-            format_duration(ahead_ms.unsigned_abs())
-        );
-        let severity = if ahead_ms.unsigned_abs() > SKEW_FAILURE_MS {
+        let severity = if skew_ms > SKEW_FAILURE_MS {
             super::Severity::Failure
         } else {
             super::Severity::Warning
         };
-        report.add(
-            severity,
-            CHECK,
-            message,
-            "Enable time synchronization on both machines: `timedatectl set-ntp true`.",
-        );
+
+        let skew = format_duration(skew_ms);
+        let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
+        let message = format!("the clock of {name} is {skew} {direction} the leader's");
+        let fix = "Enable time synchronization on both machines: `timedatectl set-ntp true`.";
+        report.add(severity, CHECK, message, fix);
     }
 
     report.pass_if_no_findings(CHECK, "all agree with the leader's");
 }
 
+/// Checks that the control plane's events and the edges' audit records reach the lake in time.
 pub(super) fn check_audit_delivery(
     report: &mut Report,
     status: &v1::ClusterStatusReply,
     nodes: &[v1::EdgeStatus],
 ) {
     const CHECK: &str = "audit lag";
-    let lake = status.cluster.as_ref().map_or("", |cluster| &cluster.lake_ingest);
-    if lake.is_empty() {
-        report.fail(
-            CHECK,
-            "the control plane sends its events to no lake",
-            "Set lake_ingest on every control plane node, and restart it.",
-        );
+
+    // The control plane must have the lake's address, and must be able to deliver to it.
+    let lake_address = match &status.cluster {
+        Some(cluster) => cluster.lake_ingest.as_str(),
+        None => "",
+    };
+    if lake_address.is_empty() {
+        let fix = "Set lake_ingest on every control plane node, and restart it.";
+        report.fail(CHECK, "the control plane sends its events to no lake", fix);
     } else if !status.lake_problem.is_empty() {
-        let message =
-            format!("the control plane's events do not reach the lake: {}", status.lake_problem);
-        report.fail(
-            CHECK,
-            message,
-            format!("Check that the lake runs, and that the leader can reach {lake}."),
-        );
+        let problem = &status.lake_problem;
+        let message = format!("the control plane's events do not reach the lake: {problem}");
+        let fix =
+            format!("Check that the lake runs, and that the leader can reach {lake_address}.");
+        report.fail(CHECK, message, fix);
     }
 
+    // A node that is not connected is reported by another check.
     for node in nodes.iter().filter(|node| node.connected) {
+        let id = &node.id;
         if !node.diverged.is_empty() {
-            let message = format!("the lake refuses the records of {}: {}", node.id, node.diverged);
-            report.fail(
-                CHECK,
-                message,
-                "See \"If an edge and the lake disagree\" in the operations guide.",
-            );
+            let message = format!("the lake refuses the records of {id}: {}", node.diverged);
+            let fix = "See \"If an edge and the lake disagree\" in the operations guide.";
+            report.fail(CHECK, message, fix);
         } else if node.audit_lag_ms > AUDIT_LAG_MS_MAX {
-            let message = format!(
-                "records of {} have waited {} for the lake",
-                node.id,
-                format_duration(node.audit_lag_ms)
-            );
-            report.fail(
-                CHECK,
-                message,
-                "Check that the lake runs, and that the edge can reach its lake_ingest address.",
-            );
+            let lag = format_duration(node.audit_lag_ms);
+            let message = format!("records of {id} have waited {lag} for the lake");
+            let fix =
+                "Check that the lake runs, and that the edge can reach its lake_ingest address.";
+            report.fail(CHECK, message, fix);
         }
     }
 
-    report.pass_if_no_findings(
-        CHECK,
-        format!("no record has waited longer than {}", format_duration(AUDIT_LAG_MS_MAX)),
-    );
+    let lag_max = format_duration(AUDIT_LAG_MS_MAX);
+    report.pass_if_no_findings(CHECK, format!("no record has waited longer than {lag_max}"));
 }
 
 pub(super) fn check_backup(report: &mut Report, status: &v1::ClusterStatusReply) {

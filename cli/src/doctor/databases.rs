@@ -28,6 +28,7 @@ pub(super) fn check_environments_protected(report: &mut Report, environments: &[
     report.pass_if_no_findings(CHECK, summary);
 }
 
+/// Checks that the edges reach each database, and that the roles there have the right privileges.
 pub(super) async fn check_reachability_and_roles(
     report: &mut Report,
     settings: &ClientSettings,
@@ -35,57 +36,56 @@ pub(super) async fn check_reachability_and_roles(
     nodes: &[v1::EdgeStatus],
 ) {
     if databases.is_empty() {
-        return report.warn(
-            REACHABILITY_CHECK,
-            "there is no database",
-            "Add one with `writ apply -f writ.yaml`.",
-        );
+        let fix = "Add one with `writ apply -f writ.yaml`.";
+        report.warn(REACHABILITY_CHECK, "there is no database", fix);
+        return;
     }
 
+    // Find an edge that serves each database.
     let mut served = Vec::new();
     for database in databases {
         if let Some(edge) = check_edges_reach_database(report, database, nodes) {
             served.push((database, edge));
         }
     }
-    report.pass_if_no_findings(
-        REACHABILITY_CHECK,
-        "every edge reaches the databases of its environment",
-    );
+    let summary = "every edge reaches the databases of its environment";
+    report.pass_if_no_findings(REACHABILITY_CHECK, summary);
 
-    let mut is_complete = served.len() == databases.len();
+    // Check the roles of each database through its edge.
+    let mut are_all_checked = served.len() == databases.len();
     for (database, edge) in &served {
-        let name = qualified_name(&database.environment, &database.name);
-        let checked = match client::engine_of(database) {
+        let result = match client::engine_of(database) {
             Ok(engine) => {
                 let checker = engines::commands_for(engine).doctor;
                 checker.check_database(report, settings, database, edge).await
             }
             Err(failure) => Err(failure),
         };
-        if let Err(failure) = checked {
-            is_complete = false;
+        if let Err(failure) = result {
+            are_all_checked = false;
+            let name = qualified_name(&database.environment, &database.name);
             let fix = format!("Check that `writ connect {name}` works from this machine.");
             report.warn(ROLE_CHECK, format!("{name} was not checked: {failure}"), fix);
         }
     }
 
+    // The role checks pass only if no database was skipped, and some engine has the column
+    // privileges that they describe.
     let has_column_privileges = |database: &v1::Database| {
         client::engine_of(database).is_ok_and(|engine| engine.properties().has_column_privileges)
     };
-    if is_complete && databases.iter().any(has_column_privileges) {
-        report.pass_if_no_findings(
-            ROLE_CHECK,
-            "can read every table, and has no dangerous attribute",
-        );
-        report.pass_if_no_findings(
-            LoginKind::Restricted.as_str(),
-            "can read the unmasked columns and nothing else",
-        );
-        report.pass_if_no_findings(
-            LoginKind::Writer.as_str(),
-            "can change rows, but cannot read masked columns or change tables",
-        );
+    if are_all_checked && databases.iter().any(has_column_privileges) {
+        let role_checks = [
+            (ROLE_CHECK, "can read every table, and has no dangerous attribute"),
+            (LoginKind::Restricted.as_str(), "can read the unmasked columns and nothing else"),
+            (
+                LoginKind::Writer.as_str(),
+                "can change rows, but cannot read masked columns or change tables",
+            ),
+        ];
+        for (check, summary) in role_checks {
+            report.pass_if_no_findings(check, summary);
+        }
     }
 }
 
@@ -95,8 +95,10 @@ fn check_edges_reach_database<'a>(
     database: &v1::Database,
     nodes: &'a [v1::EdgeStatus],
 ) -> Option<&'a str> {
-    let name = qualified_name(&database.environment, &database.name);
     let environment = &database.environment;
+    let name = qualified_name(environment, &database.name);
+
+    // Only the connected edges of the database's environment can serve it.
     let edges: Vec<&v1::EdgeStatus> =
         nodes.iter().filter(|node| node.connected && node.environment == *environment).collect();
     if edges.is_empty() {
@@ -104,21 +106,27 @@ fn check_edges_reach_database<'a>(
             "Start an edge, or add one with `writ join-token edge --environment {environment}`."
         );
         report.fail(REACHABILITY_CHECK, format!("no edge serves {name}"), fix);
+        return None;
     }
 
     let (failing_edges, working_edges): (Vec<_>, Vec<_>) =
         edges.into_iter().partition(|edge| edge.unreachable_databases.contains(&database.name));
+
     for edge in failing_edges {
+        let mut message = format!("{} has not reached {name}", edge.id);
+        if let Some(error) = edge.database_errors.get(&database.name) {
+            message += &format!(": {error}");
+        }
+
         let fix = if edge.behind_pooler.contains(&database.name) {
             format!("Use the address of PostgreSQL itself: {BEHIND_POOLER_REASON}.")
         } else {
             "Check the host, the password file, `tls`, and that the server accepts the edge's address (pg_hba.conf).".to_owned()
         };
-        let error = edge.database_errors.get(&database.name);
-        let cause = error.map(|error| format!(": {error}")).unwrap_or_default();
-        report.fail(REACHABILITY_CHECK, format!("{} has not reached {name}{cause}", edge.id), fix);
+        report.fail(REACHABILITY_CHECK, message, fix);
     }
 
+    // A draining edge accepts no new sessions.
     let usable_edge = working_edges.into_iter().find(|edge| !edge.draining)?;
     Some(usable_edge.address.as_str())
 }

@@ -66,50 +66,46 @@ fn data_dir_and_health_addr(plane: Plane, path: &Path) -> Result<(PathBuf, Optio
 /// Checks the services that are configured on this machine. Returns true if there is one.
 pub(super) async fn check_local_services(report: &mut Report) -> bool {
     const CHECK: &str = "this machine";
-    let planes: Vec<Plane> =
-        Plane::ALL.into_iter().filter(|it| layout::config_file(it.name()).exists()).collect();
+    const MIB: u64 = 1024 * 1024;
+
+    let is_configured = |plane: &Plane| layout::config_file(plane.name()).exists();
+    let planes: Vec<Plane> = Plane::ALL.into_iter().filter(is_configured).collect();
+    if planes.is_empty() {
+        return false;
+    }
 
     for plane in &planes {
         let name = plane.name();
         let config_file = layout::config_file(name);
-        let (data_dir, metrics) = match data_dir_and_health_addr(*plane, &config_file) {
+        let (data_dir, health_address) = match data_dir_and_health_addr(*plane, &config_file) {
             Ok(options) => options,
             Err(failure) => {
-                report.fail(
-                    CHECK,
-                    failure.to_string(),
-                    "Correct the file. The service cannot start with it.",
-                );
+                let fix = "Correct the file. The service cannot start with it.";
+                report.fail(CHECK, failure.to_string(), fix);
                 continue;
             }
         };
 
-        if let Ok(free) = writ_node::platform::free_bytes(&data_dir)
-            && free < 4 * FREE_BYTES_MIN
+        // Report low disk space well before the directory counts as full.
+        if let Ok(free_bytes) = writ_node::platform::free_bytes(&data_dir)
+            && free_bytes < 4 * FREE_BYTES_MIN
         {
-            report.fail(
-                CHECK,
-                format!("{} has {} MiB free", data_dir.display(), free >> 20),
-                "Free some space, or enlarge the disk.",
-            );
+            let message = format!("{} has {} MiB free", data_dir.display(), free_bytes / MIB);
+            report.fail(CHECK, message, "Free some space, or enlarge the disk.");
         }
 
-        if let Some(address) = metrics
+        // Readiness can be checked only if the service has a health endpoint.
+        if let Some(address) = health_address
             && let Some(reason) = not_ready_reason(address, "/readyz").await
         {
-            report.fail(
-                CHECK,
-                format!("the {name} is not ready: {reason}"),
-                format!("For the cause, see `journalctl -u writ-{name}`."),
-            );
+            let fix = format!("For the cause, see `journalctl -u writ-{name}`.");
+            report.fail(CHECK, format!("the {name} is not ready: {reason}"), fix);
         }
     }
 
-    if !planes.is_empty() {
-        let names: Vec<&str> = planes.iter().map(|plane| plane.name()).collect();
-        report.pass_if_no_findings(CHECK, format!("ready: {}", names.join(", ")));
-    }
-    !planes.is_empty()
+    let names: Vec<&str> = planes.iter().map(|plane| plane.name()).collect();
+    report.pass_if_no_findings(CHECK, format!("ready: {}", names.join(", ")));
+    true
 }
 
 /// Checks that this machine can open a connection to every port that clients use.
@@ -119,6 +115,8 @@ pub(super) async fn check_client_ports_reachable(
     nodes: &[v1::EdgeStatus],
 ) {
     const CHECK: &str = "reachability";
+
+    // Nodes that are down are reported by other checks, so they are left out.
     let mut ports = Vec::new();
     for member in status.members.iter().filter(|member| !member.unresponsive) {
         ports.push((format!("node {}", member.id), &member.address));
@@ -129,21 +127,23 @@ pub(super) async fn check_client_ports_reachable(
     if let Some(cluster) = &status.cluster {
         ports.push(("the lake's SQL port".to_owned(), &cluster.lake_sql));
     }
-    ports.retain(|(_, address)| !address.is_empty());
 
+    // Try all known addresses at the same time. A probe returns a message only if it fails.
     let mut probes = Vec::new();
     for (name, address) in ports {
-        probes.push(describe_unreachable_port(name, address));
+        if !address.is_empty() {
+            probes.push(describe_unreachable_port(name, address));
+        }
     }
     let results = join_all(probes).await;
 
+    let fix = "If clients here need it, check that the name resolves and that the firewall allows the port.";
     for message in results.iter().flatten() {
-        report.warn(CHECK, message, "If clients here need it, check that the name resolves and that the firewall allows the port.");
+        report.warn(CHECK, message, fix);
     }
-    report.pass_if_no_findings(
-        CHECK,
-        format!("this machine reaches all {} addresses", results.len()),
-    );
+
+    let summary = format!("this machine reaches all {} addresses", results.len());
+    report.pass_if_no_findings(CHECK, summary);
 }
 
 /// Returns the latest expiry of the certificates in a PEM file, in microseconds since the Unix epoch.

@@ -38,36 +38,41 @@ pub(crate) async fn run(settings: &ClientSettings) -> CommandOutcome {
     }
 }
 
+/// Runs all checks that need the control plane, and adds their findings to `report`.
 async fn check_cluster(report: &mut Report, settings: &ClientSettings) -> Result<()> {
     let mut admin = client::connect(settings).await?;
     let status = admin.cluster_status(v1::Empty {}).await?.into_inner();
+
+    // The local time is read right after the reply, so that the two clocks can be compared.
     let local_now = now_micros();
+
+    // Without a leader, the remaining checks are skipped.
     cluster::check_control_plane_members(report, &status);
-    if status.leader == 0 {
+    let has_leader = status.leader != 0;
+    if !has_leader {
         return Ok(());
     }
 
-    let nodes = admin.list_edges(v1::Empty {}).await?.into_inner();
-    cluster::check_edges_and_lakes(report, &nodes);
-    machine::check_client_ports_reachable(report, &status, &nodes.edges).await;
-    cluster::check_certificates(
-        report,
-        &status,
-        &nodes.edges,
-        machine::ca_expiry(settings.ca_path()?),
-    );
+    let edges_reply = admin.list_edges(v1::Empty {}).await?.into_inner();
+    let nodes = &edges_reply.edges;
+    cluster::check_edges_and_lakes(report, &edges_reply);
+    machine::check_client_ports_reachable(report, &status, nodes).await;
 
+    // Check the cluster's own certificates, and then those of its web servers.
+    let ca_expiry = machine::ca_expiry(settings.ca_path()?);
+    cluster::check_certificates(report, &status, nodes, ca_expiry);
     let mcp_servers = admin.list_delegations(v1::Empty {}).await?.into_inner().endpoints;
     web::check_certificates(report, &status, &mcp_servers).await;
 
-    cluster::check_clock_skew(report, &status, &nodes.edges, local_now);
-    cluster::check_audit_delivery(report, &status, &nodes.edges);
+    cluster::check_clock_skew(report, &status, nodes, local_now);
+    cluster::check_audit_delivery(report, &status, nodes);
     cluster::check_backup(report, &status);
     cluster::check_manual_recovery_needed(report, &status);
 
     let environments = admin.list_environments(v1::Empty {}).await?.into_inner().environments;
     databases::check_environments_protected(report, &environments);
-    let databases = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
-    databases::check_reachability_and_roles(report, settings, &databases, &nodes.edges).await;
+
+    let entries = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
+    databases::check_reachability_and_roles(report, settings, &entries, nodes).await;
     Ok(())
 }

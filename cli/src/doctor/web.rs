@@ -35,46 +35,47 @@ async fn fetch_cert_expiry(url: &str) -> Result<i64, String> {
         .saturating_mul(1_000_000))
 }
 
+/// Checks the expiry of the certificates that the console and the MCP servers present.
 pub(super) async fn check_certificates(
     report: &mut Report,
     status: &v1::ClusterStatusReply,
     mcp_servers: &[v1::McpEndpoint],
 ) {
-    let all = mcp_servers
-        .iter()
-        .map(|it| ("the MCP server", &it.url))
-        .chain([("the console", &status.console_url)]);
-    let servers: BTreeSet<_> = all.filter(|(_, url)| url.starts_with("https://")).collect();
-    let expiries =
-        futures::future::join_all(servers.iter().map(|(_, url)| fetch_cert_expiry(url))).await;
+    let mut servers = BTreeSet::new();
+    for endpoint in mcp_servers {
+        servers.insert(("the MCP server", &endpoint.url));
+    }
+    servers.insert(("the console", &status.console_url));
+
+    // Only a server that uses HTTPS has a certificate.
+    servers.retain(|(_, url)| url.starts_with("https://"));
+    if servers.is_empty() {
+        return;
+    }
+
+    let probes = servers.iter().map(|(_, url)| fetch_cert_expiry(url));
+    let results = futures::future::join_all(probes).await;
 
     let now = status.now_micros;
-    let fix = "Renew it. Writ reloads http_cert_file and mcp_cert_file within seconds.";
-    for ((name, url), expiry) in servers.iter().zip(expiries) {
-        match expiry {
-            Ok(end) if end < now => report.fail(
-                CHECK,
-                format!("that of {name} at {url} expired {}", format_relative(end, now)),
-                fix,
-            ),
-            Ok(end) if end < now + EXPIRY_WARNING_MICROS => report.warn(
-                CHECK,
-                format!("that of {name} at {url} expires {}", format_relative(end, now)),
-                fix,
-            ),
+    let renewal_fix = "Renew it. Writ reloads http_cert_file and mcp_cert_file within seconds.";
+    for ((name, url), result) in servers.iter().zip(results) {
+        match result {
+            Ok(expiry) if expiry < now => {
+                let when = format_relative(expiry, now);
+                report.fail(CHECK, format!("that of {name} at {url} expired {when}"), renewal_fix);
+            }
+            Ok(expiry) if expiry < now + EXPIRY_WARNING_MICROS => {
+                let when = format_relative(expiry, now);
+                report.warn(CHECK, format!("that of {name} at {url} expires {when}"), renewal_fix);
+            }
             Ok(_) => {}
-            Err(error) => report.warn(
-                CHECK,
-                format!("that of {name} was not checked: {error}"),
-                format!("Check that this machine reaches {url}."),
-            ),
+            Err(error) => {
+                let fix = format!("Check that this machine reaches {url}.");
+                report.warn(CHECK, format!("that of {name} was not checked: {error}"), fix);
+            }
         }
     }
 
-    if !servers.is_empty() {
-        report.pass_if_no_findings(
-            CHECK,
-            "none that the console or an MCP server presents expires within a week",
-        );
-    }
+    let summary = "none that the console or an MCP server presents expires within a week";
+    report.pass_if_no_findings(CHECK, summary);
 }

@@ -67,13 +67,14 @@ impl Callback {
             ));
         }
 
+        // A local web server receives the provider's redirect and passes it to this task.
         let (sender, mut redirects) = mpsc::channel(1);
         let router =
             Router::new().route("/callback", get(handle_redirect)).with_state((state, sender));
-        let stop = CancellationToken::new();
-        let server = axum::serve(self.listener, router);
-        let server = server.with_graceful_shutdown(stop.clone().cancelled_owned());
-        let server = tokio::spawn(server.into_future());
+        let stop_server = CancellationToken::new();
+        let stop_signal = stop_server.clone().cancelled_owned();
+        let server = axum::serve(self.listener, router).with_graceful_shutdown(stop_signal);
+        let server_task = tokio::spawn(server.into_future());
 
         print_note(&format!(
             "Log in with your browser. If it does not open, go to:\n\n    {url}\n"
@@ -83,54 +84,62 @@ impl Callback {
         );
         open_url(&url);
 
-        let redirect = tokio::time::timeout(LOGIN_TIMEOUT, redirects.recv()).await.ok().flatten();
-        let Redirect { mut parameters, succeeded } = redirect
-            .ok_or_else(|| Failure::other("the login timed out; run `writ login` again"))?;
-
-        let mut take = |name: &str| parameters.remove(name).unwrap_or_default();
-        let error = take("error");
-        let result = if error.is_empty() {
-            let request =
-                v1::FinishLoginRequest { attempt, code: take("code"), issuer: take("iss") };
-            super::finish_login(settings, request).await
-        } else {
-            let description = take("error_description");
-            Err(Failure::other(format!(
-                "the identity provider refused the login ({error}): {description}"
-            )))
+        let Ok(Some(redirect)) = tokio::time::timeout(LOGIN_TIMEOUT, redirects.recv()).await else {
+            return Err(Failure::other("the login timed out; run `writ login` again"));
         };
+        let result = redeem_redirect(settings, attempt, redirect.parameters).await;
 
-        let _ = succeeded.send(result.is_ok());
-        stop.cancel();
-        let _ = tokio::time::timeout(PAGE_TIMEOUT, server).await;
+        // The browser is still waiting. The server gets a moment to send it the outcome.
+        let _ = redirect.succeeded.send(result.is_ok());
+        stop_server.cancel();
+        let _ = tokio::time::timeout(PAGE_TIMEOUT, server_task).await;
         result
     }
 }
 
+/// Passes the provider's redirect to the waiting login, and shows the browser the outcome.
 async fn handle_redirect(
-    State((state, redirects)): State<(String, mpsc::Sender<Redirect>)>,
+    State((expected_state, redirects)): State<(String, mpsc::Sender<Redirect>)>,
     Query(parameters): Query<HashMap<String, String>>,
 ) -> (StatusCode, Html<String>) {
     // Any web page can request this port. Only the provider knows the state.
-    if parameters.get("state") != Some(&state) {
+    if parameters.get("state") != Some(&expected_state) {
         let advice = "Open the address that your terminal shows.";
-        return (
-            StatusCode::BAD_REQUEST,
-            render_page("This page belongs to another login", advice),
-        );
+        let page = render_page("This page belongs to another login", advice);
+        return (StatusCode::BAD_REQUEST, page);
     }
 
     let (sender, succeeded) = oneshot::channel();
     let _ = redirects.send(Redirect { parameters, succeeded: sender }).await;
-    match succeeded.await {
-        Ok(true) => {
-            (StatusCode::OK, render_page("You are logged in to Writ", "You can close this tab."))
-        }
-        _ => (
-            StatusCode::FORBIDDEN,
-            render_page("The login failed", "Your terminal shows the reason."),
-        ),
+
+    // A login that ends without an answer counts as failed.
+    if succeeded.await.unwrap_or(false) {
+        let page = render_page("You are logged in to Writ", "You can close this tab.");
+        (StatusCode::OK, page)
+    } else {
+        let page = render_page("The login failed", "Your terminal shows the reason.");
+        (StatusCode::FORBIDDEN, page)
     }
+}
+
+/// Finishes the login `attempt` with the authorization code in the redirect's `parameters`. Fails
+/// if the provider sent an error instead.
+async fn redeem_redirect(
+    settings: &ClientSettings,
+    attempt: String,
+    mut parameters: HashMap<String, String>,
+) -> Result<v1::FederatedLoginReply> {
+    let error = parameters.remove("error").unwrap_or_default();
+    if !error.is_empty() {
+        let description = parameters.remove("error_description").unwrap_or_default();
+        return Err(Failure::other(format!(
+            "the identity provider refused the login ({error}): {description}"
+        )));
+    }
+
+    let code = parameters.remove("code").unwrap_or_default();
+    let issuer = parameters.remove("iss").unwrap_or_default();
+    super::finish_login(settings, v1::FinishLoginRequest { attempt, code, issuer }).await
 }
 
 /// Renders a page. The texts are constants, so nothing needs escaping.

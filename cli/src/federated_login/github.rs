@@ -42,38 +42,40 @@ impl JobTokenSource {
         })
     }
 
+    /// Returns a JWT of the job. The given one is used until shortly before it expires.
     pub(super) async fn fetch(&self) -> Result<String> {
         if let Some(token) = self.static_token.as_ref().map(Secret::expose) {
-            let expires_at =
-                decode_jwt_payload::<Value>(token).and_then(|claims| claims["exp"].as_i64());
+            let claims = decode_jwt_payload::<Value>(token);
+            let expires_at = claims.and_then(|claims| claims["exp"].as_i64());
             let needed_until = now_micros() / 1_000_000 + JWT_REMAINING_SECONDS_MIN;
             if expires_at.is_some_and(|expires_at| expires_at > needed_until) {
                 return Ok(token.clone());
             }
         }
 
-        let fetch = async {
-            let builder = http_client::builder(self.url.as_str(), None, ProxyUse::ForHttps)
-                .map_err(|error| error.to_string())?;
-            let client = builder.timeout(TIMEOUT).build().map_err(http_client::describe_error)?;
-
-            let request = client.get(self.url.clone()).bearer_auth(self.bearer.expose());
-            let reply = request.send().await.map_err(http_client::describe_error)?;
-            let reply = reply.error_for_status().map_err(http_client::describe_error)?;
-
-            let body = http_client::read_body(reply, REPLY_BYTES_MAX).await;
-            let body = body.map_err(|error| error.to_string())?;
-            let body: Value = serde_json::from_slice(&body).unwrap_or_default();
-            match body["value"].as_str() {
-                Some(token) => Ok(token.to_owned()),
-                None => Err("the reply has no token".to_owned()),
-            }
-        };
-
-        fetch.await.map_err(|why: String| {
+        self.request_token().await.map_err(|why| {
             Failure::other(format!(
                 "could not get the job's token from GitHub: {why}; the job needs `id-token: write`"
             ))
         })
+    }
+
+    /// Requests a new JWT from GitHub. The error is the reason for the failure.
+    async fn request_token(&self) -> std::result::Result<String, String> {
+        let builder = http_client::builder(self.url.as_str(), None, ProxyUse::ForHttps)
+            .map_err(|error| error.to_string())?;
+        let client = builder.timeout(TIMEOUT).build().map_err(http_client::describe_error)?;
+
+        let request = client.get(self.url.clone()).bearer_auth(self.bearer.expose());
+        let reply = request.send().await.map_err(http_client::describe_error)?;
+        let reply = reply.error_for_status().map_err(http_client::describe_error)?;
+
+        let body = http_client::read_body(reply, REPLY_BYTES_MAX).await;
+        let body = body.map_err(|error| error.to_string())?;
+        let document: Value = serde_json::from_slice(&body).unwrap_or_default();
+        match document["value"].as_str() {
+            Some(token) => Ok(token.to_owned()),
+            None => Err("the reply has no token".to_owned()),
+        }
     }
 }

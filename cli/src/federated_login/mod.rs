@@ -26,18 +26,24 @@ pub(crate) async fn log_in(
     settings: &ClientSettings,
     args: &LoginArgs,
 ) -> Result<Option<v1::FederatedLoginReply>> {
+    // A browser login needs a local port for the provider's redirect. The device flow has none.
     let callback = if args.device { None } else { Some(browser::Callback::bind().await?) };
+    let callback_port = match &callback {
+        Some(callback) => callback.port.into(),
+        None => 0,
+    };
+
     let request = v1::StartLoginRequest {
         provider: args.provider.clone().unwrap_or_default(),
-        callback_port: callback.as_ref().map_or(0, |callback| callback.port.into()),
+        callback_port,
         fresh: args.fresh,
         console: String::new(),
     };
-
-    let started = client::connect_anonymous(settings).await?.start_login(request).await;
-    let start = match started {
+    let start_result = client::connect_anonymous(settings).await?.start_login(request).await;
+    let started_login = match start_result {
         Ok(reply) => reply.into_inner(),
         Err(status) => {
+            // A missing provider is an error only if the user asked for single sign-on.
             let has_no_provider = status.code() == tonic::Code::FailedPrecondition;
             if has_no_provider && !has_sso_option(args) {
                 return Ok(None);
@@ -47,8 +53,8 @@ pub(crate) async fn log_in(
     };
 
     let reply = match callback {
-        Some(callback) => callback.log_in(settings, start).await?,
-        None => log_in_with_device_code(settings, start).await?,
+        Some(callback) => callback.log_in(settings, started_login).await?,
+        None => log_in_with_device_code(settings, started_login).await?,
     };
     Ok(Some(reply))
 }

@@ -28,33 +28,36 @@ pub(crate) async fn lock_saved_login() -> Result<File> {
 /// Returns the saved token, after refreshing it if half of its lifetime has passed. If the refresh
 /// fails for a temporary reason, the old token is used until it expires.
 ///
-/// `original` is the saved login as of this command's start. The command does not follow a later
-/// login of another user.
+/// `original` is the saved login as of this command's start.
 pub(crate) async fn current_token(
     settings: &ClientSettings,
     original: &SavedLogin,
 ) -> Result<String> {
+    // A refresh token may be used only once, so only one process may refresh at a time.
     let _lock = lock_saved_login().await?;
     let mut saved = SavedLogin::load()?;
 
+    // The command does not follow a later login of another user.
     let is_same_login =
         saved.principal == original.principal && saved.control_plane == original.control_plane;
-    let ended = || Failure::other("your login has ended; run `writ login`");
+    let login_ended = || Failure::other("your login has ended; run `writ login`");
     if !is_same_login {
-        return Err(ended());
+        return Err(login_ended());
     }
-    let token = saved.token.clone().ok_or_else(ended)?;
-    let refresh_token = saved.refresh_token.clone().ok_or_else(ended)?;
+
+    let token = saved.token.clone().ok_or_else(login_ended)?;
+    let refresh_token = saved.refresh_token.clone().ok_or_else(login_ended)?;
     if decode_claims(&token).is_some_and(|claims| claims.is_before_half_lifetime()) {
         return Ok(token);
     }
 
     let answer = match redeem_refresh_token(settings, refresh_token).await {
         Ok(answer) => answer,
-        Err(unreachable) => return old_token_if_unexpired(token, &unreachable),
+        Err(connect_error) => return old_token_if_unexpired(token, &connect_error),
     };
     let reply = match answer {
         Ok(reply) => reply,
+        // A refusal ends the login. Any other error counts as temporary.
         Err(status) if status.code() == tonic::Code::PermissionDenied => {
             SavedLogin { token: None, refresh_token: None, ..saved }.save()?;
             return Err(status.into());
@@ -62,6 +65,7 @@ pub(crate) async fn current_token(
         Err(status) => return old_token_if_unexpired(token, &status.into()),
     };
 
+    // The new refresh token replaces the previous one, even if the reply has no new token.
     saved.refresh_token = Some(reply.refresh_token);
     if reply.token.is_empty() {
         saved.save()?;

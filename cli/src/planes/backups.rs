@@ -3,12 +3,15 @@
 use std::path::Path;
 
 use super::ControlPlaneFile;
+#[cfg(feature = "control-plane")]
+use crate::failure::Failure;
 use crate::failure::{CommandOutcome, Result};
 #[cfg(feature = "control-plane")]
 use crate::output::OutputFormat;
 use crate::settings::ClientSettings;
 
-/// Backs up the control plane that runs on this machine.
+/// Backs up the control plane that runs on this machine to `file`. If `renewed` is true, the backup
+/// gets a new recovery key instead of that of the previous backup.
 #[cfg(feature = "control-plane")]
 pub(crate) async fn create(
     settings: &ClientSettings,
@@ -19,60 +22,77 @@ pub(crate) async fn create(
     use writ_control_plane::backup::{BackupWriter, record_backup, store_recovery_public_key};
     use writ_proto::v1;
 
-    let failed = |error: &dyn std::fmt::Display| crate::failure::Failure::other(error.to_string());
+    use crate::output::{print_note, print_result, say};
+
     crate::setup::layout::check_may_write(&config.data_dir)?;
-    if let Some(directory) = file.parent()
-        && directory != Path::new("")
-        && !directory.is_dir()
-    {
-        return Err(failed(&format!(
-            "the directory {} does not exist; create it first",
-            directory.display()
-        )));
-    }
+    check_parent_exists(file)?;
+    let mut backup = BackupWriter::begin(file, &config.data_dir, renewed).map_err(to_failure)?;
 
-    let mut backup =
-        BackupWriter::begin(file, &config.data_dir, renewed).map_err(|e| failed(&e))?;
+    // Instead of logging in, the command proves that it can read this machine's keys.
     let proof = writ_control_plane::sign_backup_proof(&config.data_dir, super::startup::now())
-        .map_err(|e| failed(&e))?;
-    let machine = super::settings_with_proof(config, proof);
-    let mut admin = crate::client::connect(&machine).await?;
+        .map_err(to_failure)?;
+    let machine_settings = super::settings_with_proof(config, proof);
+    let mut admin = crate::client::connect(&machine_settings).await?;
 
+    // The control plane streams its whole event log.
     let mut log = admin.backup(v1::Empty {}).await?.into_inner();
-    let mut last = 0;
+    let mut last_event = 0;
     while let Some(v1::StoredEvents { events, end }) = log.message().await? {
-        backup.append_events(events).map_err(|e| failed(&e))?;
-        last = end;
+        backup.append_events(events).map_err(to_failure)?;
+        last_event = end;
     }
-    let key = backup.finish(writ_model::EventSeq(last)).map_err(|e| failed(&e))?;
+    let new_key = backup.finish(writ_model::EventSeq(last_event)).map_err(to_failure)?;
 
-    let shown = key.as_ref().map(|key| key.expose_secret_text());
-    let value = serde_json::json!({ "file": file, "last_event": last, "recovery_key": shown });
-    let text = format!("{} contains the keys and the log up to event {last}", file.display());
-    match &key {
-        Some(key) if settings.format == OutputFormat::Table => {
-            crate::output::print_note(&text);
-            crate::output::print_note(
-                "This recovery key is needed to restore this backup and all later ones. It will not be shown again: store it separately from the backups",
-            );
-            crate::output::say!("{}", key.expose_secret_text());
-        }
-        _ => crate::output::print_result(settings.format, &text, &value),
+    // There is a recovery key to show only if this backup has generated one.
+    let text = format!("{} contains the keys and the log up to event {last_event}", file.display());
+    if let Some(key) = &new_key
+        && settings.format == OutputFormat::Table
+    {
+        print_note(&text);
+        print_note(
+            "This recovery key is needed to restore this backup and all later ones. It will not be shown again: store it separately from the backups",
+        );
+        say!("{}", key.expose_secret_text());
+    } else {
+        let key_text = new_key.as_ref().map(|key| key.expose_secret_text());
+        let json =
+            serde_json::json!({ "file": file, "last_event": last_event, "recovery_key": key_text });
+        print_result(settings.format, &text, &json);
     }
 
-    // Store the key only after it has been shown.
-    if let Some(key) = key {
-        store_recovery_public_key(&config.data_dir, &key).map_err(|e| failed(&e))?;
+    // The key is stored only after it has been shown, or nobody could decrypt later backups.
+    if let Some(key) = new_key {
+        store_recovery_public_key(&config.data_dir, &key).map_err(to_failure)?;
     }
     if let Err(error) = record_backup(&config.data_dir) {
-        crate::output::print_note(&format!(
-            "The backup is complete, but its time could not be recorded: {error}"
-        ));
+        print_note(&format!("The backup is complete, but its time could not be recorded: {error}"));
     }
     Ok(CommandOutcome::Done)
 }
 
-/// Restores the backup `file` into the data directory of `config`.
+/// Fails if `file` is in a directory that does not exist.
+#[cfg(feature = "control-plane")]
+fn check_parent_exists(file: &Path) -> Result<()> {
+    // The parent of a bare file name is the empty path, which means the current directory.
+    if let Some(directory) = file.parent()
+        && directory != Path::new("")
+        && !directory.is_dir()
+    {
+        let directory = directory.display();
+        return Err(Failure::other(format!(
+            "the directory {directory} does not exist; create it first"
+        )));
+    }
+    Ok(())
+}
+
+#[cfg(feature = "control-plane")]
+fn to_failure(error: impl std::fmt::Display) -> Failure {
+    Failure::other(error.to_string())
+}
+
+/// Restores the backup `file` into the data directory of `config`. The recovery key is read from
+/// standard input.
 #[cfg(feature = "control-plane")]
 pub(crate) async fn restore(
     settings: &ClientSettings,
@@ -81,16 +101,16 @@ pub(crate) async fn restore(
     without_lake: bool,
 ) -> Result<CommandOutcome> {
     use writ_control_plane::app::ControlPlanePorts;
-    use writ_control_plane::backup::{LakeEndpoint, RestoreSummary, UnprovenEvents, restore};
-
-    use crate::failure::Failure;
-    use crate::output::format_time;
+    use writ_control_plane::backup::{
+        InvalidRecoveryKey, LakeEndpoint, RestoreSummary, UnprovenEvents, restore,
+    };
 
     crate::setup::layout::check_may_write(&config.data_dir)?;
-    let key = crate::commands::auth::read_secret_from_stdin("recovery key")?;
-    let key = key.parse().map_err(|e: writ_control_plane::backup::InvalidRecoveryKey| {
-        Failure::usage(e.to_string())
-    })?;
+    let key_text = crate::commands::auth::read_secret_from_stdin("recovery key")?;
+    let recovery_key =
+        key_text.parse().map_err(|error: InvalidRecoveryKey| Failure::usage(error.to_string()))?;
+
+    // Events that were written after the backup can be recovered from the lake.
     let lake = match &config.lake_ingest {
         Some(address) if !without_lake => {
             Some(LakeEndpoint { address: address.clone(), node_id: config.node_id })
@@ -99,39 +119,42 @@ pub(crate) async fn restore(
     };
 
     let ports = ControlPlanePorts::production();
+    let summary = restore(file, &recovery_key, &config.data_dir, lake.as_ref(), &ports).await;
     let RestoreSummary { cluster, last, at, epoch, recovered_events, unproven } =
-        restore(file, &key, &config.data_dir, lake.as_ref(), &ports)
-            .await
-            .map_err(|error| Failure::other(error.to_string()))?;
+        summary.map_err(to_failure)?;
 
-    let at = format_time(at.0);
-    let dir = config.data_dir.display();
-    let missing = unproven.as_ref().map(|UnprovenEvents { source, first, last }| {
-        serde_json::json!({ "source": source, "first_event": first, "last_event": last })
-    });
-    let value = serde_json::json!({
-        "data_dir": config.data_dir, "cluster": cluster, "last_event": last.0, "at": at, "epoch": epoch.0,
-        "events_from_lake": recovered_events, "unproven": missing,
-    });
-
+    // The text tells the operator what became of the events after the backup.
     let later_events = match (&lake, &unproven) {
         (None, _) => format!(
             "Events after {last} are lost; edges will report the principals that were disabled since. Earlier approvals, invitations and join tokens are no longer valid"
         ),
-        (Some(_), None) => {
-            format!(
-                "{recovered_events} events were recovered from the lake: nothing that was recorded is missing"
-            )
-        }
+        (Some(_), None) => format!(
+            "{recovered_events} events were recovered from the lake: nothing that was recorded is missing"
+        ),
         (Some(_), Some(UnprovenEvents { source, first, last })) => format!(
             "{recovered_events} events were recovered from the lake. The lake also has events {first} to {last} of {source}, but nothing proves that this control plane made them: review them with `writ audit sql`, and repeat the legitimate changes"
         ),
     };
+    let last_event_time = crate::output::format_time(at.0);
+    let data_dir = config.data_dir.display();
     let text = format!(
-        "Restored {cluster} into {dir}, up to event {last} of {at}.\n{later_events}.\n\
+        "Restored {cluster} into {data_dir}, up to event {last} of {last_event_time}.\n{later_events}.\n\
          Start the control plane. Edges and the lake reconnect automatically at its previous address"
     );
-    crate::output::print_result(settings.format, &text, &value);
+
+    let unproven_json = unproven.as_ref().map(|UnprovenEvents { source, first, last }| {
+        serde_json::json!({ "source": source, "first_event": first, "last_event": last })
+    });
+    let json = serde_json::json!({
+        "data_dir": config.data_dir,
+        "cluster": cluster,
+        "last_event": last.0,
+        "at": last_event_time,
+        "epoch": epoch.0,
+        "events_from_lake": recovered_events,
+        "unproven": unproven_json,
+    });
+    crate::output::print_result(settings.format, &text, &json);
     Ok(CommandOutcome::Done)
 }
 

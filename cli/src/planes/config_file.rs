@@ -102,55 +102,67 @@ fn env_variables() -> impl Iterator<Item = (String, String)> {
         .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
 }
 
+/// Parses the TOML `text` of a configuration file. Each of the environment `variables` that names
+/// an option overrides it. The error is a message for the user.
 fn parse<T: ConfigFile>(
     text: &str,
     variables: impl Iterator<Item = (String, String)>,
 ) -> std::result::Result<T, String> {
-    let mut table: toml::Table = toml::from_str(text).map_err(|error| {
-        let offset = error.span().map_or(0, |span| span.start);
-        let earlier_lines = text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
-        format!("line {}: {}", earlier_lines + 1, error.message())
-    })?;
+    let mut table: toml::Table =
+        toml::from_str(text).map_err(|error| describe_syntax_error(text, &error))?;
 
+    // A variable's text can be read as several types. The first reading is tried first.
     let prefix = format!("WRIT_{}_", T::NAME.to_uppercase().replace('-', "_"));
-    let mut other_readings = Vec::new();
+    let mut untried_readings = Vec::new();
     for (variable, value) in variables {
-        let Some(option) = variable.strip_prefix(&prefix).map(str::to_lowercase) else { continue };
+        let Some(suffix) = variable.strip_prefix(&prefix) else { continue };
+        let option = suffix.to_lowercase();
         let options = T::options();
         if options.contains(&option.as_str()) {
             let mut readings = env_value_interpretations(&value);
             if let Some(first_reading) = readings.next() {
                 table.insert(option.clone(), first_reading);
             }
-            other_readings.push((option, readings));
-        } else if let Some(meant) = closest_spelling(&option, options.iter().copied()) {
-            // Other variables share the prefix, such as those that Kubernetes sets for a service.
-            return Err(format!(
-                "unknown variable {variable}; did you mean {prefix}{}?",
-                meant.to_uppercase()
-            ));
+            untried_readings.push((option, readings));
+        } else if let Some(similar_option) = closest_spelling(&option, options.iter().copied()) {
+            // Only a likely misspelling is an error. Other variables share the prefix, such as
+            // those that Kubernetes sets for a service.
+            let suggestion = similar_option.to_uppercase();
+            return Err(format!("unknown variable {variable}; did you mean {prefix}{suggestion}?"));
         }
     }
 
-    // A variable's text can be read as several types. If one does not fit, try the next.
+    // While an overridden option has the wrong type, retry with the variable's next reading.
     loop {
         let problem = match T::from_table(table.clone()) {
             Ok(config) => return Ok(config),
-            Err(error) => error.to_string().split_whitespace().collect::<Vec<_>>().join(" "),
+            Err(error) => collapse_whitespace(&error.to_string()),
         };
 
-        let culprit = other_readings
+        let failed_override = untried_readings
             .iter_mut()
             .find(|(option, _)| problem.ends_with(&format!("in `{option}`")));
         if problem.starts_with("invalid type")
-            && let Some((option, rest)) = culprit
-            && let Some(value) = rest.next()
+            && let Some((option, readings)) = failed_override
+            && let Some(next_reading) = readings.next()
         {
-            table.insert(option.clone(), value);
+            table.insert(option.clone(), next_reading);
         } else {
             return Err(suggest_for_unknown_field(&problem));
         }
     }
+}
+
+/// Returns the message of `error`, preceded by the number of its line in `text`.
+fn describe_syntax_error(text: &str, error: &toml::de::Error) -> String {
+    let offset = error.span().map_or(0, |span| span.start);
+    let earlier_lines = text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
+    format!("line {}: {}", earlier_lines + 1, error.message())
+}
+
+/// Returns `text` on one line, with a single space between its words.
+fn collapse_whitespace(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// Returns the values that a variable's text can mean, in order: TOML, a string, and a list that is
@@ -166,35 +178,36 @@ fn env_value_interpretations(text: &str) -> impl Iterator<Item = Value> + use<> 
 
 /// Returns the field names of the struct `T`.
 fn struct_field_names<T: DeserializeOwned>() -> &'static [&'static str] {
-    struct FieldRecorder<'a>(&'a mut &'static [&'static str]);
-    impl<'de> Deserializer<'de> for FieldRecorder<'_> {
-        type Error = ValueError;
-        fn deserialize_any<V: Visitor<'de>>(
-            self,
-            _: V,
-        ) -> std::result::Result<V::Value, ValueError> {
-            Err(ValueError::custom("only the field names are read"))
-        }
-
-        fn deserialize_struct<V: Visitor<'de>>(
-            self,
-            _: &'static str,
-            fields: &'static [&'static str],
-            visitor: V,
-        ) -> std::result::Result<V::Value, ValueError> {
-            *self.0 = fields;
-            self.deserialize_any(visitor)
-        }
-
-        serde::forward_to_deserialize_any! {
-            bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit
-            unit_struct newtype_struct seq tuple tuple_struct map enum identifier ignored_any
-        }
-    }
-
     let mut names: &[&str] = &[];
+    // The deserialization always fails, but only after the names have been recorded.
     let _ = T::deserialize(FieldRecorder(&mut names));
     names
+}
+
+/// A deserializer that records the field names which a derived `Deserialize` passes to it.
+struct FieldRecorder<'a>(&'a mut &'static [&'static str]);
+
+impl<'de> Deserializer<'de> for FieldRecorder<'_> {
+    type Error = ValueError;
+
+    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> std::result::Result<V::Value, ValueError> {
+        Err(ValueError::custom("only the field names are read"))
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> std::result::Result<V::Value, ValueError> {
+        *self.0 = fields;
+        self.deserialize_any(visitor)
+    }
+
+    serde::forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit
+        unit_struct newtype_struct seq tuple tuple_struct map enum identifier ignored_any
+    }
 }
 
 #[cfg(test)]

@@ -53,18 +53,27 @@ fn lake_failure(error: impl std::fmt::Display) -> Failure {
     Failure::other(format!("lake: {error}"))
 }
 
+/// Validates the options of `lake.toml`, and converts them to the lake's own configuration.
 fn config_from_file(file: LakeFile) -> Result<LakeConfig> {
-    if let Some(nice @ 20..) = file.query_nice {
+    if let Some(nice) = file.query_nice
+        && nice > 19
+    {
         return Err(Failure::usage(format!("query_nice is {nice}; set a value from 0 to 19")));
     }
 
-    let policy = file.witness_policy.as_deref().map(read_policy).transpose()?;
+    let witness_policy = file.witness_policy.as_deref().map(read_policy).transpose()?;
     let bucket = file.bucket.as_deref().map(open_bucket).transpose()?;
+
+    // The lake has witnesses only if the file names a policy for them.
     let at_least_one_second = |seconds: u64| Duration::from_secs(seconds.max(1));
-    let interval = file.witness_seconds.map_or(DEFAULT_SUBMISSION_INTERVAL, at_least_one_second);
+    let interval = match file.witness_seconds {
+        Some(seconds) => at_least_one_second(seconds),
+        None => DEFAULT_SUBMISSION_INTERVAL,
+    };
+    let witnesses = witness_policy.map(|policy| WitnessConfig { policy, interval });
 
     Ok(LakeConfig {
-        witnesses: policy.map(|policy| WitnessConfig { policy, interval }),
+        witnesses,
         bucket,
         name: file.name,
         data_dir: file.data_dir,
@@ -109,6 +118,8 @@ pub(super) async fn run_server(file: LakeFile) -> Result<CommandOutcome> {
     let query_nice = file.query_nice;
     let config = config_from_file(file)?;
 
+    // While another lake is the writer, this one waits as a standby. After a promotion, it keeps
+    // the standby's lock until it has started, because `writ lake promote` waits for that lock.
     let mut standby_lock = None;
     let running = loop {
         let writer = match app::start(config.clone(), lake_ports(query_nice)).await {
@@ -125,22 +136,25 @@ pub(super) async fn run_server(file: LakeFile) -> Result<CommandOutcome> {
         sd_notify::notify_ready();
 
         let clock = clock();
-        let promoted = tokio::select! {
-            promoted = standby::follow_until_promoted(&config, &clock) => promoted,
+        let promotion = tokio::select! {
+            promotion = standby::follow_until_promoted(&config, &clock) => promotion,
             signal = wait_for_stop_signal() => return signal.map(|()| CommandOutcome::Done),
         };
-        let lock = promoted.map_err(lake_failure)?;
-        standby_lock = Some(lock);
+        standby_lock = Some(promotion.map_err(lake_failure)?);
     };
 
-    let was_standby = standby_lock.take().is_some();
+    let was_standby = standby_lock.is_some();
+    drop(standby_lock);
     sd_notify::notify_ready();
 
-    let ended = tokio::select! {
+    // This lake is the writer until it is stopped or another lake takes over the bucket.
+    let stop_result = tokio::select! {
         signal = wait_for_stop_signal() => signal,
         error = running.wait_superseded() => {
-            // After a promotion, the former writer's last commit may still arrive.
-            if was_standby || matches!(error, StoreError::NotTheWriter(_)) {
+            // A replaced writer restarts as a standby. A promoted lake restarts too, because the
+            // conflict may be only the former writer's last commit, arriving late.
+            let was_replaced = matches!(error, StoreError::NotTheWriter(_));
+            if was_standby || was_replaced {
                 tracing::warn!(%error, "restarting the lake");
                 running.abort().await;
                 return Err(reexec_self());
@@ -148,8 +162,9 @@ pub(super) async fn run_server(file: LakeFile) -> Result<CommandOutcome> {
             Err(Failure::other(error.to_string()))
         }
     };
+
     RunningPlane::Lake(Box::new(running)).shutdown().await;
-    ended.map(|()| CommandOutcome::Done)
+    stop_result.map(|()| CommandOutcome::Done)
 }
 
 /// Makes the standby that runs on this machine the writer, and waits until it serves.
@@ -159,20 +174,17 @@ pub(super) async fn promote(settings: &ClientSettings, file: &LakeFile) -> Resul
     let control = StandbyControl::new(&file.data_dir);
     let name = &file.name;
     let started = Instant::now();
-    let is_standby = || control.is_running().map_err(lake_failure);
-    let is_serving = async || TcpStream::connect(file.ingest_listen).await.is_ok();
 
-    if !is_standby()? {
-        if !is_serving().await {
+    // A lake that is not a standby is either stopped or already the writer.
+    let is_standby = control.is_running().map_err(lake_failure)?;
+    if !is_standby {
+        if !is_serving(file).await {
             return Err(Failure::other(format!(
                 "{name} is not running; start it first, and it follows the bucket as a standby"
             )));
         }
-        print_result(
-            settings.format,
-            &format!("{name} is not a standby. Nothing was changed."),
-            &json!({ "writer": name, "promoted": false }),
-        );
+        let text = format!("{name} is not a standby. Nothing was changed.");
+        print_result(settings.format, &text, &json!({ "writer": name, "promoted": false }));
         return Ok(CommandOutcome::Done);
     }
 
@@ -181,14 +193,14 @@ pub(super) async fn promote(settings: &ClientSettings, file: &LakeFile) -> Resul
         "Promoting {name}: it stops the former writer and copies the newest files."
     ));
 
-    let stopped = wait_for_stop_signal();
-    tokio::pin!(stopped);
-    while is_standby()? {
+    // Wait for the standby to end. The timeout applies only until the promotion is in the bucket.
+    let stop_signal = wait_for_stop_signal();
+    tokio::pin!(stop_signal);
+    while control.is_running().map_err(lake_failure)? {
         let is_interrupted =
-            tokio::time::timeout(PROMOTION_POLL_INTERVAL, &mut stopped).await.is_ok();
-        if is_interrupted
-            || (control.is_promotion_pending() && started.elapsed() > PROMOTION_TIMEOUT)
-        {
+            tokio::time::timeout(PROMOTION_POLL_INTERVAL, &mut stop_signal).await.is_ok();
+        let is_overdue = || control.is_promotion_pending() && started.elapsed() > PROMOTION_TIMEOUT;
+        if is_interrupted || is_overdue() {
             control.clear_request();
             return Err(Failure::other(format!(
                 "{name} is not the writer yet, but may still become it; see its log, and run this command again"
@@ -196,7 +208,8 @@ pub(super) async fn promote(settings: &ClientSettings, file: &LakeFile) -> Resul
         }
     }
 
-    if !is_serving().await {
+    // The standby also ends if its process exits.
+    if !is_serving(file).await {
         return Err(Failure::other(format!("{name} has stopped; its log says why")));
     }
 
@@ -204,12 +217,14 @@ pub(super) async fn promote(settings: &ClientSettings, file: &LakeFile) -> Resul
     let text = format!(
         "{name} is the writer now ({seconds:.1} s). The former writer becomes a standby when it reaches the bucket."
     );
-    print_result(
-        settings.format,
-        &text,
-        &json!({ "writer": name, "promoted": true, "seconds": seconds }),
-    );
+    let json = json!({ "writer": name, "promoted": true, "seconds": seconds });
+    print_result(settings.format, &text, &json);
     Ok(CommandOutcome::Done)
+}
+
+/// Returns true if the lake that `file` configures accepts connections on its ingest port.
+async fn is_serving(file: &LakeFile) -> bool {
+    TcpStream::connect(file.ingest_listen).await.is_ok()
 }
 
 /// Runs the SQL process for the lake that spawned this process.
@@ -237,23 +252,21 @@ pub(super) async fn run_worker(file: WorkerFile) -> Result<CommandOutcome> {
         workload_token_file: _,
     } = file;
 
-    let kind = NodeKind::Lake;
-    let environment = None;
+    // A worker gets the same process limits as the lake's own SQL process.
+    sql_process::set_process_name("writ");
+    sql_process::set_rlimits_and_oom_score().map_err(worker_failure)?;
+
+    // A worker enrolls in the cluster as a lake node.
     let node = NodeConfig {
-        kind,
+        kind: NodeKind::Lake,
         name,
-        environment,
+        environment: None,
         host_names,
         control_plane,
         ca_file,
         join_token,
         data_dir,
     };
-
-    let failed = |error: &dyn std::fmt::Display| Failure::other(format!("worker: {error}"));
-    sql_process::set_process_name("writ");
-    sql_process::set_rlimits_and_oom_score().map_err(|error| failed(&error))?;
-
     let config = worker::WorkerConfig {
         node,
         listen,
@@ -262,13 +275,19 @@ pub(super) async fn run_worker(file: WorkerFile) -> Result<CommandOutcome> {
         bucket: open_bucket(&bucket)?,
         lake_ingest,
     };
-    let running = worker::start(config, clock()).await;
-    let running = running.map_err(|error| failed(&error))?;
-    running.on_stuck(restart_stuck_worker).map_err(|error| failed(&error))?;
+    let running = worker::start(config, clock()).await.map_err(worker_failure)?;
+
+    // Work that outlives its query can be stopped only by restarting the process.
+    running.on_stuck(restart_stuck_worker).map_err(worker_failure)?;
 
     tracing::info!(address = %running.address(), "the worker is ready");
     sd_notify::notify_ready();
-    wait_for_stop_signal().await.map(|()| CommandOutcome::Done)
+    wait_for_stop_signal().await?;
+    Ok(CommandOutcome::Done)
+}
+
+fn worker_failure(error: impl std::fmt::Display) -> Failure {
+    Failure::other(format!("worker: {error}"))
 }
 
 fn restart_stuck_worker() {
@@ -294,56 +313,65 @@ fn parse_optional<T: std::str::FromStr<Err: ToString>>(text: Option<&String>) ->
 
 /// Counts the matching records, and erases their SQL text and values if `--yes` was given.
 pub(super) async fn erase(settings: &ClientSettings, erase: &EraseArgs) -> Result<CommandOutcome> {
-    let EraseArgs { config: file, statement, principal, environment, before, reason, yes } = erase;
+    let EraseArgs { config, statement, principal, environment, before, reason, yes } = erase;
+    let is_confirmed = *yes;
     if reason.trim().is_empty() || reason.len() > REASON_BYTES_MAX {
         return Err(Failure::usage(format!(
             "--reason must not be empty or longer than {REASON_BYTES_MAX} bytes"
         )));
     }
 
-    let file: LakeFile = load_given_or_default_path(file.as_deref())?;
+    let file: LakeFile = load_given_or_default_path(config.as_deref())?;
     check_may_write(&file.data_dir)?;
     let filter = ErasureFilter {
         principal: parse_optional(principal.as_ref())?,
         environment: parse_optional(environment.as_ref())?,
         statement: parse_optional(statement.as_ref())?,
-        before: parse_optional(before.as_ref())?.map(|at: Moment| Timestamp(at.micros())),
+        before: parse_optional(before.as_ref())?.map(|time: Moment| Timestamp(time.micros())),
     };
 
+    // Scan the lake for matching records. Without a confirmation, they are only counted.
     let storage = config_from_file(file)?.storage_config();
     let progress = ProgressReporter::new();
-    let on_scanned = |done, all| progress.report("scanned up to record", done, all);
-    let eraser = Eraser::open_and_find_records(&storage, filter, now(), &on_scanned).await;
-    let eraser = eraser.map_err(|error| Failure::other(error.to_string()))?;
-    let tally = eraser.counts();
+    let on_scanned = |done, total| progress.report("scanned up to record", done, total);
+    let eraser = Eraser::open_and_find_records(&storage, filter, now(), &on_scanned)
+        .await
+        .map_err(|error| Failure::other(error.to_string()))?;
+    let counts = eraser.counts();
 
-    let mut remaining = Ok(RemainingVersions::default());
-    if *yes {
-        let find_remaining_versions = eraser.remaining_versions_finder();
-        let erased = |done, all| progress.report("erased up to record", done, all);
-        let done = tokio::task::block_in_place(|| eraser.erase(reason, &erased));
-        done.map_err(|error| {
+    let mut old_versions = Ok(RemainingVersions::default());
+    if is_confirmed {
+        let find_old_versions = eraser.remaining_versions_finder();
+        let on_erased = |done, total| progress.report("erased up to record", done, total);
+        let erasure = tokio::task::block_in_place(|| eraser.erase(reason, &on_erased));
+        erasure.map_err(|error| {
             Failure::other(format!("{error}; run the same command again to resume"))
         })?;
-        remaining = tokio::task::block_in_place(find_remaining_versions);
+
+        // A versioned bucket may still hold the text in old versions of its objects.
+        old_versions = tokio::task::block_in_place(find_old_versions);
     }
 
-    let ErasureCounts { erasable, approvals } = tally;
-    let old_versions = remaining.as_ref().ok().map(|versions| {
-        json!({
-            "count": versions.count,
-            "derived": versions.derived,
-            "locked": versions.locked,
-            "locked_until": versions.locked_until,
-            "held": versions.held,
-        })
-    });
+    let ErasureCounts { erasable, approvals } = counts;
     let json = json!({
-        "erased": yes, "records": erasable, "approvals": approvals, "old_versions": old_versions,
+        "erased": is_confirmed,
+        "records": erasable,
+        "approvals": approvals,
+        "old_versions": old_versions.as_ref().ok().map(remaining_versions_json),
     });
-    let text = describe_erasure(tally, *yes) + &describe_remaining_versions(&remaining);
+    let text = describe_erasure(counts, is_confirmed) + &describe_remaining_versions(&old_versions);
     print_result(settings.format, &text, &json);
     Ok(if erasable == 0 { CommandOutcome::No } else { CommandOutcome::Done })
+}
+
+fn remaining_versions_json(versions: &RemainingVersions) -> serde_json::Value {
+    json!({
+        "count": versions.count,
+        "derived": versions.derived,
+        "locked": versions.locked,
+        "locked_until": versions.locked_until,
+        "held": versions.held,
+    })
 }
 
 fn describe_erasure(ErasureCounts { erasable, approvals }: ErasureCounts, is_done: bool) -> String {
@@ -367,23 +395,29 @@ fn describe_erasure(ErasureCounts { erasable, approvals }: ErasureCounts, is_don
     text
 }
 
+/// Returns a warning about the bucket's old object versions that may still hold erased text. The
+/// warning is empty if there are none.
 fn describe_remaining_versions(
-    found: &std::result::Result<RemainingVersions, StoreError>,
+    listing: &std::result::Result<RemainingVersions, StoreError>,
 ) -> String {
-    let RemainingVersions { count, derived, locked, locked_until, held } = match found {
-        Ok(found) if found.count == 0 => return String::new(),
-        Ok(found) => found,
+    let RemainingVersions { count, derived, locked, locked_until, held } = match listing {
+        Ok(versions) => versions,
         Err(error) => {
             return format!(
                 "\nOld object versions in the bucket may still hold the text. They could not be listed: {error}"
             );
         }
     };
+    if *count == 0 {
+        return String::new();
+    }
 
+    let record_versions = count - derived;
     let mut text = format!(
-        "\nOld object versions in the bucket that may still hold the text: {count} ({} of the records, {derived} of the derived tables).",
-        count - derived
+        "\nOld object versions in the bucket that may still hold the text: {count} ({record_versions} of the records, {derived} of the derived tables)."
     );
+
+    // Explain what prevents their deletion.
     if let Some(until) = locked_until {
         text += &format!(" Object Lock keeps {locked} of them, the last until {until}.");
     }

@@ -94,25 +94,29 @@ pub(crate) async fn run_lake(
     LakeArgs { config, command }: LakeArgs,
 ) -> Result<CommandOutcome> {
     match command {
+        // Without a subcommand, `writ lake` runs the lake itself.
         None => {
             let mut file: LakeFile = load_given_or_default_path(config.as_deref())?;
+            // A node that is not enrolled yet exchanges its workload token for a join token.
             use_workload_token!(file);
             lake::run_server(file).await
         }
-        Some(LakeCommand::Worker(worker)) => {
-            let mut file: WorkerFile = load_given_or_default_path(worker.config.as_deref())?;
+        Some(LakeCommand::Worker(args)) => {
+            let mut file: WorkerFile = load_given_or_default_path(args.config.as_deref())?;
             use_workload_token!(file);
             lake::run_worker(file).await
         }
-        Some(LakeCommand::Promote(lake)) => {
-            lake::promote(settings, &load_given_or_default_path(lake.config.as_deref())?).await
+        Some(LakeCommand::Promote(args)) => {
+            let file: LakeFile = load_given_or_default_path(args.config.as_deref())?;
+            lake::promote(settings, &file).await
         }
-        Some(LakeCommand::Erase(erase)) => lake::erase(settings, &erase).await,
+        Some(LakeCommand::Erase(args)) => lake::erase(settings, &args).await,
         Some(LakeCommand::LogKey { origin, key }) => {
-            let key = key.unwrap_or_else(|| {
+            // The default is the checkpoint key of the lake on this machine.
+            let key_file = key.unwrap_or_else(|| {
                 crate::setup::layout::data_dir(Plane::Lake.name()).join("keys/checkpoint.pub")
             });
-            crate::commands::verify::witnesses::print_log_line(settings, &origin, &key)
+            crate::commands::verify::witnesses::print_log_line(settings, &origin, &key_file)
         }
     }
 }

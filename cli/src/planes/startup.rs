@@ -79,42 +79,37 @@ pub(super) fn now() -> Timestamp {
     Timestamp(i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
 }
 
-/// Starts a control-plane node.
+/// Validates the options of `control-plane.toml`, and starts a control-plane node with them.
 #[cfg(feature = "control-plane")]
 pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<RunningPlane> {
     use writ_control_plane::app::{
-        ControlPlaneConfig, ControlPlanePorts, FEDERATED_TOKEN_LIFETIME, FirstLogin, start,
+        ControlPlaneConfig, ControlPlanePorts, FEDERATED_TOKEN_LIFETIME, start,
     };
+    use writ_model::DurationMs;
 
     let (http, console) = super::http::scim_and_console_configs(&file)?;
     let ports = ControlPlanePorts {
         console: super::http::console_factory(&file)?,
         ..ControlPlanePorts::production()
     };
+    let first_login = parse_first_login(file.bootstrap)?;
 
-    let first_login = match (
-        file.bootstrap.oidc_issuer,
-        file.bootstrap.oidc_client_id,
-        file.bootstrap.first_admin,
-    ) {
-        (Some(issuer), Some(client_id), Some(admin)) => {
-            Some(FirstLogin { provider: Some((issuer, client_id)), admin })
+    // On Kubernetes, the pods of the listed service accounts may enroll as nodes.
+    let mut enrollment = Vec::new();
+    let mut kubernetes = None;
+    if let Some(options) = &file.kubernetes {
+        for rule in &options.enroll {
+            enrollment.push(super::workload::enrollment_rule_from_options(rule)?);
         }
-        (None, None, Some(admin)) => Some(FirstLogin { provider: None, admin }),
-        (None, None, None) => None,
-        _ => {
-            return Err(Failure::usage("set oidc_issuer, oidc_client_id and first_admin together"));
-        }
+        kubernetes = Some(super::workload::kubernetes_api_from_env(options)?);
+    }
+
+    let election_timeout = parse_election_timeout(file.election_timeout_ms)?;
+    let federated_token_valid = match file.sso_token_valid_seconds {
+        Some(seconds) => DurationMs::from_seconds(seconds),
+        None => FEDERATED_TOKEN_LIFETIME,
     };
 
-    let rule_options = file.kubernetes.iter().flat_map(|options| &options.enroll);
-    let enrollment =
-        rule_options.map(super::workload::enrollment_rule_from_options).collect::<Result<_>>()?;
-    let kubernetes =
-        file.kubernetes.as_ref().map(super::workload::kubernetes_api_from_env).transpose()?;
-    let election_timeout = parse_election_timeout(file.election_timeout_ms)?;
-    let federated_token_valid =
-        file.sso_token_valid_seconds.map(writ_model::DurationMs::from_seconds);
     let config = ControlPlaneConfig {
         http,
         console,
@@ -123,8 +118,8 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
         listen: file.listen,
         host_names: file.host_names,
         lake_ingest: file.lake_ingest,
-        token_valid: writ_model::DurationMs::from_seconds(file.token_valid_seconds),
-        federated_token_valid: federated_token_valid.unwrap_or(FEDERATED_TOKEN_LIFETIME),
+        token_valid: DurationMs::from_seconds(file.token_valid_seconds),
+        federated_token_valid,
         first_login,
         lake_sql: file.lake.lake_sql,
         lake_public_address: file.lake.lake_public_address,
@@ -138,9 +133,27 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
         election_timeout,
     };
 
-    let running =
-        start(config, ports).await.map_err(|e| Failure::other(format!("control plane: {e}")))?;
-    Ok(RunningPlane::ControlPlane(Box::new(running)))
+    match start(config, ports).await {
+        Ok(running) => Ok(RunningPlane::ControlPlane(Box::new(running))),
+        Err(error) => Err(Failure::other(format!("control plane: {error}"))),
+    }
+}
+
+/// Returns the first administrator of a new cluster, and its identity provider if there is one.
+#[cfg(feature = "control-plane")]
+fn parse_first_login(
+    options: super::BootstrapOptions,
+) -> Result<Option<writ_control_plane::app::FirstLogin>> {
+    use writ_control_plane::app::FirstLogin;
+
+    match (options.oidc_issuer, options.oidc_client_id, options.first_admin) {
+        (Some(issuer), Some(client_id), Some(admin)) => {
+            Ok(Some(FirstLogin { provider: Some((issuer, client_id)), admin }))
+        }
+        (None, None, Some(admin)) => Ok(Some(FirstLogin { provider: None, admin })),
+        (None, None, None) => Ok(None),
+        _ => Err(Failure::usage("set oidc_issuer, oidc_client_id and first_admin together")),
+    }
 }
 
 #[cfg(feature = "control-plane")]
@@ -173,7 +186,7 @@ pub(super) async fn start_control_plane(_file: ControlPlaneFile) -> Result<Runni
     Err(missing_feature_error("control-plane"))
 }
 
-/// Starts an edge.
+/// Validates the options of `edge.toml`, and starts an edge with them.
 #[cfg(feature = "edge")]
 pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
     use std::time::Duration;
@@ -182,6 +195,7 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
     use writ_edge_proxy::telemetry::TracingSettings;
     use writ_edge_proxy::upstream::{CredentialAllowList, CredentialsConfig};
 
+    // The options that can be invalid are converted first.
     let mcp = mcp_config(&file)?;
     let vault = vault_config(&file)?;
     let transport = client_transport(&file)?;
@@ -235,13 +249,16 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<RunningPlane> {
         mask_key_file: file.mask_key_file,
     };
 
+    // The ports supply the edge with the real clock and with real randomness.
     let ports = EdgePorts {
         clock: clock(),
         new_session_id: Arc::new(new_session_id),
         random: Arc::new(|bytes: &mut [u8]| rand::RngCore::fill_bytes(&mut rand::rng(), bytes)),
     };
-    let running = start(config, ports).await.map_err(|e| Failure::other(format!("edge: {e}")))?;
-    Ok(RunningPlane::Edge(Box::new(running)))
+    match start(config, ports).await {
+        Ok(running) => Ok(RunningPlane::Edge(Box::new(running))),
+        Err(error) => Err(Failure::other(format!("edge: {error}"))),
+    }
 }
 
 #[cfg(feature = "edge")]

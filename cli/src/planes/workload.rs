@@ -66,28 +66,33 @@ pub(super) async fn fetch_join_token(
 #[cfg(feature = "control-plane")]
 pub(super) async fn join_cluster(config: &ControlPlaneFile) -> Result<()> {
     let Some(options) = &config.kubernetes else { return Ok(()) };
+    let is_first_node = match &options.first_node {
+        Some(first_node) => config.host_names.first() == Some(first_node),
+        None => false,
+    };
+
     // C3: if the CA exists, so does the cluster. A first node that lost its disk must not create a
     // second one.
-    let is_first =
-        options.first_node.is_some() && options.first_node.as_ref() == config.host_names.first();
-    let creates_cluster = is_first && options.ca_file.try_exists().is_ok_and(|exists| !exists);
+    let creates_cluster = is_first_node && options.ca_file.try_exists().is_ok_and(|exists| !exists);
     if creates_cluster || writ_control_plane::has_cluster_data(&config.data_dir) {
         return Ok(());
     }
 
+    // The pod has no login. It exchanges its service account's token for a join token.
+    let no_token = String::new();
     let cluster = ClientSettings::from_parts(
         options.control_plane.clone(),
         options.ca_file.clone(),
-        String::new(),
+        no_token,
     );
-    let join = async || {
+    let try_join = async || {
         let token = exchange_for_join_token(&cluster, &options.workload_token_file).await?;
         super::members::join_as_voter(&cluster, config, &token).await
     };
 
-    match with_retries(join).await {
+    match with_retries(try_join).await {
         Ok(_) => Ok(()),
-        Err(failure) if is_first => Err(Failure::other(format!(
+        Err(failure) if is_first_node => Err(Failure::other(format!(
             "{failure}. This node has no data, and {} shows that a cluster exists. If the whole cluster is lost, restore a backup, or delete the CA's ConfigMap to create an empty one",
             options.ca_file.display()
         ))),
@@ -101,7 +106,8 @@ pub(super) async fn join_cluster(_config: &ControlPlaneFile) -> Result<()> {
     Ok(())
 }
 
-/// Converts an enrollment rule.
+/// Validates one `[[kubernetes.enroll]]` table, which lets the pods of a service account enroll as
+/// nodes, and converts it to the control plane's rule.
 #[cfg(feature = "control-plane")]
 pub(super) fn enrollment_rule_from_options(
     options: &super::options::EnrollOptions,
@@ -117,26 +123,33 @@ pub(super) fn enrollment_rule_from_options(
 
     let role = match (options.kind, &options.environment) {
         (Plane::ControlPlane, None) => {
-            let mut first = None;
+            // The first pod is the one that created the cluster.
+            let mut first_node = None;
             if let Some(pod) = &options.first_pod {
                 let name = format!("{}{pod}", options.name_prefix);
-                first = Some(name.parse().map_err(|_| invalid("has an invalid first_pod"))?);
+                first_node = Some(name.parse().map_err(|_| invalid("has an invalid first_pod"))?);
             }
-            WorkloadRole::ControlPlane { first }
+            WorkloadRole::ControlPlane { first: first_node }
         }
         (Plane::Lake, None) => WorkloadRole::Lake,
         (Plane::Edge, Some(name)) => {
-            WorkloadRole::Edge(name.parse().map_err(|_| invalid("has an invalid environment"))?)
+            let environment = name.parse().map_err(|_| invalid("has an invalid environment"))?;
+            WorkloadRole::Edge(environment)
         }
         _ => return Err(invalid("must have an environment if, and only if, its kind is edge")),
     };
+
     if service_account.split(':').count() != 2 {
         return Err(invalid("must name the service account as NAMESPACE:NAME"));
     }
 
-    let read = |path: &Path| std::fs::read_to_string(path).map_err(|error| file_error(path, error));
-    let ca_pem = options.issuer_ca_file.as_deref().map(read).transpose()?;
+    // An issuer is given only for the pods of another Kubernetes cluster.
+    let mut ca_pem = None;
+    if let Some(path) = &options.issuer_ca_file {
+        ca_pem = Some(std::fs::read_to_string(path).map_err(|error| file_error(path, error))?);
+    }
     let issuer = options.issuer.clone().map(|url| TokenIssuer { url, ca_pem });
+
     Ok(EnrollmentRule { issuer, service_account, role, name_prefix: options.name_prefix.clone() })
 }
 

@@ -30,67 +30,66 @@ pub(super) struct NewConfig {
 }
 
 impl NewConfig {
-    /// Starts a file with the options that do not depend on the cluster.
+    /// Starts the configuration file of `plane` with the options that do not depend on the cluster.
     pub(super) fn new(plane: Plane, host: &str, machine: &MachineArgs) -> Self {
-        let port = |offset| port_at_offset(machine, offset);
-        let address =
-            if host == "localhost" { Some(Ipv4Addr::LOCALHOST.into()) } else { host.parse().ok() };
         let name = plane.name();
-        let text = format!(
-            "# All options are described in /usr/share/doc/writ/configuration.md.\n# After a change, run: systemctl {} writ-{name}\n\n",
-            if plane == Plane::Edge { "reload" } else { "restart" }
+        let action = if plane == Plane::Edge { "reload" } else { "restart" };
+        let header = format!(
+            "# All options are described in /usr/share/doc/writ/configuration.md.\n\
+             # After a change, run: systemctl {action} writ-{name}\n\n"
         );
 
-        let mut config = Self {
-            host_names: [&[host.to_owned()], &machine.alt_names[..]].concat(),
-            plane,
-            text,
-            listeners: Vec::new(),
-            loopback: address.filter(IpAddr::is_loopback),
-        };
+        // If the host is a loopback address, every listener is bound to that address.
+        let host_address =
+            if host == "localhost" { Some(Ipv4Addr::LOCALHOST.into()) } else { host.parse().ok() };
+        let loopback = host_address.filter(IpAddr::is_loopback);
+
+        let mut host_names = vec![host.to_owned()];
+        host_names.extend_from_slice(&machine.alt_names);
+
+        let mut config = Self { host_names, plane, text: header, listeners: Vec::new(), loopback };
         config.set("data_dir", layout::data_dir(name).display().to_string());
         config.set("host_names", config.host_names.clone());
+        config.add_plane_options(machine);
 
-        let metrics_port = match plane {
-            Plane::Edge => {
-                config.add_listener(
-                    "listen",
-                    machine.edge_port.unwrap_or(port(EDGE_PORT_OFFSET)),
-                    Ipv4Addr::UNSPECIFIED,
-                );
-                config.set("credentials_dir", layout::credentials_dir().display().to_string());
-                config.set("flush_seconds", 5);
-                port(5)
-            }
-            Plane::ControlPlane => {
-                config.add_listener("listen", port(0), Ipv4Addr::UNSPECIFIED);
-                config.text += "# To reach the console from other machines, also set http_cert_file, http_key_file and console_url.\n";
-                config.add_listener(
-                    "console_listen",
-                    port(CONSOLE_PORT_OFFSET),
-                    Ipv4Addr::LOCALHOST,
-                );
-                port(6)
-            }
-            Plane::Lake => {
-                config.add_listener(
-                    "ingest_listen",
-                    port(LAKE_INGEST_PORT_OFFSET),
-                    Ipv4Addr::UNSPECIFIED,
-                );
-                config.add_listener(
-                    "sql_listen",
-                    port(LAKE_SQL_PORT_OFFSET),
-                    Ipv4Addr::UNSPECIFIED,
-                );
-                port(7)
-            }
+        // Each plane has its own metrics port, so that all of them can run on one machine.
+        let metrics_port_offset = match plane {
+            Plane::Edge => 5,
+            Plane::ControlPlane => 6,
+            Plane::Lake => 7,
         };
-
+        let metrics_port = port_at_offset(machine, metrics_port_offset);
         config.text +=
             "# For Prometheus on another machine, use 0.0.0.0. This port has no authentication.\n";
         config.add_listener("metrics_listen", metrics_port, Ipv4Addr::LOCALHOST);
         config
+    }
+
+    /// Adds the listeners and the options that are specific to this file's plane.
+    fn add_plane_options(&mut self, machine: &MachineArgs) {
+        match self.plane {
+            Plane::Edge => {
+                let port = machine.edge_port.unwrap_or(port_at_offset(machine, EDGE_PORT_OFFSET));
+                self.add_listener("listen", port, Ipv4Addr::UNSPECIFIED);
+                self.set("credentials_dir", layout::credentials_dir().display().to_string());
+                self.set("flush_seconds", 5);
+            }
+            Plane::ControlPlane => {
+                // The control plane has the machine's first port.
+                let port = port_at_offset(machine, 0);
+                self.add_listener("listen", port, Ipv4Addr::UNSPECIFIED);
+
+                let console_port = port_at_offset(machine, CONSOLE_PORT_OFFSET);
+                self.text += "# To reach the console from other machines, also set http_cert_file, http_key_file and console_url.\n";
+                self.add_listener("console_listen", console_port, Ipv4Addr::LOCALHOST);
+            }
+            Plane::Lake => {
+                let ingest_port = port_at_offset(machine, LAKE_INGEST_PORT_OFFSET);
+                let sql_port = port_at_offset(machine, LAKE_SQL_PORT_OFFSET);
+                self.add_listener("ingest_listen", ingest_port, Ipv4Addr::UNSPECIFIED);
+                self.add_listener("sql_listen", sql_port, Ipv4Addr::UNSPECIFIED);
+            }
+        }
     }
 
     pub(super) fn set(&mut self, option: &str, value: impl Into<toml::Value>) {

@@ -18,9 +18,11 @@ use crate::output::{now_micros, print_note, print_result};
 use crate::planes::{self, ControlPlaneFile};
 use crate::settings::{ClientSettings, SavedLogin, path_beside_saved_login};
 
-/// Runs `writ init`.
+/// Runs `writ init`, which creates a cluster on this machine or adds a node to the current one.
 pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<CommandOutcome> {
-    let others: &[Plane] = match args.plane {
+    // Without a plane, the command sets up all three. An edge or a lake joins the current cluster.
+    let is_all_planes = args.plane.is_none();
+    let other_planes: &[Plane] = match args.plane {
         None => &[Plane::Lake, Plane::Edge],
         Some(Plane::ControlPlane) => &[],
         Some(plane) => {
@@ -28,50 +30,43 @@ pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<Co
             return join::set_up_node(settings, plane, &token, &args.machine).await;
         }
     };
-
     if args.machine.name.is_some() {
         return Err(Failure::usage("--name is only for `writ init edge` and `writ init lake`"));
     }
 
+    // Prepare the configuration files before anything is created.
     let host = machine::public_host_name(&args.machine)?;
-    let credentials = machine::ask_for_credentials(&args.machine, args.plane.is_none())?;
+    let credentials = machine::ask_for_credentials(&args.machine, is_all_planes)?;
     let (mut config, shares_host) = control_plane_config(&host, args)?;
-    let mut setup = PendingSetup::default();
-    let without_sharing = config.text.clone();
+    let text_without_sharing = config.text.clone();
     if shares_host {
         config.set("shares_host", true);
     }
+    let other_configs: Vec<NewConfig> =
+        other_planes.iter().map(|plane| NewConfig::new(*plane, &host, &args.machine)).collect();
+    check_edge_port_is_unique(&config, &other_configs, &args.machine)?;
 
-    let others: Vec<NewConfig> =
-        others.iter().map(|plane| NewConfig::new(*plane, &host, &args.machine)).collect();
-    let listeners = others.iter().chain([&config]).flat_map(|config| &config.listeners);
-    let listeners_on_edge_port =
-        listeners.filter(|address| Some(address.port()) == args.machine.edge_port).count();
-    if listeners_on_edge_port > 1 {
-        return Err(Failure::usage(
-            "--edge-port is the port of another service; choose one outside the nine ports from --port-base",
-        ));
-    }
-
+    // If a later step fails, dropping `setup` removes what it has created.
+    let mut setup = PendingSetup::default();
     setup.claim_data_dir(&config)?;
-    for other in &others {
-        setup.claim_data_dir(other)?;
+    for other_config in &other_configs {
+        setup.claim_data_dir(other_config)?;
     }
-    if args.plane.is_none() {
+    if is_all_planes {
         setup.store_credentials(&credentials)?;
     }
 
     // The control plane runs in this process until the other planes have enrolled.
     let path = setup.write_config(&config)?;
     let running = planes::start(Plane::ControlPlane, &path).await?;
-    let enrollment = enroll_admin_and_planes(&mut setup, &path, others, &host, args);
-    let enrolled = machine::run_interruptible(enrollment).await;
+    let enrollment = enroll_admin_and_planes(&mut setup, &path, other_configs, &host, args);
+    let enrollment_result = machine::run_interruptible(enrollment).await;
     running.shutdown().await;
-    let login = enrolled?;
+    let login = enrollment_result?;
 
-    if args.plane.is_none() {
-        // C6: this machine's edge and lake have enrolled. No later node may take its name.
-        std::fs::write(&path, without_sharing).map_err(|error| file_error(&path, error))?;
+    // C6: this machine's edge and lake have enrolled. No later node may take its name.
+    if is_all_planes {
+        std::fs::write(&path, text_without_sharing).map_err(|error| file_error(&path, error))?;
     }
 
     back_up_saved_login()?;
@@ -80,13 +75,32 @@ pub(crate) async fn run(settings: &ClientSettings, args: &InitArgs) -> Result<Co
 
     let url = login.control_plane.unwrap_or_default();
     let admin = login.principal.unwrap_or_default();
-    let next = match args.plane {
-        None => "add a database with `writ apply -f writ.yaml` or `writ databases add`",
-        Some(_) => "add the other machines with `writ join-token`",
+    let next_step = if is_all_planes {
+        "add a database with `writ apply -f writ.yaml` or `writ databases add`"
+    } else {
+        "add the other machines with `writ join-token`"
     };
-    let text = format!("Created a cluster at {url}. You are logged in as {admin}.\nNext, {next}.");
+    let text =
+        format!("Created a cluster at {url}. You are logged in as {admin}.\nNext, {next_step}.");
     print_result(settings.format, &text, &json!({ "control_plane": url, "admin": admin }));
     Ok(CommandOutcome::Done)
+}
+
+/// Fails if more than one listener of the new planes has the port that `--edge-port` gives.
+fn check_edge_port_is_unique(
+    control_plane: &NewConfig,
+    other_configs: &[NewConfig],
+    machine: &MachineArgs,
+) -> Result<()> {
+    let Some(edge_port) = machine.edge_port else { return Ok(()) };
+    let configs = other_configs.iter().chain([control_plane]);
+    let listeners = configs.flat_map(|config| &config.listeners);
+    if listeners.filter(|address| address.port() == edge_port).count() > 1 {
+        return Err(Failure::usage(
+            "--edge-port is the port of another service; choose one outside the nine ports from --port-base",
+        ));
+    }
+    Ok(())
 }
 
 /// Copies the saved login if it has a key, which may be the only way into another cluster.
@@ -120,37 +134,40 @@ fn control_plane_config(host: &str, args: &InitArgs) -> Result<(NewConfig, bool)
 async fn enroll_admin_and_planes(
     setup: &mut PendingSetup,
     config_file: &Path,
-    others: Vec<NewConfig>,
+    other_configs: Vec<NewConfig>,
     host: &str,
     args: &InitArgs,
 ) -> Result<SavedLogin> {
+    // A new control plane leaves a token for its first administrator in its data directory.
     let config: ControlPlaneFile = planes::load(config_file)?;
     let url = format!("https://{}", config.address());
     let ca = config.data_dir.join("ca.pem");
     let token_file = config.data_dir.join("admin.token");
-    let token =
+    let admin_token =
         std::fs::read_to_string(&token_file).map_err(|error| file_error(&token_file, error))?;
 
-    let settings = ClientSettings::from_parts(url.clone(), ca.clone(), token);
+    let settings = ClientSettings::from_parts(url.clone(), ca.clone(), admin_token);
     let mut admin = client::connect(&settings).await.map_err(|_| {
         Failure::other(format!(
             "this machine cannot reach itself at {url}; pass --host with a name that resolves to it"
         ))
     })?;
 
+    // The administrator registers a login key by redeeming an invitation to the same account.
     let caller = admin.who_am_i(v1::Empty {}).await?.into_inner();
     let principal = caller.principal.unwrap_or_default().id;
-    let request = v1::InviteRequest { principal: principal.clone(), valid_ms: 0 };
+    let request = v1::InviteRequest { principal: principal.clone(), ..Default::default() };
     let invitation = admin.invite(request).await?.into_inner().invitation;
     let key = LoginKey::generate()?;
     let login = login_key::redeem_invitation(&settings, &invitation, &key).await?;
 
-    for config in others {
-        let token = issue_join_token(&settings, config.plane, &args.environment).await?;
-        join::write_config_and_enroll(setup, config, &token, host, None).await?;
+    // The other planes enroll like any node, each with a join token of its own.
+    for other_config in other_configs {
+        let join_token = issue_join_token(&settings, other_config.plane, &args.environment).await?;
+        join::write_config_and_enroll(setup, other_config, &join_token, host, None).await?;
     }
 
-    // The login key replaces this token.
+    // The login key replaces the administrator's first token.
     std::fs::remove_file(&token_file).map_err(|error| file_error(&token_file, error))?;
     Ok(SavedLogin {
         control_plane: Some(url),

@@ -95,41 +95,51 @@ impl PendingSetup {
     /// Checks that the plane can run here, and reserves its data directory.
     pub(super) fn claim_data_dir(&mut self, config: &NewConfig) -> Result<()> {
         let name = config.plane.name();
-        let file = layout::config_file(name);
+        let config_file = layout::config_file(name);
         let data_dir = layout::data_dir(name);
 
+        // An earlier setup is never overwritten. The format file alone does not count as one.
         let entries = directory_entries(&data_dir);
         if !entries.is_empty() {
             check_format(&data_dir, DirectoryKind::Server)?;
         }
-        if file.exists() || entries.iter().any(|entry| !entry.ends_with(FORMAT_FILE)) {
+        let has_data = entries.iter().any(|entry| !entry.ends_with(FORMAT_FILE));
+        if config_file.exists() || has_data {
             return Err(Failure::other(format!(
                 "the {name} is already set up on this machine; to start again, stop it, and move {} and {} away",
-                file.display(),
+                config_file.display(),
                 data_dir.display()
             )));
         }
 
+        // Each port is bound briefly, to check that it is free.
         for address in &config.listeners {
-            TcpListener::bind(address).map_err(|error| {
+            if let Err(error) = TcpListener::bind(address) {
                 let port = address.port();
-                Failure::other(format!("cannot listen on {address}: {error}; stop the program that uses the port (`ss -ltnp sport = {port}` names it), or choose other ports with --port-base"))
-            })?;
+                return Err(Failure::other(format!(
+                    "cannot listen on {address}: {error}; stop the program that uses the port (`ss -ltnp sport = {port}` names it), or choose other ports with --port-base"
+                )));
+            }
         }
 
-        self.create_directory(&data_dir, 0o700)?;
+        // The directory must be writable, which a temporary file tests, and have enough space.
+        let owner_only = 0o700;
+        self.create_directory(&data_dir, owner_only)?;
         tempfile::tempfile_in(&data_dir).map_err(|error| write_error(&data_dir, &error))?;
-        if writ_node::platform::free_bytes(&data_dir).is_ok_and(|free| free < FREE_BYTES_MIN) {
+        if let Ok(free_bytes) = writ_node::platform::free_bytes(&data_dir)
+            && free_bytes < FREE_BYTES_MIN
+        {
+            let required_mib = FREE_BYTES_MIN >> 20;
             return Err(Failure::other(format!(
-                "{} has less than {} MiB free; free some space",
-                data_dir.display(),
-                FREE_BYTES_MIN >> 20
+                "{} has less than {required_mib} MiB free; free some space",
+                data_dir.display()
             )));
         }
 
         self.claimed_data_dirs.push(data_dir.clone());
         self.planes.push(config.plane);
-        Ok(ensure_format(&data_dir, DirectoryKind::Server)?)
+        ensure_format(&data_dir, DirectoryKind::Server)?;
+        Ok(())
     }
 
     fn create_directory(&mut self, path: &Path, mode: u32) -> Result<()> {
@@ -169,15 +179,20 @@ impl PendingSetup {
 
     /// Keeps all changes, and starts the services if systemd manages them.
     pub(super) fn commit_and_start_services(mut self, args: &MachineArgs) -> Result<()> {
-        self.created = Default::default();
-        self.claimed_data_dirs = Default::default();
+        // Dropping `self` removes whatever these lists still name.
+        self.created.clear();
+        self.claimed_data_dirs.clear();
+
+        // systemd is used only if its units are installed and `WRIT_ROOT` has not moved the files.
         let has_units =
             layout::root_dir_from_env().is_none() && try_systemctl(&["cat", "writ-edge.service"]);
 
-        for name in self.planes.iter().map(|plane| plane.name()) {
+        for plane in &self.planes {
+            let name = plane.name();
             let unit = format!("writ-{name}");
-            let config = layout::config_file(name);
-            let config = config.display();
+            let config_file = layout::config_file(name);
+            let config = config_file.display();
+
             if !has_units {
                 print_note(&format!("To start the {name}, run: writ {name} --config {config}"));
                 continue;

@@ -80,28 +80,32 @@ impl IssuedToken {
         )
     }
 
-    /// Issues a token for one new node.
+    /// Issues a join token for one new node of `plane`.
     pub(super) async fn for_node(
         settings: &ClientSettings,
         plane: Plane,
         args: &JoinTokenArgs,
     ) -> Result<Self> {
+        // Zero selects the control plane's default lifetime.
         let valid_ms = args.valid.unwrap_or(0);
-        let replaces = args.replace.clone();
+
         let (kind, environment) = match plane {
+            // A token for a control plane node is issued on the machine of an existing one.
             Plane::ControlPlane => {
                 let config = planes::load_given_or_default_path(None)?;
                 return planes::members::issue_node_join_token(&config, valid_ms).await;
             }
             Plane::Edge => (v1::NodeKind::Edge, args.environment.clone()),
+            // A lake belongs to no environment.
             Plane::Lake => (v1::NodeKind::Lake, String::new()),
         };
 
+        // If the request needs an approval, it is sent again once it has been approved.
         let request = v1::IssueJoinTokenRequest {
             kind: kind.into(),
             environment: environment.clone(),
             valid_ms,
-            replaces: replaces.clone(),
+            replaces: args.replace.clone(),
         };
         let mut admin = client::connect(settings).await?;
         let reply = client::fetch_approved_secret(&mut admin, async |admin| {
@@ -113,7 +117,7 @@ impl IssuedToken {
             cluster: reply.cluster,
             kind: plane.name().to_owned(),
             environment,
-            replaces,
+            replaces: args.replace.clone(),
         };
         Ok(Self::new(settings, &reply.join_token, details, reply.expires_at_micros))
     }
@@ -127,28 +131,30 @@ impl IssuedToken {
     }
 }
 
-/// Runs `writ join-token`. A single token is printed alone, so that a script can capture it.
+/// Runs `writ join-token`, which issues one token for each kind of node in `args`.
 pub(crate) async fn print_join_tokens(
     settings: &ClientSettings,
     args: &JoinTokenArgs,
 ) -> Result<CommandOutcome> {
-    if !args.replace.is_empty() && !matches!(args.kinds[..], [Plane::Edge | Plane::Lake]) {
+    let is_one_edge_or_lake = matches!(args.kinds[..], [Plane::Edge | Plane::Lake]);
+    if !args.replace.is_empty() && !is_one_edge_or_lake {
         return Err(Failure::usage("--replace needs exactly one kind, edge or lake"));
     }
 
     // Each token may need its own approval, so a failure must not lose the earlier ones.
     let mut tokens = Vec::new();
-    let mut outcome: Result<()> = Ok(());
+    let mut first_failure = None;
     let is_json_list = args.kinds.len() > 1 && settings.format == crate::output::OutputFormat::Json;
     for plane in &args.kinds {
         let token = match IssuedToken::for_node(settings, *plane, args).await {
             Ok(token) => token,
             Err(failure) => {
-                outcome = Err(failure);
+                first_failure = Some(failure);
                 break;
             }
         };
 
+        // A single token is printed without a heading, so that a script can capture it.
         if args.kinds.len() == 1 {
             print_result(settings.format, &token.text, &token.to_json());
         } else if !is_json_list {
@@ -157,21 +163,27 @@ pub(crate) async fn print_join_tokens(
         tokens.push(token);
     }
 
+    // In JSON, several tokens form one array, which can be printed only at the end.
     if is_json_list && !tokens.is_empty() {
-        print_result(settings.format, "", &tokens.iter().map(IssuedToken::to_json).collect());
+        let array = tokens.iter().map(IssuedToken::to_json).collect();
+        print_result(settings.format, "", &array);
     }
-    if outcome.is_err() && !tokens.is_empty() {
-        let missing: Vec<_> = args.kinds.iter().skip(tokens.len()).map(|it| it.name()).collect();
-        print_note(&format!(
-            "Keep these tokens. When you run the command again, name only: {}",
-            missing.join(" ")
-        ));
-    }
-    outcome?;
 
-    let until = tokens.first().map(IssuedToken::expires_at).unwrap_or_default();
+    if let Some(failure) = first_failure {
+        if !tokens.is_empty() {
+            let missing_kinds: Vec<_> =
+                args.kinds.iter().skip(tokens.len()).map(|plane| plane.name()).collect();
+            print_note(&format!(
+                "Keep these tokens. When you run the command again, name only: {}",
+                missing_kinds.join(" ")
+            ));
+        }
+        return Err(failure);
+    }
+
+    let expiry = tokens.first().map(IssuedToken::expires_at).unwrap_or_default();
     print_note(&format!(
-        "Run `writ join TOKEN` on the new machine. A token works once, until {until}."
+        "Run `writ join TOKEN` on the new machine. A token works once, until {expiry}."
     ));
     Ok(CommandOutcome::Done)
 }

@@ -47,20 +47,23 @@ async fn reuse_or_issue_delegation_token(
     settings: &ClientSettings,
     args: &McpArgs,
 ) -> Result<String> {
-    let session = settings.session_token().await?;
-    let caller = decode_claims(&session)
+    let session_token = settings.session_token().await?;
+    let caller = decode_claims(&session_token)
         .ok_or_else(|| Failure::usage("the token is invalid; paste it again"))?;
     if caller.delegation.is_some() {
-        return Ok(session);
+        return Ok(session_token);
     }
 
     // A saved delegation is reused only for the same control plane, person and terms.
     let request = delegation_request(&args.purpose, args.valid_ms, &args.terms);
     let url = settings.control_plane_url()?;
-    let terms = [url.as_bytes(), caller.sub.as_bytes(), &request.encode_to_vec()].join(&0);
+    let encoded_request = request.encode_to_vec();
+    let separator = 0_u8;
+    let terms = [url.as_bytes(), caller.sub.as_bytes(), &encoded_request].join(&separator);
     let terms_hash = hex::encode(digest(&SHA256, &terms));
     let path = path_beside_saved_login(&format!("delegations/{terms_hash:.16}"))?;
 
+    // Any authenticated call shows whether the saved token is still valid.
     if let Ok(saved_token) = std::fs::read_to_string(&path) {
         let agent_settings = settings.with_token(saved_token.clone());
         let mut agent = client::connect(&agent_settings).await?;
@@ -73,7 +76,7 @@ async fn reuse_or_issue_delegation_token(
     }
 
     if args.url.is_none() {
-        // Without an MCP server, nothing would use the delegation.
+        // Fail now if there is no MCP server, because nothing would use the delegation.
         let mut admin = client::connect(settings).await?;
         find_mcp_url(&mut admin, args.terms.environment.as_deref()).await?;
     }
@@ -84,6 +87,8 @@ async fn reuse_or_issue_delegation_token(
     Ok(token)
 }
 
+/// Prints the JSON that adds Writ to an MCP client. With `is_http`, the client connects to an
+/// edge's URL. Otherwise it starts this program, and uses standard input and output.
 async fn print_mcp_client_config(
     settings: &ClientSettings,
     client: McpClient,
@@ -92,6 +97,7 @@ async fn print_mcp_client_config(
     agent: Option<String>,
 ) -> Result<CommandOutcome> {
     let server = if is_http {
+        // The variable is used only if no particular environment was requested.
         let url = match std::env::var("WRIT_MCP_URL") {
             Ok(url) if environment.is_none() => url,
             _ => {
@@ -104,6 +110,7 @@ async fn print_mcp_client_config(
         stdio_server_config([("--environment", environment), ("--agent", agent)])
     };
 
+    // Each client has its own configuration file and top-level key.
     let (key, file) = match client {
         McpClient::ClaudeCode => ("mcpServers", ".mcp.json"),
         McpClient::Cursor => ("mcpServers", ".cursor/mcp.json"),

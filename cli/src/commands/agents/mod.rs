@@ -121,7 +121,7 @@ fn delegation_row(delegation: &v1::Delegation, now: i64) -> Value {
     })
 }
 
-/// Stops one delegation, or all of the caller's own.
+/// Stops the delegation `id`. Without an `id`, stops all delegations that act for the caller.
 async fn stop_delegations(settings: &ClientSettings, id: Option<String>) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let token = settings.session_token().await?;
@@ -131,7 +131,7 @@ async fn stop_delegations(settings: &ClientSettings, id: Option<String>) -> Resu
     let mut stopped: Vec<String> = Vec::new();
     for delegation in active {
         let is_wanted = match &id {
-            Some(id) => delegation.id == *id,
+            Some(wanted_id) => delegation.id == *wanted_id,
             None => Some(&delegation.person) == caller.as_ref(),
         };
         if is_wanted {
@@ -140,6 +140,7 @@ async fn stop_delegations(settings: &ClientSettings, id: Option<String>) -> Resu
         }
     }
 
+    // Finding nothing to stop is an error only if a particular delegation was named.
     if stopped.is_empty()
         && let Some(id) = id
     {

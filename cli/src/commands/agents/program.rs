@@ -40,6 +40,7 @@ pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<Co
     let duration = format_duration(args.valid_ms);
     print_note(&format!("{agent} acts for {person} in {environment} for {duration} ({id})"));
 
+    // Most programs show no notices, so this process prints the program's approval requests.
     let delegation_id = id.clone();
     let _announcer = announce::spawn_approval_announcer(settings, move |request| {
         request.delegation == delegation_id
@@ -47,6 +48,7 @@ pub(super) async fn run(settings: &ClientSettings, args: &RunAgent) -> Result<Co
 
     let status = run_delegated_program(settings, &mut admin, &delegation, &reply.token, args).await;
 
+    // `--keep` leaves the delegation active, unless the program could not be run.
     let should_end = !args.keep || status.is_err();
     if should_end && let Err(failure) = reconnect_and_revoke(settings, id).await {
         print_note(&format!("could not end the delegation: {failure}; run `writ agent stop {id}`"));
@@ -67,8 +69,9 @@ async fn build_environment(
     let mut databases = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
     databases.retain(|database| database.environment == delegation.environment);
 
-    let ca_file =
-        std::path::absolute(settings.ca_path()?).unwrap_or_default().display().to_string();
+    // These variables let the program use Writ itself, with the delegation's token.
+    let ca_path = std::path::absolute(settings.ca_path()?).unwrap_or_default();
+    let ca_file = ca_path.display().to_string();
     let mut environment = ProgramEnvironment::default();
     environment.variables.extend([
         ("WRIT_CONTROL_PLANE", settings.control_plane_url()?.to_owned()),
@@ -76,18 +79,23 @@ async fn build_environment(
         ("WRIT_DELEGATION", delegation.id.clone()),
         ("WRIT_TOKEN", token.to_owned()),
     ]);
+
+    // An MCP server is optional, so failing to find one is not an error.
     if let Ok(url) = find_mcp_url(admin, Some(&delegation.environment)).await {
         environment.variables.push(("WRIT_MCP_URL", url));
     }
 
+    // Each engine adds the settings that its own database clients read.
     let user = name_without_kind(&delegation.agent);
     let login = AgentLogin { settings, user, token, ca_file: &ca_file, edge };
     for engine in DatabaseEngine::ALL {
-        let mut of_engine = databases.clone();
-        of_engine.retain(|database| client::engine_of(database).is_ok_and(|it| it == engine));
+        let mut engine_databases = databases.clone();
+        engine_databases.retain(|database| {
+            client::engine_of(database).is_ok_and(|its_engine| its_engine == engine)
+        });
 
         let configurator = engines::commands_for(engine).agent;
-        configurator.configure_clients(&login, &of_engine, &mut environment).await?;
+        configurator.configure_clients(&login, &engine_databases, &mut environment).await?;
     }
     Ok(environment)
 }
@@ -118,7 +126,8 @@ pub(crate) async fn supervise_child_process(
     let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let mut process = Command::new(program);
 
-    // C6: any of Writ's variables may hold or name one of the person's credentials. Those of GitHub Actions yield new ones.
+    // C6: the program must not inherit the person's credentials. Any of Writ's variables may hold
+    // or name one, and those of GitHub Actions yield new ones.
     for (name, _) in std::env::vars_os() {
         let uppercase_name = name.to_ascii_uppercase();
         let Some(uppercase_name) = uppercase_name.to_str() else { continue };
@@ -135,13 +144,15 @@ pub(crate) async fn supervise_child_process(
     let mut signals = platform::stop_signals()?;
     let mut child = process.args(arguments).envs(variables).spawn()?;
 
-    // Once `stop` completes, this yields each of the two signals after a grace period.
+    // Once `stop` completes, this stream yields each of the two signals after a grace period.
     let after_grace = |signal| tokio::time::sleep(STOP_GRACE).map(move |()| signal);
     let escalation = stop.into_stream().flat_map(|()| {
-        futures::stream::iter([StopSignal::Terminate, StopSignal::Kill]).then(after_grace)
+        let stop_sequence = [StopSignal::Terminate, StopSignal::Kill];
+        futures::stream::iter(stop_sequence).then(after_grace)
     });
     let mut escalation = std::pin::pin!(escalation.fuse());
 
+    // Pass those signals, and the ones that this process receives, to the program until it exits.
     loop {
         let signal = tokio::select! {
             Some(signal) = escalation.next() => signal,

@@ -23,22 +23,29 @@ pub(crate) async fn run(
             let access = Some(v1::RequestedAccess { group, duration_ms: duration, emergency });
             let request = v1::RequestAccessRequest { access, reason };
             let mut approval = admin.request_access(request).await?.into_inner();
+
+            // Emergency access starts at once, so there is no decision to wait for.
             if wait && !emergency {
                 approval = script::wait_for_decision(&mut admin, &approval.id).await?;
             }
 
             let text = describe_access_state(&approval);
             print_result(settings.format, &text, &access_row(&approval));
-            let is_refused = !["pending", "active"].contains(&access_status_label(&approval));
-            Ok(if is_refused { CommandOutcome::No } else { CommandOutcome::Done })
+
+            match access_status_label(&approval) {
+                "pending" | "active" => Ok(CommandOutcome::Done),
+                _ => Ok(CommandOutcome::No),
+            }
         }
         AccessCommand::List { all } => {
+            // Active access is no longer pending, so all requests are fetched and filtered here.
             let request = v1::ListApprovalsRequest { all: true, recent: 0 };
             let approvals = admin.list_approvals(request).await?.into_inner().approvals;
             print_access_requests(settings, &approvals, all);
             Ok(CommandOutcome::Done)
         }
         AccessCommand::Revoke { id, reason } => {
+            // This command must not revoke another kind of request.
             let show = v1::ShowApprovalRequest { id: id.clone() };
             let approval = admin.show_approval(show.clone()).await?.into_inner();
             if approval.requested_access().is_none() {

@@ -54,10 +54,12 @@ pub(crate) fn spawn_approval_announcer(
     }))
 }
 
+/// Prints each new request for which `is_wanted` holds, and later its decision, until the stream
+/// ends. `announced` holds the ids of the printed requests that are still pending.
 async fn watch_and_print_approvals(
     settings: &ClientSettings,
     is_wanted: &(impl Fn(&v1::ApprovalRequest) -> bool + Sync),
-    pending: &mut HashSet<String>,
+    announced: &mut HashSet<String>,
 ) -> Result<()> {
     let mut admin = client::connect(settings).await?;
     let mut changes = admin.watch_approvals(v1::Empty {}).await?.into_inner();
@@ -67,25 +69,34 @@ async fn watch_and_print_approvals(
         let id = approval.id.clone();
         let status = approval.status();
 
+        // A decision is printed only if its request was.
         if status != ApprovalStatus::Pending {
-            let was_announced = pending.remove(&id);
+            let was_announced = announced.remove(&id);
             if was_announced {
-                let word =
-                    if status == ApprovalStatus::Used { "granted" } else { status_word(status) };
-                let verb = if status == ApprovalStatus::Expired { "has" } else { "is" };
-                let note = format!("writ: {id} {verb} {word}: {}", approval.ended_reason);
-                print_note(note.trim_end_matches([':', ' ']));
+                print_decision(&approval);
             }
             continue;
         }
 
         let Some(request) = approval.request else { continue };
-        if request.has_statement() && is_wanted(&request) && !pending.contains(&id) {
-            let reply = admin.show_approval(v1::ShowApprovalRequest { id: id.clone() }).await?;
+        let should_announce =
+            request.has_statement() && is_wanted(&request) && !announced.contains(&id);
+        if should_announce {
+            let show = v1::ShowApprovalRequest { id: id.clone() };
+            let reply = admin.show_approval(show).await?;
             print_pending_request(reply.get_ref());
-            pending.insert(id);
+            announced.insert(id);
         }
     }
 
     Ok(())
+}
+
+/// Prints the status of a request that is no longer pending, and the reason if there is one.
+fn print_decision(approval: &v1::Approval) {
+    let status = approval.status();
+    let word = if status == ApprovalStatus::Used { "granted" } else { status_word(status) };
+    let verb = if status == ApprovalStatus::Expired { "has" } else { "is" };
+    let note = format!("writ: {} {verb} {word}: {}", approval.id, approval.ended_reason);
+    print_note(note.trim_end_matches([':', ' ']));
 }

@@ -31,11 +31,10 @@ pub(super) async fn detail_lines(
     lake: Option<String>,
     approval: &v1::Approval,
 ) -> Vec<(&'static str, String)> {
-    let Some(deployment) = approval.request.as_ref().and_then(v1::ApprovalRequest::deployment)
-    else {
-        return Vec::new();
-    };
+    let Some(request) = &approval.request else { return Vec::new() };
+    let Some(deployment) = request.deployment() else { return Vec::new() };
 
+    // These lines describe the request. The warnings are broken into lines after a sentence.
     let mut lines = vec![("Access", ACCESS_WARNING.replace(". ", ".\n"))];
     lines.extend(deployment.terms());
     lines.extend([
@@ -45,10 +44,12 @@ pub(super) async fn detail_lines(
         ("Claimed plan", super::abbreviate_long_whitespace(&deployment.plan)),
     ]);
 
+    // The remaining lines exist only once the deployment has started.
     let Some(run) = approval.deployment_run() else { return lines };
     let statements = fetch_statement_list(settings, lake, approval).await;
     lines.push(("Statements", statements));
 
+    // A running deployment shows its deadline, and a finished one shows its report.
     if run.ended_at.is_none() {
         let until = format_time(run.until.0);
         let id = &approval.id;
@@ -66,6 +67,8 @@ pub(super) async fn detail_lines(
     lines
 }
 
+/// Returns the statements that a deployment has run, one per line, as the audit lake recorded them.
+/// If the lake cannot be queried, returns the reason instead.
 async fn fetch_statement_list(
     settings: &ClientSettings,
     lake: Option<String>,
@@ -73,6 +76,7 @@ async fn fetch_statement_list(
 ) -> String {
     let query_lake = async {
         let client = audit::connect(settings, &LakeAddress { lake_url: None, lake }).await?;
+        // One extra row shows whether the list is incomplete.
         let query = approval.deployment_statements_query(STATEMENTS_MAX + 1);
         pg_client::query_rows(&client, &query).await
     };
@@ -93,17 +97,24 @@ async fn fetch_statement_list(
             sqlstate: row.get("sqlstate").unwrap_or_default(),
         });
     }
+
+    // The engine tells which queries are known not to have committed.
     let engine = approval.deployment_engine().map(writ_engines::support_for);
     let remarks =
         engine.map(|engine| engine.annotate_uncommitted_queries(&queries)).unwrap_or_default();
 
     let mut lines = Vec::new();
     for (position, query) in queries.iter().take(STATEMENTS_MAX).enumerate() {
-        // A tool may send a whole file, which starts with comments.
+        // A tool may send a whole file, which starts with comments. Show the text from its first
+        // statement, on one line.
         let sql = query.text;
         let offsets = engine.map(|engine| engine.statement_offsets(sql)).unwrap_or_default();
-        let statements = offsets.first().and_then(|start| sql.get(*start..)).unwrap_or(sql);
-        let text = statements.split_whitespace().collect::<Vec<_>>().join(" ");
+        let statements = match offsets.first() {
+            Some(&start) => sql.get(start..).unwrap_or(sql),
+            None => sql,
+        };
+        let words: Vec<&str> = statements.split_whitespace().collect();
+        let text = words.join(" ");
 
         let result = if let Some(remark) = remarks.get(&position) {
             (*remark).to_owned()

@@ -49,13 +49,10 @@ pub(crate) async fn run(
         ApprovalsCommand::List { all } => list(settings, &mut admin, all).await,
         ApprovalsCommand::Show { id, lake } => show(settings, &mut admin, id, lake).await,
         ApprovalsCommand::Approve { id, sessions, reason } => {
-            let sessions = sessions.unwrap_or_default();
-            submit_vote(
-                settings,
-                &mut admin,
-                v1::VoteApproval { id, approve: true, reason, sessions },
-            )
-            .await
+            // Zero approves a single session, if only one is waiting.
+            let sessions = sessions.unwrap_or(0);
+            let vote_yes = v1::VoteApproval { id, approve: true, reason, sessions };
+            submit_vote(settings, &mut admin, vote_yes).await
         }
         ApprovalsCommand::Confirm { id } => {
             let confirm = v1::ConfirmApproval { id: id.clone() };
@@ -75,32 +72,24 @@ pub(crate) async fn run(
     }
 }
 
+/// Prints the pending approval requests, or all requests if `all` is set.
 async fn list(
     settings: &ClientSettings,
     admin: &mut AdminClient,
     all: bool,
 ) -> Result<CommandOutcome> {
-    let reply =
-        admin.list_approvals(v1::ListApprovalsRequest { all, recent: 0 }).await?.into_inner();
+    let request = v1::ListApprovalsRequest { all, recent: 0 };
+    let approvals = admin.list_approvals(request).await?.into_inner().approvals;
+    let is_table = settings.format == OutputFormat::Table;
     let now = now_micros();
-    let mut list: Vec<Value> =
-        reply.approvals.iter().map(|it| approval_row(it.clone(), now)).collect();
 
-    if settings.format == OutputFormat::Table {
-        for (value, approval) in list.iter_mut().zip(&reply.approvals) {
-            if let Some(rows) =
-                approval.request.as_ref().and_then(v1::ApprovalRequest::measured_rows)
-            {
-                value["rows_estimate"] = json!(rows);
-            }
-            if value["awaits_confirmation"] == json!(true) {
-                value["status"] = json!("unconfirmed");
-            }
-            value["statement"] = match value["statement"].as_str().unwrap_or_default() {
-                "" => value["summary"].clone(),
-                text => json!(settings_last(text)),
-            };
+    let mut rows = Vec::new();
+    for approval in &approvals {
+        let mut row = approval_row(approval.clone(), now);
+        if is_table {
+            adapt_row_for_table(&mut row, approval);
         }
+        rows.push(row);
     }
 
     let columns = [
@@ -113,13 +102,14 @@ async fn list(
         ("WAITING", "waiting"),
         ("DEADLINE", "deadline"),
     ];
-    print_rows(settings.format, &columns, &list, "no pending approval requests");
+    print_rows(settings.format, &columns, &rows, "no pending approval requests");
 
-    let is_cut = |value: &Value| {
-        value["statement"].as_str().is_some_and(|text| text.chars().count() > CELL_CHARS_MAX)
+    // C4: an approver must know when a statement was truncated.
+    let is_truncated = |row: &Value| {
+        let statement = row["statement"].as_str().unwrap_or_default();
+        statement.chars().count() > CELL_CHARS_MAX
     };
-    if settings.format == OutputFormat::Table && list.iter().any(is_cut) {
-        // C4: an approver must know when a statement was truncated.
+    if is_table && rows.iter().any(is_truncated) {
         crate::output::say!(
             "statements that end in … are truncated; to see one in full: writ approvals show ID"
         );
@@ -128,6 +118,24 @@ async fn list(
     Ok(CommandOutcome::Done)
 }
 
+/// Replaces fields of `row` with what the table of requests shows in their place.
+fn adapt_row_for_table(row: &mut Value, approval: &v1::Approval) {
+    // The rows that a dry run has measured take the place of the estimate.
+    if let Some(request) = &approval.request
+        && let Some(measured_rows) = request.measured_rows()
+    {
+        row["rows_estimate"] = json!(measured_rows);
+    }
+    if row["awaits_confirmation"] == json!(true) {
+        row["status"] = json!("unconfirmed");
+    }
+    row["statement"] = match row["statement"].as_str().unwrap_or_default() {
+        "" => row["summary"].clone(),
+        text => json!(settings_last(text)),
+    };
+}
+
+/// Prints the request `id` in full. `lake` names the audit lake that supplies some of the details.
 async fn show(
     settings: &ClientSettings,
     admin: &mut AdminClient,
@@ -136,37 +144,41 @@ async fn show(
 ) -> Result<CommandOutcome> {
     let approval = admin.show_approval(v1::ShowApprovalRequest { id }).await?.into_inner();
     let request = approval.request.clone().unwrap_or_default();
+
+    // The details are pairs of a title and a text, and depend on the kind of request.
     let mut details = match settings.format {
         OutputFormat::Table => deployment::detail_lines(settings, lake.clone(), &approval).await,
         OutputFormat::Json => Vec::new(),
     };
     let users = impact::fetch_recent_table_users(settings, lake, &request).await;
 
-    let mut value = approval_row(approval, now_micros());
-    value["impact"] = impact::impact_json(&request, &users);
+    let mut row = approval_row(approval, now_micros());
+    row["impact"] = impact::impact_json(&request, &users);
     details.extend(impact::impact_lines(&request, &users));
     if let Some(change) = &request.config {
-        details.extend(config_change_sections(&value, change));
+        details.extend(config_change_sections(&row, change));
     }
 
+    // A table shows text in place of structured values, and omits the fields that do not apply.
     if settings.format == OutputFormat::Table {
-        format_approval_fields_as_text(&mut value);
+        format_approval_fields_as_text(&mut row);
         for (title, text) in &details {
-            value[*title] = json!(text);
+            row[*title] = json!(text);
         }
-        value["approvers"] = json!(writ_model::ApprovalStep::describe_all(&request.steps()));
+        row["approvers"] = json!(writ_model::ApprovalStep::describe_all(&request.steps()));
         for key in hidden_approval_fields(&request) {
-            value[*key] = Value::Null;
+            row[*key] = Value::Null;
         }
     }
 
+    // Each field is a title and a key in `row`. A detail is stored under its own title.
     let reason_title = if request.has_statement() { "Why it is held" } else { "Reason" };
     let mut fields = FIELDS_BEFORE_IMPACT.to_vec();
     fields.extend(details.iter().map(|(title, _)| (*title, *title)));
     fields.push((reason_title, "reason"));
     fields.extend(FIELDS_AFTER_IMPACT);
 
-    print_object(settings.format, &fields, &value);
+    print_object(settings.format, &fields, &row);
     Ok(CommandOutcome::Done)
 }
 
@@ -327,21 +339,29 @@ async fn print_request_status(
     Ok(CommandOutcome::Done)
 }
 
+/// Describes the status of a request in one sentence, with the next step if there is one.
 fn describe_status(approval: &v1::Approval) -> String {
     let status = approval.status();
-    let mut text = format!("{} is {}", approval.id, status_word(status));
+    let id = &approval.id;
+    let mut text = format!("{id} is {}", status_word(status));
+
     let steps = approval.request.as_ref().map(v1::ApprovalRequest::steps).unwrap_or_default();
     let quorum: u32 = steps.iter().map(|step| step.quorum).sum();
     let votes = u32::try_from(approval.votes.len()).unwrap_or(u32::MAX);
-    let covered = approval.votes.last().map_or(0, |vote| vote.sessions);
+    let covered_sessions = approval.votes.last().map_or(0, |vote| vote.sessions);
+
+    let is_confirmed = approval.confirmed_at_micros > 0;
+    let is_config_change = approval.config_change().is_some();
+    let is_script = approval.request.as_ref().is_some_and(|request| request.script().is_some());
 
     match status {
         _ if approval.requested_access().is_some() => {
             text = access::describe_access_state(approval)
         }
-        v1::ApprovalStatus::Pending if approval.confirmed_at_micros > 0 && votes == 0 => {
-            text = format!("{} is confirmed, and now waits for approval", approval.id);
+        v1::ApprovalStatus::Pending if is_confirmed && votes == 0 => {
+            text = format!("{id} is confirmed, and now waits for approval");
         }
+        // The request has enough votes but is still pending, so one of them no longer counts.
         v1::ApprovalStatus::Pending if votes >= quorum => {
             text.push_str(
                 ": an earlier approver is no longer eligible, so another approver is needed",
@@ -353,24 +373,22 @@ fn describe_status(approval: &v1::Approval) -> String {
                 text.push_str(&format!("; it now waits for {}", approval.waits_for.join(" or ")));
             }
         }
-        v1::ApprovalStatus::Used if approval.config_change().is_some() => {
-            text = format!("{} is approved, and the change was made", approval.id)
+        v1::ApprovalStatus::Used if is_config_change => {
+            text = format!("{id} is approved, and the change was made");
         }
-        v1::ApprovalStatus::Granted if approval.config_change().is_some() => {
-            text.push_str("; its author can now run the command again to get the secret")
+        v1::ApprovalStatus::Granted if is_config_change => {
+            text.push_str("; its author can now run the command again to get the secret");
         }
-        v1::ApprovalStatus::Granted if approval.request.iter().any(|it| it.script().is_some()) => {
-            text.push_str(&format!(
-                "; its requester can now start it: writ approvals run {}",
-                approval.id
-            ));
+        v1::ApprovalStatus::Granted if is_script => {
+            text.push_str(&format!("; its requester can now start it: writ approvals run {id}"));
         }
-        v1::ApprovalStatus::Granted if covered > 1 => {
-            text.push_str(&format!(" for {covered} sessions, once each"));
+        v1::ApprovalStatus::Granted if covered_sessions > 1 => {
+            text.push_str(&format!(" for {covered_sessions} sessions, once each"));
         }
         _ => {}
     }
 
+    // Sessions that a voter did not see are moved to a follow-up request.
     if !approval.follow_up.is_empty() {
         let next = &approval.follow_up;
         text.push_str(&format!(
@@ -381,7 +399,10 @@ fn describe_status(approval: &v1::Approval) -> String {
     text
 }
 
+/// Prints each change to an approval request, until the control plane ends the stream. Reconnects
+/// when the token expires.
 async fn watch(settings: &ClientSettings, admin: &mut AdminClient) -> Result<CommandOutcome> {
+    // Both maps hold the latest version of a request, by its id.
     let mut pending = HashMap::new();
     let mut already_printed = HashMap::new();
     loop {
@@ -395,6 +416,7 @@ async fn watch(settings: &ClientSettings, admin: &mut AdminClient) -> Result<Com
                 Err(status) => return Err(status.into()),
             };
 
+            // Skip a request that the previous stream has already delivered in the same state.
             let printed_version = already_printed.remove(&approval.id);
             if printed_version.as_ref() != Some(&approval) {
                 print_approval_update(settings, approval.clone());

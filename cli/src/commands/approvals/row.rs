@@ -16,14 +16,19 @@ fn describe_confirmation(approval: &v1::Approval) -> String {
     }
 }
 
+/// Converts an approval into the JSON object from which lists and details are printed. `now` is the
+/// current time, in microseconds of Unix time.
 pub(super) fn approval_row(approval: v1::Approval, now: i64) -> Value {
     let is_unconfirmed = approval.awaits_confirmation();
     let confirmation = describe_confirmation(&approval);
     let details = approval_details(&approval);
 
-    let script_status = approval.script_run().map(|it| it.progress.status.as_str());
-    let word =
-        approval.deployment_status().or(script_status).unwrap_or(status_word(approval.status()));
+    // Once a deployment or a script has started, its progress replaces the request's status.
+    let script_status = approval.script_run().map(|run| run.progress.status.as_str());
+    let run_status = approval.deployment_status().or(script_status);
+    let status = run_status.unwrap_or(status_word(approval.status()));
+
+    // Emergency access that awaits its review is pending, but never expires.
     let deadline = match approval.status() {
         _ if approval.awaits_review() => "needs review".to_owned(),
         v1::ApprovalStatus::Pending => format_relative(approval.expires_at_micros, now),
@@ -31,14 +36,14 @@ pub(super) fn approval_row(approval: v1::Approval, now: i64) -> Value {
     };
 
     let request = approval.request.unwrap_or_default();
-    let chain = [request.principal.clone(), request.on_behalf_of.join(", for ")];
-    let who = chain.iter().filter(|it| !it.is_empty()).cloned().collect::<Vec<_>>();
+    let mut who = vec![request.principal.clone(), request.on_behalf_of.join(", for ")];
+    who.retain(|names| !names.is_empty());
 
     let mut value = json!({
         "id": approval.id,
         "summary": approval.summary,
         "step_up": request.step_up,
-        "status": word,
+        "status": status,
         "ended_reason": approval.ended_reason,
         "who": who.join(" on behalf of "),
         "principal": request.principal,
@@ -74,6 +79,8 @@ pub(super) fn approval_row(approval: v1::Approval, now: i64) -> Value {
         "follow_up": approval.follow_up,
         "sessions": approval.sessions.iter().map(waiting_session_json).collect::<Vec<_>>(),
     });
+
+    // Add the fields that only some kinds of request have.
     if let Some(details) = details.as_object() {
         for (key, detail) in details {
             value[key] = detail.clone();

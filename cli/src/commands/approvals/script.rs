@@ -50,9 +50,11 @@ pub(super) async fn request_approval(
     let sql = std::fs::read_to_string(&file).map_err(|error| file_error(&file, error))?;
     let script = v1::QueryScript { sql, is_transaction, approval: String::new() };
 
+    // Without an approval's id, the edge only requests approval and runs no steps.
     let reply = send_script(settings, edge.as_deref(), &database, &script, &mut |_| {}).await?;
     let id = match reply {
         Some(Update::Requested(id)) => id,
+        // The edge uses this code to say that no statement needs approval.
         Some(Update::Error(error)) if error.sqlstate == sqlstate::NO_DATA.0 => {
             let text = format!("nothing in {} needs approval; you can run it now", file.display());
             print_result(settings.format, &text, &json!({ "id": null, "status": "not needed" }));
@@ -61,6 +63,7 @@ pub(super) async fn request_approval(
         Some(Update::Error(error)) => return Err(Failure::other(describe_error(&error))),
         _ => return Err(Failure::other("the edge did not answer; try again")),
     };
+
     if !wait {
         let text = format!(
             "{id} is requested. Once it is approved, start it within 8 hours: writ approvals run {id}"
@@ -86,6 +89,8 @@ pub(super) async fn run_approved(
     run_if_granted(settings, &approval, edge, &database.unwrap_or_default()).await
 }
 
+/// Runs the script of `approval` through an edge, and prints the results. If the request is not
+/// granted, prints its status instead.
 async fn run_if_granted(
     settings: &ClientSettings,
     approval: &v1::Approval,
@@ -97,6 +102,7 @@ async fn run_if_granted(
     let terms = request
         .script()
         .ok_or_else(|| Failure::usage(format!("{id} is not a request for a script")))?;
+
     if approval.status() != v1::ApprovalStatus::Granted {
         let status = status_word(approval.status());
         let text = match (approval.script_outcome(), approval.ended_reason.as_str()) {
@@ -115,12 +121,16 @@ async fn run_if_granted(
         is_transaction: terms.is_transaction,
         approval: id.clone(),
     };
+
+    // A table prints each step as it arrives. JSON output collects the steps for the end.
     let mut steps = Vec::new();
     let mut on_step = |step: v1::ScriptStep| match settings.format {
         OutputFormat::Table => print_step(&step, terms.statements),
         OutputFormat::Json => steps.push(step_json(step)),
     };
     let last_update = send_script(settings, edge, database, &script, &mut on_step).await?;
+
+    // A script counts as interrupted if it is unknown whether it has committed.
     let (status, text) = match last_update {
         Some(Update::Result(result)) => ("succeeded", result.command),
         Some(Update::Error(error)) if error.is_outcome_unknown => {
@@ -135,12 +145,13 @@ async fn run_if_granted(
         ),
     };
 
+    let has_succeeded = status == "succeeded";
     if settings.format == OutputFormat::Json {
         print_json(&json!({ "id": id, "status": status, "outcome": text, "statements": steps }));
-    } else if status == "succeeded" {
+    } else if has_succeeded {
         say!("{text}");
     }
-    if status == "succeeded" { Ok(CommandOutcome::Done) } else { Err(Failure::other(text)) }
+    if has_succeeded { Ok(CommandOutcome::Done) } else { Err(Failure::other(text)) }
 }
 
 /// Sends a script to an edge. Returns the last update, or `None` if the connection ended before it.
@@ -160,6 +171,8 @@ async fn send_script(
     let client =
         pg_client::connect_with_app_name(&target, PeerRole::Edge, SCRIPT_APPLICATION_NAME).await?;
 
+    // The script is sent as the text of a query, and each row of the reply holds one update. Both
+    // are Protobuf messages in hexadecimal.
     let to_failure = |error| Failure::other(pg_client::format_error(&error));
     let script_hex = hex::encode(script.encode_to_vec());
     let messages = client.simple_query_raw(&script_hex).await.map_err(to_failure)?;
@@ -169,6 +182,7 @@ async fn send_script(
         let message = match message {
             Ok(message) => message,
             Err(error) if error.as_db_error().is_some() => return Err(to_failure(error)),
+            // Any error that the edge did not send means that the connection has ended.
             Err(_) => break,
         };
         let SimpleQueryMessage::Row(row) = message else { continue };
@@ -179,7 +193,8 @@ async fn send_script(
         match decoded.update {
             Some(Update::Step(step)) => on_step(step),
             Some(Update::Session(_)) => {}
-            last => return Ok(last),
+            // Any other update ends the script.
+            last_update => return Ok(last_update),
         }
     }
     Ok(None)

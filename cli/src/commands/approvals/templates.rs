@@ -42,10 +42,10 @@ struct TemplateFile {
     principals: BTreeSet<PrincipalId>,
 }
 
-/// Reads and checks a file. Returns the database and the proposal.
+/// Reads and validates a template file. Returns the name of its database and the proposal.
 pub(crate) fn read_proposal(path: &Path) -> Result<(String, TemplateProposal)> {
     let text = std::fs::read_to_string(path).map_err(|error| file_error(path, error))?;
-    let invalid = |why: String| Failure::usage(format!("{}: {why}", path.display()));
+    let invalid_file = |reason: String| Failure::usage(format!("{}: {reason}", path.display()));
     let TemplateFile {
         name,
         description,
@@ -57,23 +57,26 @@ pub(crate) fn read_proposal(path: &Path) -> Result<(String, TemplateProposal)> {
         expires_in,
         groups,
         principals,
-    } = crate::apply::parse_yaml(&text).map_err(invalid)?;
+    } = crate::apply::parse_yaml(&text).map_err(invalid_file)?;
+    let lifetime_ms = parse_duration_ms(&expires_in).map_err(invalid_file)?;
 
     let template = Template {
-        rows_max: max_rows,
-        lifetime: DurationMs(parse_duration_ms(&expires_in).map_err(invalid)?),
-        search_path: Vec::new(),
-        definitions: DigestList::default(),
         name,
         description,
         parameters,
+        rows_max: max_rows,
         runs_per_hour,
+        lifetime: DurationMs(lifetime_ms),
         groups,
         principals,
+        // The edge sets these two fields when it receives the proposal.
+        search_path: Vec::new(),
+        definitions: DigestList::default(),
     };
+    template.validate().map_err(|error| invalid_file(error.to_string()))?;
 
-    template.validate().map_err(|error| invalid(error.to_string()))?;
-    Ok((database, TemplateProposal { sql: sql.trim().to_owned(), template }))
+    let proposal = TemplateProposal { sql: sql.trim().to_owned(), template };
+    Ok((database, proposal))
 }
 
 /// Runs a `writ templates` subcommand.
@@ -109,6 +112,8 @@ pub(crate) async fn submit_proposal(
     queries.propose_template(settings, database, &edge, &credentials, &proposal).await
 }
 
+/// Proposes the template in the file at `path`, and prints the status of its approval request.
+/// If `wait` is set, waits until the request is decided.
 async fn propose(
     settings: &ClientSettings,
     path: &Path,
@@ -122,24 +127,30 @@ async fn propose(
     let approval = if wait {
         script::wait_for_decision(&mut admin, &id).await?
     } else {
-        admin.show_approval(v1::ShowApprovalRequest { id: id.clone() }).await?.into_inner()
+        let request = v1::ShowApprovalRequest { id: id.clone() };
+        admin.show_approval(request).await?.into_inner()
     };
 
     let name = &proposal.template.name;
-    let value = template_row(&approval).unwrap_or_default();
+    let row = template_row(&approval).unwrap_or_default();
     let text = match approval.status() {
-        ApprovalStatus::Pending => format!(
-            "template {name} waits for approval by {}: writ approvals show {id}",
-            approval.waits_for.join(" or ")
-        ),
-        ApprovalStatus::Granted => {
-            format!("template {name} is active until {}", format_time(approval.expires_at_micros))
+        ApprovalStatus::Pending => {
+            let approvers = approval.waits_for.join(" or ");
+            format!("template {name} waits for approval by {approvers}: writ approvals show {id}")
         }
-        other => format!("template {name} is {}: {}", status_word(other), approval.ended_reason),
+        ApprovalStatus::Granted => {
+            let expiry = format_time(approval.expires_at_micros);
+            format!("template {name} is active until {expiry}")
+        }
+        ended => {
+            let status = status_word(ended);
+            format!("template {name} is {status}: {}", approval.ended_reason)
+        }
     };
+    print_result(settings.format, &text, &row);
 
-    print_result(settings.format, &text, &value);
-    Ok(if is_active_or_pending(&value) { CommandOutcome::Done } else { CommandOutcome::No })
+    // A request that is still pending counts as a success.
+    Ok(if is_active_or_pending(&row) { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
 fn is_active_or_pending(template: &Value) -> bool {
@@ -182,19 +193,22 @@ fn template_row(approval: &v1::Approval) -> Option<Value> {
     Some(value)
 }
 
-/// Prints the templates that are active, pending, or suspended without a replacement, or `all`.
+/// Prints the current templates. If `all` is set, also prints those that have ended.
 async fn print_templates(settings: &ClientSettings, all: bool) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let templates = list(&mut admin).await?;
 
-    let mut shown: Vec<Value> = Vec::new();
+    let mut rows: Vec<Value> = Vec::new();
     for template in &templates {
+        // A suspended template stays in the list until one with the same name replaces it.
+        let is_suspended = template["status"] == "suspended";
         let is_replaced = templates
             .iter()
             .any(|other| other["name"] == template["name"] && is_active_or_pending(other));
-        let is_suspended = template["status"] == "suspended";
-        if all || is_active_or_pending(template) || (is_suspended && !is_replaced) {
-            shown.push(template.clone());
+        let needs_replacement = is_suspended && !is_replaced;
+
+        if all || is_active_or_pending(template) || needs_replacement {
+            rows.push(template.clone());
         }
     }
 
@@ -209,7 +223,7 @@ async fn print_templates(settings: &ClientSettings, all: bool) -> Result<Command
         ("REQUEST", "id"),
     ];
     let empty_text = "no templates; propose one with `writ templates propose FILE`";
-    print_rows(settings.format, &columns, &shown, empty_text);
+    print_rows(settings.format, &columns, &rows, empty_text);
     Ok(CommandOutcome::Done)
 }
 
@@ -224,10 +238,13 @@ async fn revoke_template(
 
     let mut matching_ids = Vec::new();
     for template in &templates {
-        if is_active_or_pending(template) && (template["name"] == name || template["id"] == name) {
+        let matches_name = template["name"] == name || template["id"] == name;
+        if matches_name && is_active_or_pending(template) {
             matching_ids.push(template["id"].clone());
         }
     }
+
+    // The name must identify exactly one template.
     let [Value::String(id)] = matching_ids.as_slice() else {
         let count = matching_ids.len();
         return Err(Failure::other(format!(
@@ -235,10 +252,12 @@ async fn revoke_template(
         )));
     };
 
+    // A template is revoked by revoking its approval.
     let revoke = v1::RevokeApproval { id: id.clone(), reason };
     client::submit(&mut admin, Command::RevokeApproval(revoke)).await?;
 
     let text = format!("template {name} is revoked");
-    print_result(settings.format, &text, &json!({ "id": id, "status": "revoked" }));
+    let value = json!({ "id": id, "status": "revoked" });
+    print_result(settings.format, &text, &value);
     Ok(CommandOutcome::Done)
 }

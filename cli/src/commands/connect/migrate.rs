@@ -49,7 +49,8 @@ struct OwnRequest {
 }
 
 impl OwnRequest {
-    /// Renews the lease, or ends the deployment if there is an `outcome`.
+    /// Renews the deployment's lease if `outcome` is empty. Otherwise ends the deployment with
+    /// that outcome.
     async fn renew_lease_or_end_deployment(
         &mut self,
         outcome: &str,
@@ -67,9 +68,11 @@ impl OwnRequest {
                 Err(status) => status,
             };
 
+            // The call is repeated only while the control plane is down, and for a limited time.
             let is_outage =
                 matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled);
-            if !is_outage || started.elapsed() >= OUTAGE_MAX {
+            let should_retry = is_outage && started.elapsed() < OUTAGE_MAX;
+            if !should_retry {
                 return Err(status.into());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -138,10 +141,12 @@ impl OwnRequest {
     }
 }
 
-/// Runs `writ migrate`.
+/// Runs `writ migrate`: requests a deployment, waits for its approval, and then runs the user's
+/// migration tool with the approved access.
 pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result<CommandOutcome> {
     let deployment = deployment_from_args(args)?;
     let deployment_json = serde_json::to_string(&deployment).unwrap_or_default();
+
     let mut admin = client::connect(settings).await?;
     let entry = client::find_database(&mut admin, &args.database).await?;
     let engine = client::engine_of(&entry)?;
@@ -149,13 +154,14 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
     let v1::Database { environment, name: database, .. } = entry;
     let reference = qualified_name(&environment, &database);
 
-    // Nobody is asked to approve a run that cannot connect.
+    // Check the edge first, so that nobody is asked to approve a run that cannot connect.
     if let Some(edge) = edge {
         split_edge_address(edge)?;
     } else {
         find_fastest_edge(settings, &reference).await?;
     }
 
+    // Request the approval. The run key is the secret that lets this process use it.
     let run_key = rand::random::<[u8; 32]>().to_vec();
     let request = v1::RequestDeploymentRequest {
         environment,
@@ -167,25 +173,33 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
     let approval = admin.request_deployment(request).await?.into_inner();
     announce::print_pending_request(&approval);
 
-    let mut own = OwnRequest { admin, id: approval.id, run_key };
+    // Wait for the decision. A stop signal withdraws the request.
+    let mut own_request = OwnRequest { admin, id: approval.id, run_key };
     let token = tokio::select! {
-        token = own.wait_for_deployment_token() => token?,
+        token = own_request.wait_for_deployment_token() => token?,
         _ = planes::wait_for_stop_signal() => {
-            own.renew_lease_or_end_deployment("the requester withdrew it").await?;
-            return Err(Failure::other(format!("{} is withdrawn", own.id)));
+            own_request.renew_lease_or_end_deployment("the requester withdrew it").await?;
+            return Err(Failure::other(format!("{} is withdrawn", own_request.id)));
         }
     };
+    let duration = DurationMs(args.duration_ms).describe();
     print_note(&format!(
-        "writ: approved; the command has the owner's access to {reference} for up to {}",
-        DurationMs(args.duration_ms).describe()
+        "writ: approved; the command has the owner's access to {reference} for up to {duration}"
     ));
 
-    let was_used = Arc::new(AtomicBool::new(false));
-    let route = EdgeRoute::for_deployment(settings, &reference, engine, edge, token).await;
-    let route = route.map(Arc::new);
-    let used_route = route.as_ref().ok().cloned();
-    let status = match route {
-        Ok(route) => run_migration_tool(&mut own, route, args, Arc::clone(&was_used)).await,
+    // Run the tool. A failure is returned only after the deployment has been ended below.
+    let mut used_edge = None;
+    let status = match EdgeRoute::for_deployment(settings, &reference, engine, edge, token).await {
+        Ok(route) => {
+            let route = Arc::new(route);
+            let was_used = Arc::new(AtomicBool::new(false));
+            let status =
+                run_migration_tool(&mut own_request, route.clone(), args, was_used.clone()).await;
+            if was_used.load(Ordering::Relaxed) {
+                used_edge = Some(route.current_edge());
+            }
+            status
+        }
         Err(failure) => Err(failure),
     };
 
@@ -194,48 +208,64 @@ pub(crate) async fn run(settings: &ClientSettings, args: &MigrateArgs) -> Result
         Ok(status) => format!("{COMMAND_FAILED} ({status})"),
         Err(failure) => failure.to_string().trim_start_matches(ENDED_EARLY_PREFIX).to_owned(),
     };
-
-    let used_edge = match used_route {
-        Some(route) if was_used.load(Ordering::Relaxed) => Some(route.current_edge()),
-        _ => None,
-    };
-    finish_deployment(&mut own, &outcome, used_edge).await;
+    finish_deployment(&mut own_request, &outcome, used_edge).await;
     exit_with_status(settings, status?).await
 }
 
 const ENDED_EARLY_PREFIX: &str = "the deployment ended before the command did: ";
 
-/// Ends the deployment and prints its report. A failure here does not change the exit status, because the
-/// command's changes have committed (E10).
-async fn finish_deployment(own: &mut OwnRequest, outcome: &str, used_edge: Option<String>) {
-    if let Err(failure) = own.renew_lease_or_end_deployment(outcome).await {
-        return print_note(&format!(
-            "writ: could not end {}, which will end by itself: {failure}",
-            own.id
-        ));
+/// Ends the deployment and prints its report. `used_edge` is the edge through which the command
+/// connected, if it did.
+///
+/// A failure here does not change the exit status, because the command's changes have committed
+/// (E10).
+async fn finish_deployment(request: &mut OwnRequest, outcome: &str, used_edge: Option<String>) {
+    if let Err(failure) = request.renew_lease_or_end_deployment(outcome).await {
+        let id = &request.id;
+        print_note(&format!("writ: could not end {id}, which will end by itself: {failure}"));
+        return;
     }
 
+    // The report comes from the edge, so there is none to wait for if no edge was used or the
+    // edge is down.
     let Some(edge) = used_edge else {
-        return print_note(
+        print_note(
             "writ: the command did not connect through Writ; it must use DATABASE_URL, or the PG* or MYSQL_* variables",
         );
+        return;
     };
-
     if connect_tcp(edge).await.is_err() {
-        return print_note(&format!(
+        print_note(&format!(
             "writ: {outcome}; the access has ended; the edge is down, and reports the changes after its restart: writ approvals show {}",
-            own.id
+            request.id
         ));
+        return;
     }
 
+    // A timeout or a stop signal ends the wait without a report.
     print_note(&format!("writ: {outcome}; the access has ended; checking what changed"));
     let report = tokio::select! {
-        report = tokio::time::timeout(REPORT_WAIT_MAX, own.wait_for_report()) => report.ok().flatten(),
+        result = tokio::time::timeout(REPORT_WAIT_MAX, request.wait_for_report()) => {
+            result.ok().flatten()
+        }
         _ = planes::wait_for_stop_signal() => None,
     };
 
-    for (title, lines) in report.iter().flat_map(DeploymentReport::sections) {
+    if let Some(report) = &report {
+        print_deployment_report(report);
+    }
+
+    let id = &request.id;
+    let caveat = if report.is_none() { "the edge has not reported; " } else { "" };
+    print_note(&format!("writ: {caveat}for the statements that ran: writ approvals show {id}"));
+}
+
+/// Prints the first lines of each section of `report`.
+fn print_deployment_report(report: &DeploymentReport) {
+    for (title, lines) in report.sections() {
         let omitted_count = lines.len().saturating_sub(REPORT_LINES_MAX);
+
+        // Only the first line of a section shows its title.
         let mut heading = title;
         for line in lines.into_iter().take(REPORT_LINES_MAX) {
             print_note(&format!("    {heading:<18}{line}"));
@@ -245,42 +275,45 @@ async fn finish_deployment(own: &mut OwnRequest, outcome: &str, used_edge: Optio
             print_note(&format!("    {heading:<18}and {omitted_count} more"));
         }
     }
-
-    let missing = if report.is_none() { "the edge has not reported; " } else { "" };
-    print_note(&format!(
-        "writ: {missing}for the statements that ran: writ approvals show {}",
-        own.id
-    ));
 }
 
+/// Runs the user's command against a local port that forwards to `route`. Sets `was_used` if the
+/// command logs in to that port.
 async fn run_migration_tool(
-    own: &mut OwnRequest,
+    own_request: &mut OwnRequest,
     route: Arc<EdgeRoute>,
     args: &MigrateArgs,
     was_used: Arc<AtomicBool>,
 ) -> Result<ExitStatus> {
-    let (listener, port) = super::bind_local_port(0).await?;
+    // The command learns the port and a random password from its environment variables.
+    const ANY_FREE_PORT: u16 = 0;
+    let (listener, port) = super::bind_local_port(ANY_FREE_PORT).await?;
     let password = hex::encode(rand::random::<[u8; 16]>());
     let connector = engines::commands_for(route.engine).connect;
     let variables = connector.migration_variables(&route.database, port, &password);
 
-    let id = own.id.clone();
+    // Tell the user about the command's statements that wait for an approval of their own.
+    let deployment_id = own_request.id.clone();
     let _announcer = announce::spawn_approval_announcer(&route.settings, move |request| {
-        request.delegation == id
+        request.delegation == deployment_id
     });
 
+    // The port is served until this function returns.
     let access = LocalAccess { password, allows_any_user: true, was_used };
-    let _server = AbortOnDropHandle::new(tokio::spawn(local_port::serve(listener, route, access)));
+    let server = tokio::spawn(local_port::serve(listener, route, access));
+    let _server_guard = AbortOnDropHandle::new(server);
 
+    // The lease is renewed while the command runs. If the deployment ends, the command is stopped.
     let mut end_reason = None;
-    let stop = async {
-        let reason = own.renew_lease_until_ended(Duration::from_millis(args.duration_ms)).await;
-        end_reason = Some(reason);
+    let deployment_ended = async {
+        let duration = Duration::from_millis(args.duration_ms);
+        end_reason = Some(own_request.renew_lease_until_ended(duration).await);
     };
-    let status = supervise_child_process(&args.command, variables, stop)
+    let status = supervise_child_process(&args.command, variables, deployment_ended)
         .await
         .map_err(|error| Failure::other(format!("could not run the command: {error}")))?;
 
+    // The end of the deployment is an error only if the command did not succeed anyway.
     if !status.success()
         && let Some(reason) = end_reason
     {
@@ -289,17 +322,20 @@ async fn run_migration_tool(
     Ok(status)
 }
 
+/// Builds the deployment to request. Fails if its program does not exist.
 fn deployment_from_args(args: &MigrateArgs) -> Result<RequestedDeployment> {
-    let program =
-        std::path::Path::new(args.command.first().map(OsString::as_os_str).unwrap_or_default());
-    let path = std::env::var_os("PATH").unwrap_or_default();
+    let first_word = args.command.first().map(OsString::as_os_str);
+    let program = std::path::Path::new(first_word.unwrap_or_default());
+
+    // As in a shell, a name without a directory is looked up in `PATH`.
     let is_bare_name = program.components().count() == 1;
-    let exists = if is_bare_name {
-        std::env::split_paths(&path).any(|directory| directory.join(program).is_file())
+    let program_exists = if is_bare_name {
+        let search_path = std::env::var_os("PATH").unwrap_or_default();
+        std::env::split_paths(&search_path).any(|directory| directory.join(program).is_file())
     } else {
         program.is_file()
     };
-    if !exists {
+    if !program_exists {
         return Err(Failure::usage(format!("the program {} was not found", program.display())));
     }
 
@@ -307,16 +343,16 @@ fn deployment_from_args(args: &MigrateArgs) -> Result<RequestedDeployment> {
         Some(path) => std::fs::read_to_string(path).map_err(|error| file_error(path, error))?,
         None => String::new(),
     };
-    let names = args.may_drop.iter().map(|name| name.trim().to_owned());
-    let may_drop = names.filter(|name| !name.is_empty()).collect();
-    let commit = args.commit.clone().or_else(current_git_commit).unwrap_or_default();
+    let trimmed_names = args.may_drop.iter().map(|name| name.trim().to_owned());
+    let may_drop = trimmed_names.filter(|name| !name.is_empty()).collect();
+    let commit = args.commit.clone().or_else(current_git_commit);
 
     Ok(RequestedDeployment {
         engine: None,
         duration: DurationMs(args.duration_ms),
         allowance: DeploymentAllowance { may_drop, may_grant: args.may_grant },
         command: format_command_line(&args.command),
-        commit,
+        commit: commit.unwrap_or_default(),
         plan,
     })
 }

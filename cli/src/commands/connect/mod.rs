@@ -56,26 +56,31 @@ async fn bind_local_port(port: u16) -> Result<(TcpListener, u16)> {
     bound.map_err(|error| Failure::other(format!("cannot listen on port {port}: {error}")))
 }
 
-/// Serves a local port until the user interrupts the command.
+/// Serves a local port until the user interrupts the command. If `allows_any_user` is set, other
+/// users of this machine may connect too.
 async fn serve_local_port(
     settings: &ClientSettings,
     route: Arc<EdgeRoute>,
     port: u16,
     allows_any_user: bool,
 ) -> Result<CommandOutcome> {
+    // Other users can be kept out only if the system reports who owns a socket.
     if !allows_any_user && !platform::KNOWS_SOCKET_OWNERS {
         return Err(Failure::usage(
             "on this system, only the password protects a local port from the machine's other users; add --any-local-user",
         ));
     }
-
     let (listener, port) = bind_local_port(port).await?;
-    let secret = read_or_create_secret(&path_beside_saved_login("local-password-key")?)?;
-    let principal = &route.principal;
-    let database = &route.database;
-    let password = derive_local_password(&secret, principal, &route.reference);
-    let user = name_without_kind(principal);
 
+    // The password is derived from a saved secret, so it stays the same between runs.
+    let secret_path = path_beside_saved_login("local-password-key")?;
+    let secret = read_or_create_secret(&secret_path)?;
+    let principal = &route.principal;
+    let password = derive_local_password(&secret, principal, &route.reference);
+
+    // Tell the user how to connect.
+    let database = &route.database;
+    let user = name_without_kind(principal);
     let text = format!(
         "Connect your tool to {database} as {principal} with these settings:\n\n    \
          host      127.0.0.1\n    port      {port}\n    database  {database}\n    \
@@ -83,17 +88,22 @@ async fn serve_local_port(
          Press Ctrl-C to stop."
     );
     let value = json!({
-        "host": "127.0.0.1", "port": port, "database": database, "user": user, "password": password,
+        "host": "127.0.0.1",
+        "port": port,
+        "database": database,
+        "user": user,
+        "password": password,
     });
     print_result(settings.format, &text, &value);
     let _ = std::io::stdout().flush();
 
+    // While the port is open, print this principal's approval requests for this database.
     let own_principal = principal.clone();
     let own_database = database.clone();
-    let _announcer =
-        super::approvals::announce::spawn_approval_announcer(settings, move |request| {
-            request.principal == own_principal && request.database == own_database
-        });
+    let is_own_request = move |request: &writ_proto::v1::ApprovalRequest| {
+        request.principal == own_principal && request.database == own_database
+    };
+    let _announcer = super::approvals::announce::spawn_approval_announcer(settings, is_own_request);
 
     let access = LocalAccess { password, allows_any_user, was_used: Arc::default() };
     let server = tokio::spawn(local_port::serve(listener, route, access));

@@ -20,26 +20,31 @@ impl PackDirectory {
     }
 }
 
+/// Appends the relative path of each file under `directory` to `names`. Each path begins with
+/// `prefix`. Fails if there are more than `levels_left` levels of directories.
 fn collect_file_names(
     directory: &Path,
-    before: &str,
-    depth: usize,
-    found: &mut Vec<String>,
+    prefix: &str,
+    levels_left: usize,
+    names: &mut Vec<String>,
 ) -> io::Result<()> {
-    if depth == 0 {
+    if levels_left == 0 {
         return Err(io::Error::other("directories are nested too deeply"));
     }
 
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        let name = format!("{before}{}", entry.file_name().to_string_lossy());
-        if entry.file_type()?.is_symlink() {
-            // A symlink's target can change after verification.
-            found.push(format!("{name} (a link)"));
-        } else if entry.file_type()?.is_dir() {
-            collect_file_names(&entry.path(), &format!("{name}/"), depth - 1, found)?;
+        let file_type = entry.file_type()?;
+        let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
+
+        if file_type.is_symlink() {
+            // A link's target can change after verification, so a link must not pass for a file.
+            names.push(format!("{name} (a link)"));
+        } else if file_type.is_dir() {
+            let child_prefix = format!("{name}/");
+            collect_file_names(&entry.path(), &child_prefix, levels_left - 1, names)?;
         } else {
-            found.push(name);
+            names.push(name);
         }
     }
 

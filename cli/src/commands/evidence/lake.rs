@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use tokio_postgres::SimpleQueryRow;
 use writ_audit::witness::CheckpointNote;
-use writ_audit::{ControlEvent, MerkleFrontier, MerkleHash, NO_SALT, Record, RecordBody};
+use writ_audit::{
+    ControlEvent, MerkleFrontier, MerkleHash, NO_SALT, Record, RecordBody, SignedCheckpoint,
+};
 use writ_evidence::checkpoints::CLOCK_SKEW_MARGIN_US;
 use writ_evidence::moment::DAY_US;
 use writ_evidence::tables::PeriodSettings as Period;
@@ -42,19 +44,42 @@ pub(super) struct EvidenceReader {
     purpose: String,
 }
 
-/// Converts a row to a record. The lake redacts events that contain database addresses.
+/// Returns the query for the records from index `from` up to, but not including, `to`.
+///
+/// Before `start_index`, it selects only the content of control events, and that of sessions and
+/// server roles since `dormancy_start`. For events that the lake redacts, it also selects the
+/// columns from which [`record_from_row`] rebuilds them.
+fn export_query(from: u64, to: u64, start_index: u64, dormancy_start: Moment) -> String {
+    let hidden = "event_kind = 'database_set'";
+    format!(
+        "SELECT lake_index, leaf, CASE WHEN lake_index >= {start_index} OR kind = 'control_event' OR kind IN ('session_opened', 'server_roles') AND \"at\" >= '{dormancy_start}' THEN record END AS record, \
+         CASE WHEN {hidden} THEN payload END AS payload, CASE WHEN {hidden} THEN event_seq END AS event_seq, CASE WHEN {hidden} THEN event_kind END AS event_kind, \
+         CASE WHEN {hidden} THEN actor END AS actor, CASE WHEN {hidden} THEN event_hash END AS event_hash, CASE WHEN {hidden} THEN source END AS source, \
+         CASE WHEN {hidden} THEN seq END AS seq, CASE WHEN {hidden} THEN \"at\" END AS \"at\" \
+         FROM records WHERE lake_index >= {from} AND lake_index < {to} ORDER BY lake_index"
+    )
+}
+
+/// Converts a row of the export query to a record.
 fn record_from_row(row: &SimpleQueryRow) -> Result<StoredRecord> {
     let index = parse_u64(row, "lake_index")?;
-    let leaf = MerkleHash(decode_hash(required_column_text(row, "leaf")?, "leaf")?);
+    let leaf_hex = required_column_text(row, "leaf")?;
+    let leaf = MerkleHash(decode_hash(leaf_hex, "leaf")?);
+    let optional_column = |column: &str| row.try_get(column).ok().flatten();
 
-    let given = |column: &str| row.try_get(column).ok().flatten();
-    if let Some(record) = given("record") {
-        return Ok(StoredRecord { index, leaf, bytes: Some(decode_hex(record, "record")?) });
+    // Normally the row has the complete record.
+    if let Some(record_hex) = optional_column("record") {
+        let bytes = decode_hex(record_hex, "record")?;
+        return Ok(StoredRecord { index, leaf, bytes: Some(bytes) });
     }
-    let Some(payload) = given("payload") else {
+
+    // A row that has no payload either contributes only its leaf hash.
+    let Some(payload) = optional_column("payload") else {
         return Ok(StoredRecord { index, leaf, bytes: None });
     };
 
+    // The lake redacts events that contain database addresses. Rebuild the redacted event from
+    // its columns.
     let event = ControlEvent {
         event_seq: parse_u64(row, "event_seq")?,
         kind: required_column_text(row, "event_kind")?.to_owned(),
@@ -62,7 +87,6 @@ fn record_from_row(row: &SimpleQueryRow) -> Result<StoredRecord> {
         payload: payload.to_owned(),
         hash: decode_hash(required_column_text(row, "event_hash")?, "event_hash")?,
     };
-
     let record = Record {
         source: required_column_text(row, "source")?.to_owned(),
         seq: parse_u64(row, "seq")?,
@@ -119,7 +143,8 @@ impl EvidenceReader {
         Ok(())
     }
 
-    /// Returns the first note with a quorum that covers `records`, or `None` if the witnesses do not provide one in time.
+    /// Returns the first note with a quorum that covers `records`, or `None` if the witnesses do
+    /// not provide one in time.
     async fn wait_for_cosignatures(&self, records: u64) -> Result<Option<CheckpointNote>> {
         // Notes of an earlier origin are from before the lake was restored.
         let is_current = "origin IN (SELECT origin FROM witnessed_checkpoints WHERE tree_size IN (SELECT tree_size FROM witnesses))";
@@ -127,27 +152,31 @@ impl EvidenceReader {
             "WHERE has_quorum AND tree_size >= {records} AND {is_current} ORDER BY tree_size LIMIT 1"
         );
 
-        let begun = Instant::now();
-        let mut has_waited = false;
+        let started = Instant::now();
+        let mut has_announced_wait = false;
         loop {
-            if let Some(note) = self.lake.fetch_notes(&condition).await?.pop() {
+            let mut notes = self.lake.fetch_notes(&condition).await?;
+            if let Some(note) = notes.pop() {
                 return Ok(Some(note));
             }
 
-            let fewest_failures =
-                self.lake.query_number("SELECT min(failures) FROM witnesses").await?;
-            let Some(fewest_failures) = fewest_failures else {
+            let failures_query = "SELECT min(failures) FROM witnesses";
+            let Some(fewest_failures) = self.lake.query_number(failures_query).await? else {
+                // The lake has no witnesses.
                 return Ok(None);
             };
-            if fewest_failures > 1 || begun.elapsed() > COSIGNATURE_TIMEOUT {
+
+            // Give up early if every witness has missed more than one round in a row.
+            let are_all_failing = fewest_failures > 1;
+            if are_all_failing || started.elapsed() > COSIGNATURE_TIMEOUT {
                 print_note(
                     "warning: the pack has no cosignatures, because too few witnesses cosign; see the lake's table `witnesses`",
                 );
                 return Ok(None);
             }
 
-            if !has_waited {
-                has_waited = true;
+            if !has_announced_wait {
+                has_announced_wait = true;
                 print_note("waiting for the witnesses to cosign the last checkpoint");
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -169,39 +198,18 @@ impl EvidenceReader {
     ) -> Result<(CheckpointRange, MerkleFrontier)> {
         self.wait_for_checkpoint(period.period_end).await?;
 
-        let retired = self.lake.fetch_retention_proof().await?;
-        let removed = match &retired {
+        // Retention may have removed the oldest records. Its proof has their subtree roots.
+        let retention_proof = self.lake.fetch_retention_proof().await?;
+        let removed = match &retention_proof {
             Some(proof) => MerkleFrontier::from_bytes(&proof.frontier)
                 .map_err(|_| invalid_column_error("proof"))?,
             None => MerkleFrontier::default(),
         };
 
-        let before = period.period_start.plus_micros(-CLOCK_SKEW_MARGIN_US);
-        let is_retained = format!("tree_size >= {}", removed.size());
-        let latest_before =
-            format!("WHERE time < '{before}' AND {is_retained} ORDER BY number DESC");
-        let first = self.lake.find_checkpoint(&latest_before).await?;
-        if first.is_none() && removed.size() > 0 {
-            let earliest_retained = format!("WHERE {is_retained} ORDER BY number");
-            let earliest = self.lake.find_checkpoint(&earliest_retained).await?;
-            let mut since = String::new();
-            if let Some((checkpoint, _)) = earliest {
-                let time = Moment::from(checkpoint.content.at);
-                since = format!("; the log is complete from {}", time.short());
-            }
-            return Err(Failure::other(format!(
-                "retention has removed records of this period{since}; choose a later --from"
-            )));
-        }
+        let mut first = self.checkpoint_before(period, removed.size()).await?;
+        let (mut last, key_text) = self.checkpoint_after(period).await?;
 
-        let after = period.period_end.plus_micros(LATE_RECORD_GRACE_US);
-        let earliest_after = format!("WHERE time >= '{after}' ORDER BY number");
-        let mut last = self.lake.find_checkpoint(&earliest_after).await?;
-        if last.is_none() {
-            last = self.lake.find_checkpoint("ORDER BY number DESC").await?;
-        }
-        let (mut last, key) = last.ok_or_else(|| Failure::other("the lake has no records"))?;
-
+        // If the witnesses cosign a checkpoint, the pack ends with that one instead.
         let cosigned = self.wait_for_cosignatures(last.content.tree_size).await?;
         if let Some(note) = &cosigned {
             let same_tree = format!("WHERE tree_size = {} AND root = '{}'", note.size, note.root);
@@ -213,60 +221,105 @@ impl EvidenceReader {
             last = checkpoint;
         }
 
-        last.content.heads =
-            self.lake.fetch_source_heads(last.content.tree_size, retired.as_ref()).await?;
-        let mut first = first.map(|(first, _)| first);
+        // The checkpoints were read without the last record of each source, so add those.
+        let proof = retention_proof.as_ref();
+        last.content.heads = self.lake.fetch_source_heads(last.content.tree_size, proof).await?;
         if let Some(first) = &mut first {
-            first.content.heads =
-                self.lake.fetch_source_heads(first.content.tree_size, retired.as_ref()).await?;
+            let tree_size = first.content.tree_size;
+            first.content.heads = self.lake.fetch_source_heads(tree_size, proof).await?;
         }
 
-        let key = match key {
+        let key = match key_text {
             Some(text) => Some(text.parse().map_err(|_| invalid_column_error("public_key"))?),
             None => None,
         };
         Ok((CheckpointRange { first, last, key, cosigned }, removed))
     }
 
-    /// Writes a pack with all records between the checkpoints and the earlier records that the tests need.
+    /// Returns the last checkpoint before the period, or `None` if the lake started later. Fails
+    /// if retention, which has removed `removed_count` records, has left no such checkpoint.
+    async fn checkpoint_before(
+        &self,
+        period: &Period,
+        removed_count: u64,
+    ) -> Result<Option<SignedCheckpoint>> {
+        let cutoff = period.period_start.plus_micros(-CLOCK_SKEW_MARGIN_US);
+        let is_retained = format!("tree_size >= {removed_count}");
+        let latest_before =
+            format!("WHERE time < '{cutoff}' AND {is_retained} ORDER BY number DESC");
+        if let Some((checkpoint, _)) = self.lake.find_checkpoint(&latest_before).await? {
+            return Ok(Some(checkpoint));
+        }
+
+        // If nothing was removed, the pack can start with the lake's first record.
+        if removed_count == 0 {
+            return Ok(None);
+        }
+
+        // Otherwise the period is incomplete. Tell the user from when the log is complete.
+        let earliest_retained = format!("WHERE {is_retained} ORDER BY number");
+        let mut hint = String::new();
+        if let Some((checkpoint, _)) = self.lake.find_checkpoint(&earliest_retained).await? {
+            let time = Moment::from(checkpoint.content.at);
+            hint = format!("; the log is complete from {}", time.short());
+        }
+        Err(Failure::other(format!(
+            "retention has removed records of this period{hint}; choose a later --from"
+        )))
+    }
+
+    /// Returns the first checkpoint after the period and the grace time for late records, or else
+    /// the newest checkpoint. Also returns the lake's public key.
+    async fn checkpoint_after(
+        &self,
+        period: &Period,
+    ) -> Result<(SignedCheckpoint, Option<String>)> {
+        let cutoff = period.period_end.plus_micros(LATE_RECORD_GRACE_US);
+        let earliest_after = format!("WHERE time >= '{cutoff}' ORDER BY number");
+        if let Some(checkpoint_and_key) = self.lake.find_checkpoint(&earliest_after).await? {
+            return Ok(checkpoint_and_key);
+        }
+
+        let newest = self.lake.find_checkpoint("ORDER BY number DESC").await?;
+        newest.ok_or_else(|| Failure::other("the lake has no records"))
+    }
+
+    /// Writes a pack with all records between the checkpoints and the earlier records that the
+    /// tests need. `removed` has the subtree roots of the records that retention has removed. A
+    /// verifier will be able to compute the Merkle root at each tree size in `borders`.
     pub(super) async fn write_pack(
         &self,
-        setup: &ExportOptions,
-        seals: &CheckpointRange,
-        gone: &MerkleFrontier,
+        options: &ExportOptions,
+        checkpoints: &CheckpointRange,
+        removed: &MerkleFrontier,
         borders: BTreeSet<u64>,
-        beside: &StagingDirectory,
+        staging: &StagingDirectory,
     ) -> Result<Evidence> {
         let failed = |error: writ_evidence::pack::PackError| Failure::other(error.to_string());
-        let create = Box::new(|name: &str| beside.create_file(name));
-        let mut pack = PackWriter::new(setup, seals, borders, create).map_err(failed)?;
+        let create = Box::new(|name: &str| staging.create_file(name));
+        let mut pack = PackWriter::new(options, checkpoints, borders, create).map_err(failed)?;
+        pack.add_retired_subtree_roots(removed).map_err(failed)?;
 
-        let begin = seals.start_index();
-        let end = seals.end_index();
-        let since = setup.dormancy_window_start();
-        pack.add_retired_subtree_roots(gone).map_err(failed)?;
+        let start_index = checkpoints.start_index();
+        let end_index = checkpoints.end_index();
+        let dormancy_start = options.dormancy_window_start();
 
-        let mut from = gone.size();
-        let mut last_progress = Instant::now();
-        while from < end {
-            let to = end.min(from + RECORDS_PER_QUERY);
-            let hidden = "event_kind = 'database_set'";
-            let query = format!(
-                "SELECT lake_index, leaf, CASE WHEN lake_index >= {begin} OR kind = 'control_event' OR kind IN ('session_opened', 'server_roles') AND \"at\" >= '{since}' THEN record END AS record, \
-                 CASE WHEN {hidden} THEN payload END AS payload, CASE WHEN {hidden} THEN event_seq END AS event_seq, CASE WHEN {hidden} THEN event_kind END AS event_kind, \
-                 CASE WHEN {hidden} THEN actor END AS actor, CASE WHEN {hidden} THEN event_hash END AS event_hash, CASE WHEN {hidden} THEN source END AS source, \
-                 CASE WHEN {hidden} THEN seq END AS seq, CASE WHEN {hidden} THEN \"at\" END AS \"at\" \
-                 FROM records WHERE lake_index >= {from} AND lake_index < {to} ORDER BY lake_index"
-            );
-
-            self.lake
-                .for_each_row(&query, |row| pack.push(record_from_row(row)?).map_err(failed))
-                .await?;
+        // Read the retained records in batches.
+        let mut from = removed.size();
+        let mut last_progress_note = Instant::now();
+        while from < end_index {
+            let to = end_index.min(from + RECORDS_PER_QUERY);
+            let query = export_query(from, to, start_index, dormancy_start);
+            let add_row = |row: &SimpleQueryRow| {
+                let record = record_from_row(row)?;
+                pack.push(record).map_err(failed)
+            };
+            self.lake.for_each_row(&query, add_row).await?;
             from = to;
 
-            if last_progress.elapsed() >= PROGRESS_INTERVAL {
-                last_progress = Instant::now();
-                print_note(&format!("read up to record {from} of {end}"));
+            if last_progress_note.elapsed() >= PROGRESS_INTERVAL {
+                last_progress_note = Instant::now();
+                print_note(&format!("read up to record {from} of {end_index}"));
             }
         }
 

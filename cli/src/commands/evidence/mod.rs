@@ -26,7 +26,7 @@ use crate::settings::ClientSettings;
 /// This program's name and version, as recorded in packs.
 const VERSION: &str = concat!("writ ", env!("CARGO_PKG_VERSION"));
 
-/// Runs a subcommand.
+/// Runs a `writ evidence` subcommand.
 pub(crate) async fn run(
     settings: &ClientSettings,
     command: args::Evidence,
@@ -41,26 +41,28 @@ pub(crate) async fn run(
             Ok(CommandOutcome::Done)
         }
         args::Evidence::Sample { dir, seed, size, from, trusted } => {
-            let from = match from {
+            let population = match from {
                 args::SampledFrom::Statements => Population::Statements,
                 args::SampledFrom::Approved => Population::Approved,
                 args::SampledFrom::Changes => Population::Changes,
             };
 
-            let verdict = verify_pack(&dir, &trusted)?;
-            let evidence = match verdict.evidence {
-                Some(evidence) if verdict.findings.is_empty() => evidence,
+            // A sample is drawn only from a pack that passes verification.
+            let report = verify_pack(&dir, &trusted)?;
+            let evidence = match report.evidence {
+                Some(evidence) if report.findings.is_empty() => evidence,
                 _ => {
-                    for finding in &verdict.findings {
+                    for finding in &report.findings {
                         say!("{finding}");
                     }
                     return Err(Failure::other("cannot sample a pack that failed verification"));
                 }
             };
 
-            let drawn = draw_sample(&PackDirectory::new(&dir), &evidence, from, &seed, size);
-            let drawn = drawn.map_err(|error| Failure::other(error.to_string()))?;
-            papers::print_sample(settings.format, &drawn);
+            let pack = PackDirectory::new(&dir);
+            let sample = draw_sample(&pack, &evidence, population, &seed, size)
+                .map_err(|error| Failure::other(error.to_string()))?;
+            papers::print_sample(settings.format, &sample);
             Ok(CommandOutcome::Done)
         }
     }
@@ -92,6 +94,7 @@ fn parse_file<T, E: ToString>(
 
 /// Validates the arguments and converts them to export options.
 fn export_options_from_args(export: &args::Export, now: Moment) -> Result<ExportOptions> {
+    // The period must not be empty, and it must have ended.
     let from = parse_time(&export.from)?;
     let to = parse_time(&export.to)?;
     if from >= to {
@@ -100,13 +103,18 @@ fn export_options_from_args(export: &args::Export, now: Moment) -> Result<Export
         ));
     }
     if to > now {
-        let to = to.short();
-        let now = now.short();
         return Err(Failure::usage(format!(
-            "the period has not ended: it ends {to}, and the time is {now} (UTC)"
+            "the period has not ended: it ends {}, and the time is {} (UTC)",
+            to.short(),
+            now.short()
         )));
     }
 
+    let framework = match export.framework {
+        args::Framework::Soc2 => Framework::Soc2,
+        args::Framework::Nist80053 => Framework::Nist80053,
+        args::Framework::Fedramp => Framework::Fedramp,
+    };
     let args::EvidenceLimits {
         dormant_days,
         leaver_hours,
@@ -116,19 +124,14 @@ fn export_options_from_args(export: &args::Export, now: Moment) -> Result<Export
         bulk_rows,
     } = export.limits;
 
-    let framework = match export.framework {
-        args::Framework::Soc2 => Framework::Soc2,
-        args::Framework::Nist80053 => Framework::Nist80053,
-        args::Framework::Fedramp => Framework::Fedramp,
-    };
-    let lacks_threshold = [dormant_days, leaver_hours, review_days].contains(&None);
-    if matches!(framework, Framework::Fedramp) && lacks_threshold {
+    // Three of the thresholds have defaults, but a FedRAMP export may not rely on them.
+    let uses_default = dormant_days.is_none() || leaver_hours.is_none() || review_days.is_none();
+    if matches!(framework, Framework::Fedramp) && uses_default {
         return Err(Failure::usage(
             "FedRAMP requires your own thresholds: set --dormant-days, --leaver-hours and --review-days",
         ));
     }
-
-    let limits = Thresholds {
+    let thresholds = Thresholds {
         dormant_days: dormant_days.unwrap_or(DORMANT_DAYS_DEFAULT),
         leaver_hours: leaver_hours.unwrap_or(LEAVER_HOURS_DEFAULT),
         review_days: review_days.unwrap_or(REVIEW_DAYS_DEFAULT),
@@ -137,11 +140,13 @@ fn export_options_from_args(export: &args::Export, now: Moment) -> Result<Export
         bulk_rows,
     };
 
+    // The preparer can supply a list of people who have left, and responses to exceptions.
     let leavers = parse_file(export.leavers.as_deref(), leavers::parse)?;
     let responses = parse_file(export.responses.as_deref(), responses::parse)?;
-    let setup = ExportOptions {
+
+    let options = ExportOptions {
         framework,
-        settings: limits.for_period(from, to),
+        settings: thresholds.for_period(from, to),
         with_text: export.with_text,
         leavers,
         responses: responses.unwrap_or_default(),
@@ -152,42 +157,53 @@ fn export_options_from_args(export: &args::Export, now: Moment) -> Result<Export
         exported_at: now,
         writ_version: VERSION.to_owned(),
     };
-
-    if let Some(fault) = setup.first_invalid_option() {
-        return Err(Failure::usage(format!("invalid export options: {fault}")));
+    if let Some(problem) = options.first_invalid_option() {
+        return Err(Failure::usage(format!("invalid export options: {problem}")));
     }
-    Ok(setup)
+    Ok(options)
 }
 
+/// Exports the evidence pack for a period. The output directory appears only if the export
+/// completes.
 async fn export(settings: &ClientSettings, export: &args::Export) -> Result<CommandOutcome> {
-    let mut setup = export_options_from_args(export, Moment::from_micros(now_micros()))?;
-    let borders = parse_anchors(&export.anchor)?.iter().map(|anchor| anchor.records).collect();
-    let beside = StagingDirectory::for_destination(&export.out)?;
+    let now = Moment::from_micros(now_micros());
+    let mut options = export_options_from_args(export, now)?;
+    let anchors = parse_anchors(&export.anchor)?;
+    let anchor_sizes = anchors.iter().map(|anchor| anchor.records).collect();
+    let staging = StagingDirectory::for_destination(&export.out)?;
 
-    let period = &setup.settings;
+    let period = &options.settings;
     let purpose = format!("export for {} to {}", period.period_start, period.period_end);
     let lake = lake::EvidenceReader::connect(settings, &export.lake, &purpose).await?;
-    let (seals, gone) = lake.enclosing_checkpoints(period).await?;
+    let (checkpoints, removed) = lake.enclosing_checkpoints(period).await?;
 
-    if setup.preparer.is_none() {
-        setup.preparer = lake.current_user().await?;
-        if setup.first_invalid_option().is_some() {
+    // The preparer defaults to the user who is connected to the lake.
+    if options.preparer.is_none() {
+        options.preparer = lake.current_user().await?;
+        if options.first_invalid_option().is_some() {
             // The user name is too long for the report.
-            setup.preparer = None;
+            options.preparer = None;
         }
     }
 
-    let evidence = lake.write_pack(&setup, &seals, &gone, borders, &beside).await?;
-    if let Some((unused, ..)) = evidence.answered_items().iter().find(|it| it.2.is_empty()) {
-        return Err(Failure::usage(format!(
-            "the response to `{}` of test `{}` answers no exception or gap in this period; correct or remove it",
-            unused.item, unused.test
-        )));
+    let evidence =
+        lake.write_pack(&options, &checkpoints, &removed, anchor_sizes, &staging).await?;
+
+    // Each of the preparer's responses must answer at least one item of the report.
+    for (response, _test, items) in evidence.answered_items() {
+        if items.is_empty() {
+            return Err(Failure::usage(format!(
+                "the response to `{}` of test `{}` answers no exception or gap in this period; correct or remove it",
+                response.item, response.test
+            )));
+        }
     }
 
-    beside.move_into_place()?;
+    staging.move_into_place()?;
     print_export_summary(settings.format, &export.out, &evidence);
-    Ok(if evidence.integrity_errors.is_empty() { CommandOutcome::Done } else { CommandOutcome::No })
+
+    let is_intact = evidence.integrity_errors.is_empty();
+    Ok(if is_intact { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
 fn print_export_summary(format: OutputFormat, out: &Path, evidence: &Evidence) {
@@ -222,39 +238,47 @@ fn verify_pack(dir: &Path, trusted: &args::Trusted) -> Result<VerificationReport
     })
 }
 
+/// Verifies the pack in `dir` against the trusted keys and anchors, and prints the result.
 fn verify(
     settings: &ClientSettings,
     dir: &Path,
     trusted: &args::Trusted,
 ) -> Result<CommandOutcome> {
-    let verdict = verify_pack(dir, trusted)?;
-    let findings: Vec<String> = verdict.findings.iter().map(ToString::to_string).collect();
-
+    let report = verify_pack(dir, trusted)?;
+    let findings: Vec<String> = report.findings.iter().map(ToString::to_string).collect();
     let is_intact = findings.is_empty();
-    let text = match &verdict.evidence {
-        Some(evidence) if is_intact => {
-            describe_verification(evidence, &verdict, trusted.key.is_some())
-        }
+
+    let has_key = trusted.key.is_some();
+    let text = match &report.evidence {
+        Some(evidence) if is_intact => describe_verification(evidence, &report, has_key),
         _ => format!("{}\nVerification FAILED.", findings.join("\n")),
     };
 
-    let not_proven =
-        verdict.evidence.as_ref().map(Evidence::describe_redactions).unwrap_or_default();
-    let json = json!({
+    // Even an intact pack does not prove the content of its redacted records.
+    let not_proven = match &report.evidence {
+        Some(evidence) => evidence.describe_redactions(),
+        None => Vec::new(),
+    };
+    let cosigners = match &report.cosigned {
+        Some(tree) => tree.witnesses.iter().map(|(name, _time)| name).collect(),
+        None => Vec::new(),
+    };
+    let value = json!({
         "intact": is_intact,
         "findings": findings,
         "not_proven": not_proven,
-        "cosigned_by": verdict.cosigned.iter().flat_map(|it| &it.witnesses).map(|(name, _)| name).collect::<Vec<_>>(),
+        "cosigned_by": cosigners,
     });
 
-    print_result(settings.format, &text, &json);
+    print_result(settings.format, &text, &value);
     Ok(if is_intact { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
-/// Describes what a successful verification proved, and what it did not.
+/// Describes what a successful verification proved, and what it did not. `has_key` is true if the
+/// user provided the lake's public key.
 fn describe_verification(
     evidence: &Evidence,
-    VerificationReport { cosigned, .. }: &VerificationReport,
+    report: &VerificationReport,
     has_key: bool,
 ) -> String {
     let last = &evidence.checkpoints.last;
@@ -269,27 +293,34 @@ fn describe_verification(
             "NOT verified: the type and content of these redacted records rely on the preparer: {redacted}."
         ));
     }
-    if evidence.counts.stripped > 0 && evidence.options.with_text {
+
+    // Missing SQL text needs an explanation only if the export asked for the text.
+    let stripped_count = evidence.counts.stripped;
+    if stripped_count > 0 && evidence.options.with_text {
         lines.push(format!(
-            "NOT verified: {} records lack their SQL text and values. Compare this number with the lake's table `erasures`.",
-            evidence.counts.stripped
+            "NOT verified: {stripped_count} records lack their SQL text and values. Compare this number with the lake's table `erasures`."
         ));
     }
 
-    lines.push(match (cosigned, &evidence.checkpoints.cosigned) {
-        (Some(tree), _) => format!("Cosigned by {}.", describe_cosigners(tree)),
-        (None, Some(_)) => "The pack's cosignatures were NOT checked. Use --witness-policy FILE.".to_owned(),
-        (None, None) => "The pack has no cosignatures, so only an anchor can reveal a history that was rewritten with the lake's key.".to_owned(),
-    });
+    // The report lists witnesses only if the pack's cosignatures were checked against a policy.
+    let cosignature_status = if let Some(tree) = &report.cosigned {
+        format!("Cosigned by {}.", describe_cosigners(tree))
+    } else if evidence.checkpoints.cosigned.is_some() {
+        "The pack's cosignatures were NOT checked. Use --witness-policy FILE.".to_owned()
+    } else {
+        "The pack has no cosignatures, so only an anchor can reveal a history that was rewritten with the lake's key.".to_owned()
+    };
+    lines.push(cosignature_status);
 
-    let key = if has_key || cosigned.is_some() {
+    // A witness policy also provides a trusted key.
+    let key_status = if has_key || report.cosigned.is_some() {
         "The signatures match the key that you provided."
     } else if evidence.checkpoints.key.is_some() {
         "The key came from the pack. Use --key FILE to check against a key that you trust."
     } else {
         "The pack contains no key, so signatures were NOT checked. Use --key FILE."
     };
-    lines.push(key.to_owned());
+    lines.push(key_status.to_owned());
 
     lines.join("\n")
 }

@@ -19,16 +19,17 @@ pub(super) fn print_sample(format: OutputFormat, sample: &Sample) {
     papers.iter().for_each(print_working_paper);
 }
 
+/// Prints one sampled statement with its decision, approval, outcome and inclusion proof.
 fn print_working_paper(paper: &WorkingPaper) {
     let row = &paper.statement;
-    let who = row.actor_user.as_deref().unwrap_or("nobody");
+    let actor = row.actor_user.as_deref().unwrap_or("nobody");
     let for_whom = match &*row.on_behalf_of {
         "" => String::new(),
-        others => format!(" for {others}"),
+        principals => format!(" for {principals}"),
     };
 
     say!("\n{}  (record {})", row.statement_id, row.lake_index);
-    say!("  submitted {} by {who}{for_whom}", row.time.short());
+    say!("  submitted {} by {actor}{for_whom}", row.time.short());
     say!("  statement {} on {} ({})", row.statement_kinds, row.database, row.environment);
     if let Some(text) = &row.statement_text {
         say!("  text      {text}");
@@ -38,24 +39,30 @@ fn print_working_paper(paper: &WorkingPaper) {
     match &paper.approved {
         None => say!("  approval  none was used"),
         Some(ApprovalCheck { approval, is_prior, is_independent, same_digest }) => {
-            let by = approval.approved_by.as_deref().unwrap_or("nobody");
-            let same = same_digest.map_or("unknown", yes_or_no);
-            say!("  approval  {} by {by}", approval.approval_id);
+            let approver = approval.approved_by.as_deref().unwrap_or("nobody");
+            say!("  approval  {} by {approver}", approval.approval_id);
+
+            // `same_digest` is `None` if the pack records no use of the approval.
             say!(
-                "            before it ran: {}; independent approver: {}; ran as approved: {same}",
+                "            before it ran: {}; independent approver: {}; ran as approved: {}",
                 yes_or_no(*is_prior),
-                yes_or_no(*is_independent)
+                yes_or_no(*is_independent),
+                same_digest.map_or("unknown", yes_or_no)
             );
         }
     }
 
-    let ended = match (&row.sqlstate, row.ended_at) {
+    // Only a statement that failed has a SQLSTATE.
+    let outcome = match (&row.sqlstate, row.ended_at) {
         (_, None) => "unknown".to_owned(),
-        (Some(state), Some(at)) => format!("error {state}, {}", at.short()),
-        (None, Some(at)) => format!("{} rows, {}", row.rows.unwrap_or(0), at.short()),
+        (Some(sqlstate), Some(ended_at)) => format!("error {sqlstate}, {}", ended_at.short()),
+        (None, Some(ended_at)) => {
+            let row_count = row.rows.unwrap_or(0);
+            format!("{row_count} rows, {}", ended_at.short())
+        }
     };
-    say!("  outcome   {ended}");
+    say!("  outcome   {outcome}");
 
-    let holds = if paper.is_proven { "valid" } else { "INVALID" };
-    say!("  proof     leaf {}, {} hashes: {holds}", paper.leaf, paper.proof.len());
+    let validity = if paper.is_proven { "valid" } else { "INVALID" };
+    say!("  proof     leaf {}, {} hashes: {validity}", paper.leaf, paper.proof.len());
 }

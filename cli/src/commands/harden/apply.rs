@@ -31,33 +31,38 @@ fn vault_cli_config() -> Option<VaultConfig> {
     })
 }
 
-/// Creates a password file unless it exists. It gets the directory's owner, so that the edge can read it.
+/// Creates the password file `name` in `dir`. Returns its path, or `None` if it already exists.
 fn ensure_password_file(dir: &Path, name: &str) -> Result<Option<PathBuf>> {
     let path = dir.join(name);
     if path.exists() {
         return Ok(None);
     }
 
-    let missing = |error| {
+    let dir_metadata = std::fs::metadata(dir).map_err(|error| {
         Failure::other(format!(
             "{}: {error}; run this on an edge's machine, or name the edge's credentials_dir with --credentials-dir",
             dir.display()
         ))
-    };
-    let owner = std::fs::metadata(dir).map_err(missing)?;
+    })?;
     read_or_create_secret(&path)?;
 
-    let readable = || -> std::io::Result<()> {
-        chown(&path, Some(owner.uid()), Some(owner.gid()))?;
-        // The packages keep the directory as root's, and give the edge's group access to it.
-        let mode = if owner.uid() == 0 && owner.gid() != 0 { 0o640 } else { 0o600 };
-        std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(mode))
-    };
-    if let Err(error) = readable() {
+    // The file gets the directory's owner, so that the edge can read it.
+    if let Err(error) = set_owner_and_mode(&path, dir_metadata.uid(), dir_metadata.gid()) {
         print_note(&format!("note: make sure that the edge can read {}: {error}", path.display()));
     }
 
     Ok(Some(path))
+}
+
+/// Gives a password file the owner and the group of its directory, and hides it from other users.
+fn set_owner_and_mode(path: &Path, uid: u32, gid: u32) -> std::io::Result<()> {
+    const ROOT: u32 = 0;
+    chown(path, Some(uid), Some(gid))?;
+
+    // The packages keep the directory as root's, and give the edge's group access to it.
+    let edge_reads_as_group = uid == ROOT && gid != ROOT;
+    let mode = if edge_reads_as_group { 0o640 } else { 0o600 };
+    std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(mode))
 }
 
 /// Returns the entry with both roles. A role without a credential source gets a file in `dir`.
@@ -82,8 +87,9 @@ pub(super) async fn apply_script(
     name: &str,
     roles: &[ChosenRole],
     script: &SetupScript,
-    SetupOptions { credentials_dir: dir, administrator }: SetupOptions,
+    options: SetupOptions,
 ) -> Result<()> {
+    // Only administrators receive the user name of an entry.
     if entry.username.is_empty() {
         return Err(Failure::other("only an administrator can set up a database's roles"));
     }
@@ -93,48 +99,57 @@ pub(super) async fn apply_script(
         )));
     }
 
-    let main_credential = entry.credential.as_ref().and_then(|credential| credential.from.as_ref());
-    let main_password_dir = match main_credential {
-        Some(v1::credential_ref::From::File(file)) => {
-            Path::new(file).parent().filter(|parent| parent.is_absolute())
-        }
-        _ => None,
-    };
-
-    // A name without a directory works on every edge, wherever its credentials_dir is.
-    let (dir, prefix) = if let Some(dir) = dir {
-        (dir, PathBuf::new())
-    } else if let Some(dir) = main_password_dir {
-        (dir.to_owned(), dir.to_owned())
+    // The password files are written to `dir`, and the entry names them with `prefix`. A name
+    // without a prefix works on every edge, wherever its credentials_dir is.
+    let (dir, prefix) = if let Some(given_dir) = options.credentials_dir {
+        (given_dir, PathBuf::new())
+    } else if let Some(main_dir) = main_password_dir(&entry) {
+        (main_dir.to_owned(), main_dir.to_owned())
     } else {
         (layout::credentials_dir(), PathBuf::new())
     };
-    let dir = std::path::absolute(dir)
+    let absolute_dir = std::path::absolute(dir)
         .map_err(|error| Failure::usage(format!("--credentials-dir: {error}")))?;
 
-    let entry = entry_with_limited_roles(entry, roles, &prefix);
-    create_roles(&entry, dir, script, administrator).await?;
+    let new_entry = entry_with_limited_roles(entry, roles, &prefix);
+    create_roles(&new_entry, absolute_dir, script, options.administrator).await?;
 
+    // The roles exist now, so the edges can switch to them.
     let mut admin = client::connect(settings).await?;
-    let command = Command::AddDatabase(v1::AddDatabase { database: Some(entry.clone()) });
+    let command = Command::AddDatabase(v1::AddDatabase { database: Some(new_entry.clone()) });
     let reply = client::submit(&mut admin, command).await?;
-    wait_until_edge_serves(&mut admin, &entry, reply.epoch).await?;
+    wait_until_edge_serves(&mut admin, &new_entry, reply.epoch).await?;
 
-    let names = roles.iter().map(|role| role.name.as_str()).collect::<Vec<_>>().join(" and ");
-    print_note(&format!("{name} uses the roles {names} (epoch {})", reply.epoch));
-    if roles.iter().any(|role| !role.is_in_use) {
+    let role_names: Vec<&str> = roles.iter().map(|role| role.name.as_str()).collect();
+    let role_list = role_names.join(" and ");
+    print_note(&format!("{name} uses the roles {role_list} (epoch {})", reply.epoch));
+
+    let has_new_role = roles.iter().any(|role| !role.is_in_use);
+    if has_new_role {
         print_note(
             "If a writ.yaml lists this database, add these lines there, or `writ apply` removes the roles:",
         );
-        for (key, login) in [("restricted", &entry.restricted), ("writer", &entry.writer)] {
-            if let Some(login) = login {
-                print_note(&format!("  {key}: {}", login_as_yaml(login)));
-            }
+        if let Some(login) = &new_entry.restricted {
+            print_note(&format!("  restricted: {}", login_as_yaml(login)));
+        }
+        if let Some(login) = &new_entry.writer {
+            print_note(&format!("  writer: {}", login_as_yaml(login)));
         }
     }
     Ok(())
 }
 
+/// Returns the directory of the main login's password file, if `entry` gives an absolute path.
+fn main_password_dir(entry: &v1::Database) -> Option<&Path> {
+    let credential = entry.credential.as_ref()?;
+    let Some(v1::credential_ref::From::File(file)) = &credential.from else {
+        return None;
+    };
+    Path::new(file).parent().filter(|parent| parent.is_absolute())
+}
+
+/// Runs `script` over a direct connection to the database, and creates missing password files in
+/// `dir`. `administrator` has the name and the password variable of the role that runs the script.
 async fn create_roles(
     entry: &v1::Database,
     dir: PathBuf,
@@ -143,18 +158,21 @@ async fn create_roles(
 ) -> Result<()> {
     let database =
         Database::try_from(entry.clone()).map_err(|error| Failure::usage(error.to_string()))?;
-    let logins: Vec<&LimitedLogin> =
-        database.restricted.as_deref().into_iter().chain(database.writer.as_deref()).collect();
+    let mut logins: Vec<&LimitedLogin> = Vec::new();
+    logins.extend(database.restricted.as_deref());
+    logins.extend(database.writer.as_deref());
 
-    let mut created = Vec::new();
+    // A role whose password is in a file needs that file before the script runs.
+    let mut created_files = Vec::new();
     for login in &logins {
         if let CredentialRef::File(name) = &login.credential {
             let new_file = ensure_password_file(&dir, name)?;
-            created.extend(new_file);
+            created_files.extend(new_file);
         }
     }
 
-    let connecting = match administrator {
+    // Without a named administrator, the script runs as the edge's main login.
+    let admin = match administrator {
         Some((username, variable)) => {
             let credential = CredentialRef::Variable(variable);
             database.with_login(&LimitedLogin { username, credential })
@@ -162,28 +180,32 @@ async fn create_roles(
         None => database.clone(),
     };
 
-    // An administrator chose the host and the secret, so the edge's lists apply here too.
+    // An administrator chose the host and the secret, so the edge's allow lists apply here too.
     let lists: crate::planes::CredentialLists = crate::planes::load_given_or_default_path(None)?;
     let allowed = CredentialAllowList::new(lists.credential_sources, &lists.credential_hosts)
         .map_err(|error| Failure::usage(error.to_string()))?;
+    let config = CredentialsConfig { dir, vault: vault_cli_config(), allowed };
     let credentials =
-        CredentialSources::new(CredentialsConfig { dir, vault: vault_cli_config(), allowed })
-            .map_err(|error| Failure::usage(error.to_string()))?;
+        CredentialSources::new(config).map_err(|error| Failure::usage(error.to_string()))?;
 
     let hardener = engines::commands_for(database.engine).harden;
-    let rights = hardener.required_privileges();
-    let setup =
-        RoleSetup { script, admin: &connecting, credentials: &credentials, logins: &logins };
-    hardener.run_script(&setup).await.map_err(|error| match error {
-        RoleSetupError::NotPermitted(reason) => Failure::other(format!(
-            "{} may not set up the roles: {reason}. Name a role that may {rights}: \
-             WRIT_CREDENTIAL_ADMIN=PASSWORD writ databases harden {} --apply --admin-username ROLE --admin-password-variable WRIT_CREDENTIAL_ADMIN",
-            connecting.username, database.name
-        )),
-        RoleSetupError::Failed(reason) => Failure::other(format!("the roles were not set up: {reason}")),
-    })?;
+    let setup = RoleSetup { script, admin: &admin, credentials: &credentials, logins: &logins };
+    match hardener.run_script(&setup).await {
+        Ok(()) => {}
+        Err(RoleSetupError::NotPermitted(reason)) => {
+            let privileges = hardener.required_privileges();
+            return Err(Failure::other(format!(
+                "{} may not set up the roles: {reason}. Name a role that may {privileges}: \
+                 WRIT_CREDENTIAL_ADMIN=PASSWORD writ databases harden {} --apply --admin-username ROLE --admin-password-variable WRIT_CREDENTIAL_ADMIN",
+                admin.username, database.name
+            )));
+        }
+        Err(RoleSetupError::Failed(reason)) => {
+            return Err(Failure::other(format!("the roles were not set up: {reason}")));
+        }
+    }
 
-    for path in created {
+    for path in created_files {
         print_note(&format!("wrote {}; copy it to the environment's other edges", path.display()));
     }
     Ok(())

@@ -17,6 +17,8 @@ use crate::output::{OutputFormat, print_note};
 use crate::settings::ClientSettings;
 use crate::{client, engines};
 
+/// Chooses the name and the credential of the restricted role and of the writer role. The options
+/// in `given` take precedence over the database's current `entry`.
 fn resolve_limited_roles(
     entry: &v1::Database,
     given: [LoginOptions; 2],
@@ -29,9 +31,13 @@ fn resolve_limited_roles(
 
     let mut roles = Vec::new();
     for (kind, suffix, options, current_login) in logins {
-        let name = options.username.or_else(|| current_login.map(|login| login.username.clone()));
-        let is_named = name.is_some();
-        let name = name.unwrap_or_else(|| format!("{}_{suffix}", entry.name));
+        // A role that is not named anywhere gets a name based on the database's.
+        let is_named = options.username.is_some() || current_login.is_some();
+        let name = match (options.username, current_login) {
+            (Some(given_name), _) => given_name,
+            (None, Some(login)) => login.username.clone(),
+            (None, None) => format!("{}_{suffix}", entry.name),
+        };
         if name == entry.username {
             return Err(Failure::usage(format!(
                 "{name} is the edge's main login; choose another --{suffix}-username"
@@ -42,19 +48,16 @@ fn resolve_limited_roles(
         let kept_login = current_login.filter(|login| login.username == name);
         let kept_credential = kept_login.and_then(|login| login.credential.clone());
         let credential = options.credential.or(kept_credential);
-        roles.push(ChosenRole {
-            kind,
-            name,
-            credential,
-            is_named,
-            is_in_use: kept_login.is_some(),
-        });
+
+        let is_in_use = kept_login.is_some();
+        roles.push(ChosenRole { kind, name, credential, is_named, is_in_use });
     }
 
     Ok(roles)
 }
 
-/// Runs `writ databases harden`.
+/// Runs `writ databases harden`. It prints the script that sets up a database's limited roles.
+/// With `--apply` it runs the script, and with `--check` it only checks the roles.
 pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<CommandOutcome> {
     let HardenArgs {
         name,
@@ -67,12 +70,13 @@ pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<C
         admin_password_variable,
     } = args;
 
-    let mut admin = client::connect(settings).await?;
     // Only administrators receive an entry's login roles.
+    let mut admin = client::connect(settings).await?;
     let entry = client::find_database(&mut admin, &name).await?;
     let roles = resolve_limited_roles(&entry, LoginOptions::from_args(login))?;
 
-    let hardener = engines::commands_for(client::engine_of(&entry)?).harden;
+    let engine = client::engine_of(&entry)?;
+    let hardener = engines::commands_for(engine).harden;
     let mut target = HardenTarget { settings, database: &name, edge, roles: &roles };
     if check {
         return hardener.check(&mut target).await;
@@ -80,6 +84,7 @@ pub(crate) async fn run(settings: &ClientSettings, args: HardenArgs) -> Result<C
 
     let script = hardener.build_script(&mut target).await?;
     if apply {
+        // The script runs as another role only if both its name and its password are given.
         let administrator = admin_username.zip(admin_password_variable);
         let options = SetupOptions { credentials_dir, administrator };
         apply_script(settings, entry, &name, &roles, &script, options).await?;

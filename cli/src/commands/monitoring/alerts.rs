@@ -20,23 +20,31 @@ pub(crate) async fn run(
     let mut client = client::connect_monitoring(settings).await?;
     match command {
         AlertsCommand::List { all } => list(settings.format, &mut client, all).await?,
-        AlertsCommand::Show { number } => show(settings.format, &fetch(&mut client, number).await?),
+        AlertsCommand::Show { number } => {
+            let alert = fetch(&mut client, number).await?;
+            show(settings.format, &alert);
+        }
         AlertsCommand::Close { numbers, reason, end_sessions, disable } => {
-            for number in &numbers {
-                let alert = fetch(&mut client, *number).await?;
-                // Nothing is done on account of an alert that the caller then cannot close.
-                let can_close =
-                    alert.closed_by.is_empty() && alert.why_caller_cannot_close.is_empty();
-                if can_close && (end_sessions || disable) {
+            let wants_containment = end_sessions || disable;
+            let mut lines = Vec::new();
+            for &number in &numbers {
+                let alert = fetch(&mut client, number).await?;
+
+                // No session is ended and nobody is disabled for an alert that the caller then
+                // cannot close.
+                let is_open = alert.closed_by.is_empty();
+                let can_close = is_open && alert.why_caller_cannot_close.is_empty();
+                if wants_containment && can_close {
                     contain(settings, &alert, end_sessions, disable).await?;
                 }
 
-                let request = v1::CloseAlertRequest { number: *number, reason: reason.clone() };
+                let request = v1::CloseAlertRequest { number, reason: reason.clone() };
                 client.close_alert(request).await?;
+                lines.push(format!("Alert {number} is closed."));
             }
 
-            let text: Vec<_> = numbers.iter().map(|it| format!("Alert {it} is closed.")).collect();
-            print_result(settings.format, &text.join("\n"), &json!({ "closed": numbers }));
+            let text = lines.join("\n");
+            print_result(settings.format, &text, &json!({ "closed": numbers }));
         }
     }
 
@@ -47,7 +55,7 @@ async fn fetch(client: &mut MonitoringClient, number: u64) -> Result<v1::Alert> 
     Ok(client.show_alert(v1::AlertRequest { number }).await?.into_inner())
 }
 
-/// Ends an alert's sessions, or disables its subject.
+/// Ends an alert's sessions if `end_sessions` is set, and disables its subject if `disable` is set.
 async fn contain(
     settings: &ClientSettings,
     alert: &v1::Alert,
@@ -55,6 +63,8 @@ async fn contain(
     disable: bool,
 ) -> Result<()> {
     let mut admin = client::connect(settings).await?;
+
+    // Reject an impossible request before any session is ended.
     if disable && alert.subject.is_empty() {
         return Err(Failure::usage(format!(
             "alert {} is not about a principal; omit --disable",
@@ -68,6 +78,7 @@ async fn contain(
             let request = v1::KillSessionRequest { session: session.clone(), reason };
             match admin.kill_session(request).await {
                 Ok(_) => print_note(&format!("Session {session} is ended.")),
+                // The session may have ended since the alert was raised.
                 Err(status) if status.code() == tonic::Code::NotFound => {
                     print_note(&format!("Session {session} was not found: {}", status.message()));
                 }
@@ -77,9 +88,10 @@ async fn contain(
     }
 
     if disable {
-        let command = v1::DisablePrincipal { id: alert.subject.clone() };
-        let reply =
-            client::submit(&mut admin, v1::command::Command::DisablePrincipal(command)).await?;
+        let request = v1::DisablePrincipal { id: alert.subject.clone() };
+        let command = v1::command::Command::DisablePrincipal(request);
+        let reply = client::submit(&mut admin, command).await?;
+
         print_note(&format!("{} is disabled.", alert.subject));
         for step in &reply.next_steps {
             print_note(step);
@@ -110,6 +122,7 @@ async fn list(format: OutputFormat, client: &mut MonitoringClient, all: bool) ->
     Ok(())
 }
 
+/// Prints an alert. The table format also suggests a query for the alert's audit records.
 fn show(format: OutputFormat, alert: &v1::Alert) {
     let fields = [
         ("Alert", "number"),

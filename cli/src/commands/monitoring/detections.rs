@@ -94,46 +94,61 @@ async fn submit(settings: &ClientSettings, request: v1::SetDetectionsRequest) ->
     client::finish_change(settings, submitted).await
 }
 
+/// Replaces all added detection rules with the `.sql` files in `directory`, and prints the changes.
 async fn apply(settings: &ClientSettings, directory: &Path) -> Result<()> {
-    let failed = |error| file_error(directory, error);
+    let files = read_rule_directory(directory)?;
+    let old_rules = fetch_rules(settings).await?.detections;
+
+    // Compare the files with the current rules, to tell the user what changes.
+    let mut changes = BTreeMap::new();
+    for file in &files {
+        let old_rule = old_rules.iter().find(|rule| rule.name == file.name);
+        let change = match old_rule {
+            None => "added",
+            Some(rule) if rule.is_built_in => "replaces the built-in rule",
+            Some(rule) if rule.text != file.text => "changed",
+            Some(_unchanged) => continue,
+        };
+        changes.insert(file.name.clone(), change);
+    }
+
+    // A rule without a file is removed, unless it is built in.
+    for rule in &old_rules {
+        let has_file = files.iter().any(|file| file.name == rule.name);
+        if !has_file && !rule.is_built_in {
+            changes.insert(rule.name.clone(), "removed");
+        }
+    }
+
+    // An absent `disabled` keeps the current list of disabled rules.
+    let added = Some(v1::DetectionFiles { files });
+    submit(settings, v1::SetDetectionsRequest { added, disabled: None }).await?;
+
+    let mut lines = Vec::new();
+    for (name, change) in &changes {
+        lines.push(format!("{name}: {change}"));
+    }
+    let text =
+        if lines.is_empty() { "The rules are unchanged.".to_owned() } else { lines.join("\n") };
+    print_result(settings.format, &text, &json!({ "changes": changes }));
+    Ok(())
+}
+
+/// Reads the `.sql` files in `directory`, sorted by name. Fails if one is not a valid rule.
+fn read_rule_directory(directory: &Path) -> Result<Vec<v1::DetectionFile>> {
+    let unreadable = |error| file_error(directory, error);
     let mut files = Vec::new();
-    for entry in std::fs::read_dir(directory).map_err(failed)? {
-        let path = entry.map_err(failed)?.path();
-        if path.extension().is_some_and(|it| it == "sql") {
+    for entry in std::fs::read_dir(directory).map_err(unreadable)? {
+        let path = entry.map_err(unreadable)?.path();
+        if path.extension().is_some_and(|extension| extension == "sql") {
             let file = read_rule_file(&path)?;
             parse_rule(&file)?;
             files.push(v1::DetectionFile { name: file.name, text: file.text });
         }
     }
-    files.sort_by(|a, b| a.name.cmp(&b.name));
 
-    let old_rules = fetch_rules(settings).await?.detections;
-    let mut changes = BTreeMap::new();
-    for file in &files {
-        let change = match old_rules.iter().find(|old| old.name == file.name) {
-            None => "added",
-            Some(old) if old.is_built_in => "replaces the built-in rule",
-            Some(old) if old.text != file.text => "changed",
-            Some(_) => continue,
-        };
-        changes.insert(file.name.clone(), change);
-    }
-    for old in &old_rules {
-        let has_file = files.iter().any(|file| file.name == old.name);
-        if !old.is_built_in && !has_file {
-            changes.insert(old.name.clone(), "removed");
-        }
-    }
-
-    let added = Some(v1::DetectionFiles { files });
-    submit(settings, v1::SetDetectionsRequest { added, disabled: None }).await?;
-
-    let lines: Vec<String> =
-        changes.iter().map(|(name, change)| format!("{name}: {change}")).collect();
-    let text =
-        if lines.is_empty() { "The rules are unchanged.".to_owned() } else { lines.join("\n") };
-    print_result(settings.format, &text, &json!({ "changes": changes }));
-    Ok(())
+    files.sort_by(|left, right| left.name.cmp(&right.name));
+    Ok(files)
 }
 
 async fn set_disabled(settings: &ClientSettings, name: &str, is_disabled: bool) -> Result<()> {
@@ -150,51 +165,57 @@ async fn set_disabled(settings: &ClientSettings, name: &str, is_disabled: bool) 
     Ok(())
 }
 
+/// Runs a rule on the records of the last `since`, and prints the alerts that it would raise.
 async fn test(
     settings: &ClientSettings,
-    rule: &str,
+    name_or_path: &str,
     since: DurationMs,
     lake: &LakeAddress,
 ) -> Result<()> {
-    let is_file = Path::new(rule).extension().is_some();
-    let file =
-        if is_file { read_rule_file(Path::new(rule))? } else { find_rule(settings, rule).await? };
+    // An argument with an extension is a file. Any other is the name of an installed rule.
+    let path = Path::new(name_or_path);
+    let file = if path.extension().is_some() {
+        read_rule_file(path)?
+    } else {
+        find_rule(settings, name_or_path).await?
+    };
     let rule = parse_rule(&file)?;
 
     let client = audit::connect_and_warn_if_restricted(settings, lake).await?;
-    let lake = LakeReader::new(client);
+    let reader = LakeReader::new(client);
+
+    // Find the indexes of the first and the last record in the period.
+    let seconds = since.0 / 1_000;
+    let in_period =
+        format!("FROM records WHERE received_at > now() - INTERVAL '{seconds} seconds'");
+    let first_query = format!("SELECT min(lake_index) {in_period}");
+    let last_query = format!("SELECT max(lake_index) {in_period}");
     let failed = |LakeError(error)| Failure::other(error);
-    let bound = |function| {
-        format!(
-            "SELECT {function}(lake_index) FROM records WHERE received_at > now() - INTERVAL '{} seconds'",
-            since.0 / 1_000
-        )
-    };
-    let first = lake.query_number(&bound("min")).await.map_err(failed)?;
-    let last = lake.query_number(&bound("max")).await.map_err(failed)?;
+    let first = reader.query_number(&first_query).await.map_err(failed)?;
+    let last = reader.query_number(&last_query).await.map_err(failed)?;
     let (Some(first), Some(last)) = (first, last) else {
         return Err(Failure::other("there are no records in that period; choose a longer --since"));
     };
 
     let started = std::time::Instant::now();
-    let outcome = lake.run_rule(&rule, &(first..=last), Timestamp(now_micros())).await;
-    let findings = outcome.map_err(|error| {
-        let has_too_many_rows = matches!(error, RunError::TooManyRows);
-        let hint = if has_too_many_rows { ", or choose a shorter --since" } else { "" };
-        Failure::other(format!("the rule {} failed: {error}{hint}", rule.name))
-    })?;
+    let findings = match reader.run_rule(&rule, &(first..=last), Timestamp(now_micros())).await {
+        Ok(findings) => findings,
+        Err(error) => {
+            let has_too_many_rows = matches!(error, RunError::TooManyRows);
+            let hint = if has_too_many_rows { ", or choose a shorter --since" } else { "" };
+            return Err(Failure::other(format!("the rule {} failed: {error}{hint}", rule.name)));
+        }
+    };
 
     let columns = [("LAST SEEN", "last_seen_at"), ("TIMES", "count"), ("WHAT HAPPENED", "summary")];
     let rows: Vec<Value> = findings.iter().map(finding_to_json).collect();
     print_rows_wrapped(settings.format, &columns, &rows, "no findings");
+
     if settings.format == OutputFormat::Table {
         let alerts = pluralize(rows.len() as u64, "alert");
         let records = pluralize(last - first + 1, "record");
-        say!(
-            "{} would raise {alerts} for {records}. It took {:.1} s.",
-            rule.name,
-            started.elapsed().as_secs_f64()
-        );
+        let elapsed = started.elapsed().as_secs_f64();
+        say!("{} would raise {alerts} for {records}. It took {elapsed:.1} s.", rule.name);
     }
 
     Ok(())
@@ -208,8 +229,11 @@ fn finding_to_json(finding: &Finding) -> Value {
 
 /// Describes a rule and the state of its last run.
 fn detection_row(detection: &v1::Detection) -> Value {
+    // A rule that does not parse is listed without its title, severity and interval.
     let file = RuleFile { name: detection.name.clone(), text: detection.text.clone() };
     let rule = DetectionRule::parse(&file).ok();
+
+    let source = if detection.is_built_in { "built-in" } else { "added" };
     let state = if detection.is_disabled {
         "disabled".to_owned()
     } else if !detection.problem.is_empty() {
@@ -217,7 +241,8 @@ fn detection_row(detection: &v1::Detection) -> Value {
     } else if detection.checked_at_micros == 0 {
         "not run yet".to_owned()
     } else {
-        format!("checked {}", format_ago(detection.checked_at_micros, now_micros()))
+        let ago = format_ago(detection.checked_at_micros, now_micros());
+        format!("checked {ago}")
     };
 
     json!({
@@ -225,7 +250,7 @@ fn detection_row(detection: &v1::Detection) -> Value {
         "title": rule.as_ref().map(|rule| &rule.title),
         "severity": rule.as_ref().map(|rule| rule.severity),
         "interval": rule.as_ref().map(|rule| rule.interval.describe()),
-        "source": if detection.is_built_in { "built-in" } else { "added" },
+        "source": source,
         "state": state,
         "disabled": detection.is_disabled,
         "problem": detection.problem,

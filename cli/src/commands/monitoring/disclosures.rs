@@ -55,22 +55,30 @@ fn lake_failure(LakeError(error): LakeError) -> Failure {
     Failure::other(error)
 }
 
-/// Runs `writ audit disclosed`.
+/// Runs `writ audit disclosed`, which finds the statements that returned the given values.
 pub(crate) async fn find_disclosed(
     settings: &ClientSettings,
     args: DisclosedArgs,
 ) -> Result<CommandOutcome> {
-    let read =
-        |value: String| if value == "-" { read_secret_from_stdin("value") } else { Ok(value) };
-    let values = args.value.into_iter().map(read).collect::<Result<_>>()?;
-    let request = v1::DisclosureSearchRequest { values, ..Default::default() };
-    let search =
-        StartedSearch::start(settings, request, args.since.as_deref(), &args.search).await?;
+    // The argument `-` stands for a value on standard input.
+    let mut values = Vec::new();
+    for argument in args.value {
+        let value = if argument == "-" { read_secret_from_stdin("value")? } else { argument };
+        values.push(value);
+    }
 
-    let digests =
-        search.reply.environments.iter().map(|it| (it.environment.clone(), it.digests.clone()));
-    let found = search.lake.find_disclosed(&digests.collect(), &args.tag, &search.range).await;
-    let mut report = found.map_err(lake_failure)?;
+    // The control plane records the search, and returns the values' digests in each environment.
+    let request = v1::DisclosureSearchRequest { values, ..Default::default() };
+    let since = args.since.as_deref();
+    let search = StartedSearch::start(settings, request, since, &args.search).await?;
+    let mut digests = std::collections::BTreeMap::new();
+    for entry in &search.reply.environments {
+        digests.insert(entry.environment.clone(), entry.digests.clone());
+    }
+
+    // The lake is searched by digest, so it never receives the values.
+    let result = search.lake.find_disclosed(&digests, &args.tag, &search.range).await;
+    let mut report = result.map_err(lake_failure)?;
     report.caveats.push(search.describe_coverage());
 
     if settings.format == OutputFormat::Json {
@@ -78,25 +86,31 @@ pub(crate) async fn find_disclosed(
         return Ok(CommandOutcome::Done);
     }
 
-    say!("Certain: {} returned this data", pluralize(report.certain.total, "statement"));
+    let certain_count = pluralize(report.certain.total, "statement");
+    say!("Certain: {certain_count} returned this data");
     print_statements(&report.certain, &[]);
-    say!("\nPossible: {} may have returned any row", pluralize(report.possible.total, "statement"));
+
+    let possible_count = pluralize(report.possible.total, "statement");
+    say!("\nPossible: {possible_count} may have returned any row");
     print_statements(&report.possible, &[("BECAUSE", "possible")]);
+
     say!("\n{}", report.caveats.join("\n"));
     Ok(CommandOutcome::Done)
 }
 
-/// Runs `writ audit exposure`.
+/// Runs `writ audit exposure`, which reports the indexed values that a principal saw unmasked.
 pub(crate) async fn find_exposure(
     settings: &ClientSettings,
     args: ExposureArgs,
 ) -> Result<CommandOutcome> {
+    // The control plane records the search before the lake is queried.
     let principal = with_default_kind(&args.principal, "user");
     let request =
         v1::DisclosureSearchRequest { principal: principal.clone(), ..Default::default() };
     let search = StartedSearch::start(settings, request, Some(&args.since), &args.search).await?;
-    let mut report =
-        search.lake.find_exposure(&principal, &search.range).await.map_err(lake_failure)?;
+
+    let result = search.lake.find_exposure(&principal, &search.range).await;
+    let mut report = result.map_err(lake_failure)?;
     report.caveats.push(search.describe_coverage());
 
     if settings.format == OutputFormat::Json {
@@ -104,6 +118,7 @@ pub(crate) async fn find_exposure(
         return Ok(CommandOutcome::Done);
     }
 
+    // The first table has the totals for each tag.
     let mut rows = Vec::new();
     for exposure in &report.tags {
         let possibly_all_rows = match exposure.possible_statements {
@@ -125,13 +140,17 @@ pub(crate) async fn find_exposure(
         ("STATEMENTS", "statements"),
         ("POSSIBLY ALL ROWS", "all"),
     ];
-    let none = format!("The index has no value that {principal} saw unmasked in this period.");
-    print_rows_wrapped(OutputFormat::Table, &columns, &rows, &none);
+    let empty_text =
+        format!("The index has no value that {principal} saw unmasked in this period.");
+    print_rows_wrapped(OutputFormat::Table, &columns, &rows, &empty_text);
 
+    // The second table lists the statements behind those totals.
     if !report.tags.is_empty() {
         say!("PEOPLE is the number of different values.\n");
-        print_statements(&report.statements, &[("VALUES", "values"), ("POSSIBLY ALL", "possible")]);
+        let extra_columns = [("VALUES", "values"), ("POSSIBLY ALL", "possible")];
+        print_statements(&report.statements, &extra_columns);
     }
+
     say!("\n{}", report.caveats.join("\n"));
     Ok(CommandOutcome::Done)
 }
@@ -166,31 +185,34 @@ fn print_statements(list: &StatementList, more: &[(&str, &str)]) {
     }
 }
 
-/// Runs `writ audit index`.
+/// Runs `writ audit index`, which edits and prints the tags and services that the disclosure index
+/// covers.
 pub(crate) async fn configure_index(
     settings: &ClientSettings,
     args: DisclosureIndexArgs,
 ) -> Result<CommandOutcome> {
     let mut client = client::connect_monitoring(settings).await?;
-    let old = client.show_disclosure_index(v1::Empty {}).await?.into_inner();
+    let current = client.show_disclosure_index(v1::Empty {}).await?.into_inner();
 
-    let service_ids = |names: &[String]| -> Vec<_> {
-        names.iter().map(|name| with_default_kind(name, "service")).collect()
+    // The user may name a service without its kind.
+    let service_id = |name: &String| with_default_kind(name, "service");
+    let added_services: Vec<_> = args.add_service.iter().map(service_id).collect();
+    let removed_services: Vec<_> = args.remove_service.iter().map(service_id).collect();
+
+    let edited = v1::DisclosureSettings {
+        tags: edit_list(&current.tags, &args.add_tag, &args.remove_tag)?,
+        services: edit_list(&current.services, &added_services, &removed_services)?,
     };
-    let added_services = service_ids(&args.add_service);
-    let removed_services = service_ids(&args.remove_service);
 
-    let tags = edit_list(&old.tags, &args.add_tag, &args.remove_tag)?;
-    let services = edit_list(&old.services, &added_services, &removed_services)?;
-    let new = v1::DisclosureSettings { tags, services };
-
-    if new != old {
-        let response = client.set_disclosure_index(new.clone()).await;
+    // Without a change, the command only prints the settings.
+    if edited != current {
+        let response = client.set_disclosure_index(edited.clone()).await;
         client::finish_change(settings, response).await?;
     }
 
-    let text = describe_coverage(&new.tags, &new.services);
-    print_result(settings.format, &text, &json!({ "tags": new.tags, "services": new.services }));
+    let text = describe_coverage(&edited.tags, &edited.services);
+    let value = json!({ "tags": edited.tags, "services": edited.services });
+    print_result(settings.format, &text, &value);
     Ok(CommandOutcome::Done)
 }
 

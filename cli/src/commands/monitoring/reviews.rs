@@ -55,6 +55,7 @@ async fn start(format: OutputFormat, client: &mut MonitoringClient) -> Result<()
     Ok(())
 }
 
+/// Prints the group memberships that are under review, and when each was last needed.
 async fn list(format: OutputFormat, client: &mut MonitoringClient, all: bool) -> Result<()> {
     let request = v1::ListReviewsRequest { all, with_usage: true };
     let reply = client.list_reviews(request).await?.into_inner();
@@ -67,16 +68,22 @@ async fn list(format: OutputFormat, client: &mut MonitoringClient, all: bool) ->
         ("STATE", "state"),
     ];
     let rows: Vec<Value> = reply.items.iter().map(item_to_json).collect();
-    let none = match reply.next_review_at_micros {
-        0 => "nothing to review".to_owned(),
-        at => format!("nothing to review; the next review starts on {}", format_date(at)),
+
+    let is_review_scheduled = reply.next_review_at_micros != 0;
+    let empty_text = if is_review_scheduled {
+        let date = format_date(reply.next_review_at_micros);
+        format!("nothing to review; the next review starts on {date}")
+    } else {
+        "nothing to review".to_owned()
     };
-    print_rows_wrapped(format, &columns, &rows, &none);
+    print_rows_wrapped(format, &columns, &rows, &empty_text);
 
     if !reply.usage_problem.is_empty() {
         print_note(&format!("warning: the last use is not known, because {}", reply.usage_problem));
     }
-    if format == OutputFormat::Table && reply.items.iter().any(|it| it.is_in_callers_inbox) {
+
+    let caller_has_items = reply.items.iter().any(|item| item.is_in_callers_inbox);
+    if format == OutputFormat::Table && caller_has_items {
         print_note(
             "To decide, run `writ reviews keep GROUP MEMBER` or `writ reviews remove GROUP MEMBER`.",
         );
@@ -118,30 +125,39 @@ fn item_to_json(item: &v1::ReviewItem) -> Value {
     })
 }
 
+/// Keeps the given members in their group, or removes them if `remove` is set.
 async fn decide(
     settings: &ClientSettings,
     client: &mut MonitoringClient,
-    ReviewDecisionArgs { group, members, note }: ReviewDecisionArgs,
+    args: ReviewDecisionArgs,
     remove: bool,
 ) -> Result<()> {
-    let mut decided = Vec::new();
+    let ReviewDecisionArgs { group, members, note } = args;
+
+    // Submit one decision for each member, and stop at the first failure.
+    let mut decided_members = Vec::new();
     let mut result = Ok(());
     for principal in members {
-        let group = group.clone();
-        let note = note.clone().unwrap_or_default();
-        let request =
-            v1::DecideMembershipRequest { principal: principal.clone(), group, remove, note };
+        let request = v1::DecideMembershipRequest {
+            principal: principal.clone(),
+            group: group.clone(),
+            remove,
+            note: note.clone().unwrap_or_default(),
+        };
         let response = client.decide_membership(request).await;
         result = client::finish_change(settings, response).await;
         if result.is_err() {
             break;
         }
-        decided.push(principal);
+        decided_members.push(principal);
     }
 
     // The decisions that were made are printed even if a later one failed.
     let mut items = fetch_all(client).await.map(|reply| reply.items).unwrap_or_default();
-    items.retain(|item| item.group == group && decided.contains(&item.principal));
+    items.retain(|item| item.group == group && decided_members.contains(&item.principal));
+    if items.is_empty() {
+        return result;
+    }
 
     let mut sentences = Vec::new();
     for v1::ReviewItem { principal, provider, provider_group, status, .. } in &items {
@@ -155,60 +171,41 @@ async fn decide(
         sentences.push(sentence);
     }
 
-    if !items.is_empty() {
-        let text = sentences.join("\n");
-        print_result(settings.format, &text, &items.iter().map(item_to_json).collect());
-    }
+    let value: Value = items.iter().map(item_to_json).collect();
+    print_result(settings.format, &sentences.join("\n"), &value);
     result
 }
 
+/// Applies the options in `args` to the review settings, and prints the settings in force.
 async fn change_settings(
     settings: &ClientSettings,
     client: &mut MonitoringClient,
-    ReviewSettingsArgs { every, no_schedule, due_after, reviewer }: ReviewSettingsArgs,
+    args: ReviewSettingsArgs,
 ) -> Result<()> {
-    let mut reply = fetch_all(client).await?;
+    // A reply has no settings if the caller may not see them.
     let denied = || Failure::other("only members of admins or auditors can see the settings");
-    let old = reply.settings.clone().ok_or_else(denied)?;
+    let mut reply = fetch_all(client).await?;
+    let current = reply.settings.clone().ok_or_else(denied)?;
 
-    let mut new = old.clone();
-    if let Some(interval) = every {
-        // An interval of 0 would turn the schedule off.
-        new.interval_ms = interval.0.max(1);
-    } else if no_schedule {
-        new.interval_ms = 0;
-    }
-    if let Some(due_after) = due_after {
-        new.due_after_ms = due_after.0;
-    }
-
-    for pair in &reviewer {
-        let Some((group, reviewers)) = pair.split_once('=') else {
-            return Err(Failure::usage(format!("invalid reviewer `{pair}`; use GROUP=REVIEWERS")));
-        };
-        if reviewers == "admins" {
-            new.reviewers.remove(group);
-        } else {
-            new.reviewers.insert(group.to_owned(), reviewers.to_owned());
-        }
-    }
-
-    if new != old {
-        let response = client.set_review_settings(new).await;
+    let edited = edited_settings(&current, &args)?;
+    if edited != current {
+        let response = client.set_review_settings(edited).await;
         client::finish_change(settings, response).await?;
         reply = fetch_all(client).await?;
     }
 
-    let v1::ReviewSettings { interval_ms, due_after_ms, reviewers } =
-        reply.settings.ok_or_else(denied)?;
-    let mut lines: Vec<_> =
-        reviewers.iter().map(|(group, by)| format!("{by} for {group}")).collect();
-    lines.sort();
-    lines.push(if lines.is_empty() { "admins" } else { "admins for all other groups" }.to_owned());
+    let in_force = reply.settings.ok_or_else(denied)?;
+    let interval = match in_force.interval_ms {
+        0 => "never".to_owned(),
+        interval_ms => DurationMs(interval_ms).describe(),
+    };
     let value = json!({
-        "every": if interval_ms == 0 { "never".to_owned() } else { DurationMs(interval_ms).describe() },
-        "due_after": DurationMs(due_after_ms).describe(), "reviewers": reviewers, "reviewers_text": lines.join("\n"),
-        "latest_review": format_time(reply.started_at_micros), "next_review": format_time(reply.next_review_at_micros),
+        "every": interval,
+        "due_after": DurationMs(in_force.due_after_ms).describe(),
+        "reviewers": in_force.reviewers,
+        "reviewers_text": describe_reviewers(&in_force),
+        "latest_review": format_time(reply.started_at_micros),
+        "next_review": format_time(reply.next_review_at_micros),
     });
 
     let fields = [
@@ -220,4 +217,50 @@ async fn change_settings(
     ];
     print_object(settings.format, &fields, &value);
     Ok(())
+}
+
+/// Returns a copy of `current` with the options in `args` applied.
+fn edited_settings(
+    current: &v1::ReviewSettings,
+    args: &ReviewSettingsArgs,
+) -> Result<v1::ReviewSettings> {
+    let mut edited = current.clone();
+
+    // An interval of 0 turns the schedule off, so only `--no-schedule` may set it.
+    if let Some(DurationMs(interval_ms)) = args.every {
+        edited.interval_ms = interval_ms.max(1);
+    } else if args.no_schedule {
+        edited.interval_ms = 0;
+    }
+    if let Some(DurationMs(due_after_ms)) = args.due_after {
+        edited.due_after_ms = due_after_ms;
+    }
+
+    for pair in &args.reviewer {
+        let Some((group, reviewers)) = pair.split_once('=') else {
+            return Err(Failure::usage(format!("invalid reviewer `{pair}`; use GROUP=REVIEWERS")));
+        };
+
+        // Administrators review every group that has no entry.
+        if reviewers == "admins" {
+            edited.reviewers.remove(group);
+        } else {
+            edited.reviewers.insert(group.to_owned(), reviewers.to_owned());
+        }
+    }
+
+    Ok(edited)
+}
+
+/// Describes who reviews each group, one group per line.
+fn describe_reviewers(settings: &v1::ReviewSettings) -> String {
+    let mut lines = Vec::new();
+    for (group, reviewers) in &settings.reviewers {
+        lines.push(format!("{reviewers} for {group}"));
+    }
+    lines.sort();
+
+    let default_line = if lines.is_empty() { "admins" } else { "admins for all other groups" };
+    lines.push(default_line.to_owned());
+    lines.join("\n")
 }

@@ -83,99 +83,119 @@ struct CaseContext {
 }
 
 impl CaseContext {
+    /// Builds the context in which policy decides this case for `actor`. Fails with a message if
+    /// the case describes a context that the actor cannot have.
     fn to_request_context(&self, actor: &Actor) -> std::result::Result<RequestContext, String> {
-        let time = self.time.as_deref().unwrap_or(DEFAULT_TIME);
-        let time = OffsetDateTime::parse(time, &Rfc3339)
-            .map_err(|_| format!("invalid time {time}; write it as {DEFAULT_TIME}"))?;
+        let time_text = self.time.as_deref().unwrap_or(DEFAULT_TIME);
+        let time = OffsetDateTime::parse(time_text, &Rfc3339)
+            .map_err(|_| format!("invalid time {time_text}; write it as {DEFAULT_TIME}"))?;
+        let unix_seconds = time.unix_timestamp();
 
-        let delegated = default_agent_delegation(actor);
-        let channel = match (self.channel.as_deref(), delegated.is_some()) {
-            (None | Some("native"), _) => SessionChannel::Native,
-            (Some("query"), true) => SessionChannel::Query,
-            (Some("propose_change"), true) => SessionChannel::ProposeChange,
-            (Some("console"), false) => SessionChannel::Console,
-            (_, true) => {
+        // Only an agent has a delegation, and agents have their own channels.
+        let delegation = default_agent_delegation(actor);
+        let is_agent = delegation.is_some();
+        let channel = match self.channel.as_deref() {
+            None | Some("native") => SessionChannel::Native,
+            Some("query") if is_agent => SessionChannel::Query,
+            Some("propose_change") if is_agent => SessionChannel::ProposeChange,
+            Some("console") if !is_agent => SessionChannel::Console,
+            Some(_) if is_agent => {
                 return Err("an agent's channel must be native, query or propose_change".to_owned());
             }
-            (_, false) => {
+            Some(_) => {
                 return Err(
                     "the channel of a user or a service must be native or console".to_owned()
                 );
             }
         };
 
-        if delegated.is_none() && !self.has_read.is_empty() {
+        let mut delegated = None;
+        if let Some(defaults) = delegation {
+            let has_read = self.has_read.clone();
+            delegated = Some(DelegatedContext { has_read, ..defaults }.into());
+        } else if !self.has_read.is_empty() {
             return Err("has_read applies only to an agent".to_owned());
         }
 
-        let login = AuthenticationFacts {
-            auth_time: time.unix_timestamp(),
-            acr: String::new(),
-            amr: self.amr.clone(),
-        };
+        // A case that lists authentication methods (`amr`) logs in at the time of its statement.
+        let mut authentication = None;
+        if !self.amr.is_empty() {
+            let login = AuthenticationFacts {
+                auth_time: unix_seconds,
+                acr: String::new(),
+                amr: self.amr.clone(),
+            };
+            authentication = Some(login.into());
+        }
+
+        let unix_micros = unix_seconds * 1_000_000;
         Ok(RequestContext {
             channel,
             client_address: self.client,
             application_name: self.application.clone(),
-            authentication: (!self.amr.is_empty()).then(|| login.into()),
-            delegated: delegated
-                .map(|it| DelegatedContext { has_read: self.has_read.clone(), ..it }.into()),
+            authentication,
+            delegated,
             rows_expected: self.rows_expected,
-            ..RequestContext::at_time(Timestamp(time.unix_timestamp() * 1_000_000))
+            ..RequestContext::at_time(Timestamp(unix_micros))
         })
     }
 }
 
 impl PolicyCase {
-    /// Compares the decision with the expectation.
-    fn check_expectation(&self, found: &ExplainedStatement) -> std::result::Result<(), String> {
+    /// Compares the actual decision with the expected one. The error describes the first mismatch.
+    fn check_expectation(&self, actual: &ExplainedStatement) -> std::result::Result<(), String> {
         // A typo in the SQL or an outdated snapshot would otherwise pass as an expected refusal.
-        for reason in &found.outcome.facts.opaque {
+        let is_function_undefined = actual.outcome.sqlstate == sqlstate::UNDEFINED_FUNCTION;
+        for reason in &actual.outcome.facts.opaque {
             match reason {
                 OpaqueReason::UnknownRelation(name) | OpaqueReason::UnknownColumn(name) => {
                     return Err(not_in_snapshot_message(name));
                 }
-                OpaqueReason::UntrustedFunction(name)
-                    if found.outcome.sqlstate == sqlstate::UNDEFINED_FUNCTION =>
-                {
+                OpaqueReason::UntrustedFunction(name) if is_function_undefined => {
                     return Err(not_in_snapshot_message(name));
                 }
-                OpaqueReason::Syntax(why) => return Err(format!("the SQL is invalid: {why}")),
+                OpaqueReason::Syntax(error) => return Err(format!("the SQL is invalid: {error}")),
                 _ => {}
             }
         }
 
         let expected = format!("{:?}", self.expect).to_lowercase();
-        let rules = found.rules();
-        let masked: Vec<&str> = found.masked.iter().map(|(column, _)| column.as_str()).collect();
-        if expected != found.decision() {
-            let why = if found.decision() == "mask" {
-                masked.join(", ")
-            } else {
-                found.reason().to_owned()
-            };
-            let message = format!(
-                "expected {expected}, got {} by {}: {why}",
-                found.decision(),
-                rules.join(", ")
-            );
+        let decision = actual.decision();
+        let rules = actual.rules();
+        let masked: Vec<&str> = actual.masked.iter().map(|(column, _)| column.as_str()).collect();
+
+        if decision != expected {
+            let rule_list = rules.join(", ");
+            let detail =
+                if decision == "mask" { masked.join(", ") } else { actual.reason().to_owned() };
+            let message = format!("expected {expected}, got {decision} by {rule_list}: {detail}");
+
+            // The detail can be empty, which leaves a trailing colon.
             return Err(message.trim_end_matches([':', ' ']).to_owned());
         }
 
-        if let Some(rule) = self.rule.as_deref().filter(|rule| !rules.contains(rule)) {
+        // The rule and the masked columns are checked only if the case names them.
+        if let Some(rule) = self.rule.as_deref()
+            && !rules.contains(&rule)
+        {
             return Err(format!("expected the rule {rule}, got {}", rules.join(", ")));
         }
+        if let Some(listed) = &self.masked {
+            // A case may leave out the leading parts of a column's name.
+            let is_same =
+                |short: &str, full: &str| full == short || full.ends_with(&format!(".{short}"));
+            let are_all_masked =
+                listed.iter().all(|short| masked.iter().any(|full| is_same(short, full)));
+            let are_all_listed =
+                masked.iter().all(|full| listed.iter().any(|short| is_same(short, full)));
 
-        let Some(listed) = &self.masked else { return Ok(()) };
-        // A case may leave out the leading parts of a column's name.
-        let is_same_column =
-            |short: &str, full: &str| full == short || full.ends_with(&format!(".{short}"));
-        let is_masked = |short: &String| masked.iter().any(|full| is_same_column(short, full));
-        let is_listed = |full: &&str| listed.iter().any(|short| is_same_column(short, full));
-        if listed.iter().all(is_masked) && masked.iter().all(is_listed) {
-            return Ok(());
+            if !are_all_masked || !are_all_listed {
+                let listed_names = listed.join(", ");
+                let masked_names = masked.join(", ");
+                return Err(format!("expected masks on [{listed_names}], got [{masked_names}]"));
+            }
         }
-        Err(format!("expected masks on [{}], got [{}]", listed.join(", "), masked.join(", ")))
+        Ok(())
     }
 }
 
@@ -192,69 +212,69 @@ struct CaseResult {
     failure: Option<String>,
 }
 
+/// Runs each case in the test file at `path` against the snapshot of the file's database.
 fn run_test_file(
     path: &Path,
     policies: &Policies,
     snapshots: &[SchemaSnapshot],
 ) -> Result<Vec<CaseResult>> {
-    let invalid = |why: String| Failure::usage(format!("{}: {why}", path.display()));
+    let invalid_file = |reason: String| Failure::usage(format!("{}: {reason}", path.display()));
     let text = files::read_text(path)?;
-    let PolicyTestFile { database, principals: test_principals, cases } =
-        crate::apply::parse_yaml(&text).map_err(invalid)?;
-    if cases.is_empty() {
-        return Err(invalid("the file has no cases".to_owned()));
+    let test_file: PolicyTestFile = crate::apply::parse_yaml(&text).map_err(invalid_file)?;
+    if test_file.cases.is_empty() {
+        return Err(invalid_file("the file has no cases".to_owned()));
     }
 
-    let snapshot = &snapshots[snapshot::index_by_database_name(snapshots, &database)?];
+    let snapshot_index = snapshot::index_by_database_name(snapshots, &test_file.database)?;
+    let snapshot = &snapshots[snapshot_index];
     let database = SnapshotDatabase::new(snapshot);
 
+    // A principal that the file defines replaces the snapshot's principal with the same ID.
     let mut principals = snapshot.principals();
-    for (id, TestPrincipal { groups, on_behalf_of }) in test_principals {
-        principals.insert(
-            id.clone(),
-            Principal {
-                id,
-                display_name: Default::default(),
-                groups,
-                on_behalf_of,
-                disabled: Default::default(),
-                token_generation: Default::default(),
-                temporary: Default::default(),
-            },
-        );
+    for (id, TestPrincipal { groups, on_behalf_of }) in test_file.principals {
+        let principal = Principal {
+            id: id.clone(),
+            display_name: Default::default(),
+            groups,
+            on_behalf_of,
+            disabled: Default::default(),
+            token_generation: Default::default(),
+            temporary: Default::default(),
+        };
+        principals.insert(id, principal);
     }
 
-    let mut masks: HashMap<(PrincipalId, CaseContext), SessionMasks> = HashMap::new();
-    let mut check = |case: &PolicyCase| {
-        if !principals.contains_key(&case.principal) {
-            return Err(format!(
-                "{} is not in the snapshot; list it under `principals`",
-                case.principal
-            ));
+    // Cases with the same principal and context share their masks, which are evaluated once.
+    let mut mask_cache: HashMap<(PrincipalId, CaseContext), SessionMasks> = HashMap::new();
+    let mut run_case = |case: &PolicyCase| {
+        let id = &case.principal;
+        if !principals.contains_key(id) {
+            return Err(format!("{id} is not in the snapshot; list it under `principals`"));
         }
-        let actor =
-            resolve_actor(&principals, &case.principal).map_err(|error| error.to_string())?;
+        let actor = resolve_actor(&principals, id).map_err(|error| error.to_string())?;
         let context = case.context.to_request_context(&actor)?;
-        let masks = masks.entry((case.principal.clone(), case.context.clone())).or_default();
-        case.check_expectation(&database.explain(policies, &actor, &context, masks, &case.sql))
+
+        let masks = mask_cache.entry((id.clone(), case.context.clone())).or_default();
+        let actual = database.explain(policies, &actor, &context, masks, &case.sql);
+        case.check_expectation(&actual)
     };
 
     let mut results = Vec::new();
-    for case in &cases {
+    for case in &test_file.cases {
         let name = match &case.name {
             Some(name) => name.clone(),
             None => format!("{}: {}", case.principal, case.sql.trim()),
         };
-        let failure = check(case).err();
+        let failure = run_case(case).err();
         results.push(CaseResult { file: path.display().to_string(), name, failure });
     }
     Ok(results)
 }
 
-/// Runs `writ policy test`. `max_age` is in milliseconds.
-pub(super) fn run(format: OutputFormat, dir: &Path, max_age: u64) -> Result<CommandOutcome> {
-    let paths = files::files_with_suffix(dir, &[".test.yaml", ".test.yml"])?;
-    if paths.is_empty() {
+/// Runs `writ policy test` on the test files, policies and snapshots in `dir`.
+pub(super) fn run(format: OutputFormat, dir: &Path, max_age_ms: u64) -> Result<CommandOutcome> {
+    let test_paths = files::files_with_suffix(dir, &[".test.yaml", ".test.yml"])?;
+    if test_paths.is_empty() {
         return Err(Failure::usage(format!(
             "{} has no test files; their names end in .test.yaml",
             dir.display()
@@ -265,37 +285,49 @@ pub(super) fn run(format: OutputFormat, dir: &Path, max_age: u64) -> Result<Comm
     let policy_files = files::read(&dirs)?;
     let policies = files::compile(&policy_files)?;
     let snapshots = snapshot::load_from_directories(&dirs)?;
-    let is_too_old = |taken_at| Timestamp(now_micros()).since(taken_at) > DurationMs(max_age);
-    if let Some(old) = snapshots.iter().find(|snapshot| is_too_old(snapshot.taken_at)) {
-        let name = qualified_database_name(&old.database);
-        let age = DurationMs(max_age).describe();
-        return Err(Failure::other(format!(
-            "the snapshot of {name} is older than {age}; update it with `writ policy snapshot`"
-        )));
+
+    // An old snapshot may no longer describe its database, so it is rejected.
+    let max_age = DurationMs(max_age_ms);
+    for snapshot in &snapshots {
+        let age = Timestamp(now_micros()).since(snapshot.taken_at);
+        if age > max_age {
+            let name = qualified_database_name(&snapshot.database);
+            let limit = max_age.describe();
+            return Err(Failure::other(format!(
+                "the snapshot of {name} is older than {limit}; update it with `writ policy snapshot`"
+            )));
+        }
     }
 
     let mut results: Vec<CaseResult> = Vec::new();
-    for path in &paths {
+    for path in &test_paths {
         let file_results = run_test_file(path, &policies, &snapshots)?;
         results.extend(file_results);
     }
+    print_case_results(format, &results);
+
+    let has_passed = results.iter().all(|result| result.failure.is_none());
+    Ok(if has_passed { CommandOutcome::Done } else { CommandOutcome::No })
+}
+
+/// Prints the totals, with all cases in JSON, or with only the failed ones in a table.
+fn print_case_results(format: OutputFormat, results: &[CaseResult]) {
     let failed = results.iter().filter(|result| result.failure.is_some()).count();
     let passed = results.len() - failed;
 
     if format == OutputFormat::Json {
-        let cases: Vec<_> = results
-            .iter()
-            .map(|case| json!({ "file": case.file, "name": case.name, "failure": case.failure }))
-            .collect();
-        crate::output::print_json(&json!({ "passed": passed, "failed": failed, "cases": cases }));
-    } else {
-        for CaseResult { file, name, failure } in &results {
-            if let Some(why) = failure {
-                say!("FAILED  {file}: {name}\n        {why}");
-            }
+        let mut cases = Vec::new();
+        for CaseResult { file, name, failure } in results {
+            cases.push(json!({ "file": file, "name": name, "failure": failure }));
         }
-        say!("{}: {passed} passed, {failed} failed", pluralize(results.len() as u64, "case"));
+        crate::output::print_json(&json!({ "passed": passed, "failed": failed, "cases": cases }));
+        return;
     }
 
-    Ok(if failed == 0 { CommandOutcome::Done } else { CommandOutcome::No })
+    for CaseResult { file, name, failure } in results {
+        if let Some(reason) = failure {
+            say!("FAILED  {file}: {name}\n        {reason}");
+        }
+    }
+    say!("{}: {passed} passed, {failed} failed", pluralize(results.len() as u64, "case"));
 }

@@ -66,15 +66,17 @@ impl SnapshotDatabase {
         Self { entry: snapshot.database.clone().into(), catalog }
     }
 
-    /// Decides `sql` as the first statement of a session. Calls with the same actor and context can share `masks`.
+    /// Decides `sql` as the first statement of a session. Calls with the same actor and context
+    /// can share `mask_cache`.
     pub(super) fn explain(
         &self,
         policies: &Policies,
         actor: &Actor,
         context: &RequestContext,
-        masks: &mut SessionMasks,
+        mask_cache: &mut SessionMasks,
         sql: &str,
     ) -> ExplainedStatement {
+        // If the actor may not connect, that refusal is the statement's outcome.
         let session = match SimulatedSession::connect(policies, actor, &self.entry, context) {
             Ok(session) => session,
             Err(refusal) => {
@@ -83,18 +85,20 @@ impl SnapshotDatabase {
             }
         };
 
-        let masks = &*masks.get_or_insert_with(|| self.catalog.masks(&session));
-        let outcome = self.catalog.decide(&session, masks, sql);
-        if !outcome.reads_masked_values {
-            return ExplainedStatement { outcome, masked: Vec::new() };
-        }
+        let masks_or_denial = &*mask_cache.get_or_insert_with(|| self.catalog.masks(&session));
+        let outcome = self.catalog.decide(&session, masks_or_denial, sql);
+        let masks = match masks_or_denial {
+            Ok(masks) if outcome.reads_masked_values => masks,
+            _ => return ExplainedStatement { outcome, masked: Vec::new() },
+        };
 
+        // List the masked columns that the statement reads.
         let mut masked = Vec::new();
         for table in &outcome.facts.reads {
-            let table_masks = masks
-                .iter()
-                .filter_map(|masks| masks.masks_of_relation(&table.schema, &table.name));
-            for (column, mask) in table_masks.flatten() {
+            let Some(table_masks) = masks.masks_of_relation(&table.schema, &table.name) else {
+                continue;
+            };
+            for (column, mask) in table_masks {
                 if table.columns.contains(column) {
                     let name = format!("{}.{}.{column}", table.schema, table.name);
                     masked.push((name, access_summary::describe_mask(mask)));
@@ -106,25 +110,28 @@ impl SnapshotDatabase {
     }
 }
 
-/// Runs `writ policy explain`.
+/// Runs `writ policy explain`, which shows how policy would decide a statement without running it.
 pub(super) async fn run(
     settings: &ClientSettings,
     arguments: &ExplainArgs,
 ) -> Result<CommandOutcome> {
-    let ExplainArgs { who, database, sql, policies, offline } = arguments;
-    let (snapshot, files) = if *offline {
-        let mut snapshots = snapshot::load_from_directories(policies)?;
-        let index = snapshot::index_by_database_name(&snapshots, database)?;
-        let files = files::read(policies)?;
-        (snapshots.swap_remove(index), files)
+    let ExplainArgs { who, database: database_name, sql, policies: paths, offline } = arguments;
+
+    // Offline, the schema comes from a saved snapshot. Otherwise a new snapshot is taken.
+    let (snapshot, policy_files) = if *offline {
+        let mut snapshots = snapshot::load_from_directories(paths)?;
+        let index = snapshot::index_by_database_name(&snapshots, database_name)?;
+        let policy_files = files::read(paths)?;
+        (snapshots.swap_remove(index), policy_files)
     } else {
         let mut admin = client::connect(settings).await?;
-        let database = installation::fetch_database(&mut admin, database).await?;
-        let snapshot = SchemaSnapshot::capture(settings, &mut admin, database).await?;
-        let files = files::read_or_fetch_active(&mut admin, policies).await?;
-        (snapshot, files)
+        let profile = installation::fetch_database(&mut admin, database_name).await?;
+        let snapshot = SchemaSnapshot::capture(settings, &mut admin, profile).await?;
+        let policy_files = files::read_or_fetch_active(&mut admin, paths).await?;
+        (snapshot, policy_files)
     };
 
+    // The statement is decided as of now. An agent gets the default delegation.
     let now = Timestamp(now_micros());
     let actor = resolve_actor(&snapshot.principals(), who)
         .map_err(|error| Failure::other(error.to_string()))?
@@ -133,17 +140,30 @@ pub(super) async fn run(
     let context = RequestContext { delegated, ..RequestContext::at_time(now) };
 
     let database = SnapshotDatabase::new(&snapshot);
-    let compiled = files::compile(&files)?;
-    let explained = database.explain(&compiled, &actor, &context, &mut None, sql);
+    let policies = files::compile(&policy_files)?;
+    let mut mask_cache = None;
+    let explained = database.explain(&policies, &actor, &context, &mut mask_cache, sql);
+    print_explanation(settings, &explained);
 
-    let mut value = explanation_json(&explained);
+    let is_denied = explained.decision() == "deny";
+    Ok(if is_denied { CommandOutcome::No } else { CommandOutcome::Done })
+}
+
+/// Prints the decision on a statement.
+fn print_explanation(settings: &ClientSettings, explained: &ExplainedStatement) {
+    let mut value = explanation_json(explained);
+
+    // The table shows the masks as text, with one line for each column.
     if settings.format == crate::output::OutputFormat::Table {
-        let masks =
-            explained.masked.iter().map(|(column, mask)| match access_summary::mask_caveat(mask) {
+        let mut lines = Vec::new();
+        for (column, mask) in &explained.masked {
+            let line = match access_summary::mask_caveat(mask) {
                 Some(caveat) => format!("{column}: {mask} ({caveat})"),
                 None => format!("{column}: {mask}"),
-            });
-        value["masks"] = json!(masks.collect::<Vec<_>>().join("\n"));
+            };
+            lines.push(line);
+        }
+        value["masks"] = json!(lines.join("\n"));
     }
 
     let fields = [
@@ -159,17 +179,24 @@ pub(super) async fn run(
         ("Runs as", "rewritten_sql"),
     ];
     print_object(settings.format, &fields, &value);
-    Ok(if explained.decision() == "deny" { CommandOutcome::No } else { CommandOutcome::Done })
 }
 
+/// Converts the decision on a statement to the JSON output of `writ policy explain`.
 fn explanation_json(explained: &ExplainedStatement) -> Value {
     let SimulatedOutcome { decision, rewritten, .. } = &explained.outcome;
-    let mut value = json!({ "decision": explained.decision(), "reason": explained.reason(), "rules": explained.rules() });
+    let mut value = json!({
+        "decision": explained.decision(),
+        "reason": explained.reason(),
+        "rules": explained.rules(),
+    });
+
+    // A denied statement does not run, so it has no limits or masks.
     if let Verdict::Deny(denial) = &decision.verdict {
         value["next_step"] = json!(denial.next_step);
         return value;
     }
 
+    // For a held statement, list who must approve it, in order.
     if let Verdict::Hold(terms) = &decision.verdict {
         let mut approvers = Vec::new();
         if terms.confirm {
@@ -180,21 +207,25 @@ fn explanation_json(explained: &ExplainedStatement) -> Value {
             approvers.push(steps);
         }
         value["approvers"] = json!(approvers.join(", then "));
+
         if !terms.ticket_patterns.is_empty() {
             value["ticket"] = json!(terms.ticket_patterns.join(" and "));
         }
     }
 
-    value["limits"] = json!(describe_limits(&decision.limits));
-    if decision.limits.budgets.iter().any(|it| it.span != BudgetWindow::Delegation) {
+    let limits = &decision.limits;
+    value["limits"] = json!(describe_limits(limits));
+    let depends_on_usage =
+        limits.budgets.iter().any(|budget| budget.span != BudgetWindow::Delegation);
+    if depends_on_usage {
         value["assumes"] = json!("no budget is used up; only an edge knows the current usage");
     }
 
-    value["masks"] = explained
-        .masked
-        .iter()
-        .map(|(column, mask)| json!({ "column": column, "shows": mask }))
-        .collect();
+    let mut masks = Vec::new();
+    for (column, mask) in &explained.masked {
+        masks.push(json!({ "column": column, "shows": mask }));
+    }
+    value["masks"] = Value::Array(masks);
     value["rewritten_sql"] = json!(rewritten);
     value
 }

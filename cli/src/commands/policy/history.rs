@@ -41,19 +41,20 @@ fn version_files(history: &PolicyHistory, number: usize) -> Result<&[PolicyFile]
     Ok(&history.versions.get(number).ok_or_else(unknown)?.files)
 }
 
-/// Runs `writ policy history`.
+/// Runs `writ policy history`, which lists each applied version and the files that it changed.
 pub(super) async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
     let history = load(&mut admin).await?;
 
-    let mut list: Vec<Value> = Vec::new();
-    for (number, pair) in (1_usize..).zip(history.versions.windows(2)) {
-        let previous_files = &pair[0].files;
-        let PolicyVersion { applied_at, applied_by, approved_by, files, epoch } = &pair[1];
+    // Version 0 is the default pack alone. Nobody applied it, so it is not listed.
+    let mut rows: Vec<Value> = Vec::new();
+    for (number, version) in history.versions.iter().enumerate().skip(1) {
+        let PolicyVersion { applied_at, applied_by, approved_by, files, epoch } = version;
+        let previous_files = &history.versions[number - 1].files;
 
         let mut changes = Vec::new();
-        for (name, texts) in changed_files(previous_files, files) {
-            let verb = match texts {
+        for (name, (old_text, new_text)) in changed_files(previous_files, files) {
+            let verb = match (old_text, new_text) {
                 (None, _) => "added",
                 (_, None) => "removed",
                 _ => "changed",
@@ -61,7 +62,7 @@ pub(super) async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
             changes.push(format!("{verb} {name}"));
         }
 
-        list.push(json!({
+        rows.push(json!({
             "version": number,
             "at": format_time(*applied_at),
             "by": applied_by,
@@ -80,16 +81,12 @@ pub(super) async fn list(settings: &ClientSettings) -> Result<CommandOutcome> {
         ("DIGEST", "digest"),
         ("CHANGES", "changes"),
     ];
-    print_rows(
-        settings.format,
-        &columns,
-        &list,
-        "no policy has been applied yet; the default pack is in force",
-    );
+    let empty_text = "no policy has been applied yet; the default pack is in force";
+    print_rows(settings.format, &columns, &rows, empty_text);
     Ok(CommandOutcome::Done)
 }
 
-/// Runs `writ policy diff`. A single path is compared with the version in force.
+/// Runs `writ policy diff`. Each of `from` and `to` is a version number or a path.
 pub(super) async fn diff(
     settings: &ClientSettings,
     from: Option<String>,
@@ -99,33 +96,38 @@ pub(super) async fn diff(
     let history = load(&mut admin).await?;
 
     let current = history.current_version().to_string();
-    let (from, to) = match (from, to) {
+    let (old_name, new_name) = match (from, to) {
         (Some(from), Some(to)) => (from, to),
+        // A single path is a proposed change to the version in force.
         (Some(path), None) if path.parse::<usize>().is_err() => (current, path),
-        (Some(from), None) => (from, current),
+        // A single number shows what has changed since that version.
+        (Some(number), None) => (number, current),
+        // Without arguments, the diff shows the latest change.
         (None, _) => (previous_version(&history)?.to_string(), current),
     };
+    let (old_label, old_files) = read_labelled_files(&history, &old_name)?;
+    let (new_label, new_files) = read_labelled_files(&history, &new_name)?;
 
-    // A name is a version number, or else a path.
-    let read_labelled_files = |name: &str| -> Result<_> {
-        if let Ok(number) = name.parse() {
-            let files = version_files(&history, number)?.to_vec();
-            return Ok((format!("version {number}"), files));
-        }
-        let files = files::read(&[name.into()])?;
-        Ok((name.to_owned(), files))
-    };
-    let (from, before) = read_labelled_files(&from)?;
-    let (to, after) = read_labelled_files(&to)?;
-
-    let patch = text_diff::unified_diff(&from, &to, changed_files(&before, &after));
+    let changes = changed_files(&old_files, &new_files);
+    let patch = text_diff::unified_diff(&old_label, &new_label, changes);
     let text = if patch.is_empty() {
-        format!("{from} and {to} are the same")
+        format!("{old_label} and {new_label} are the same")
     } else {
         patch.trim_end().to_owned()
     };
-    print_result(settings.format, &text, &json!({ "from": from, "to": to, "diff": patch }));
+    let value = json!({ "from": old_label, "to": new_label, "diff": patch });
+    print_result(settings.format, &text, &value);
     Ok(CommandOutcome::Done)
+}
+
+/// Returns a label for `name` and its policy files. A name is a version number, or else a path.
+fn read_labelled_files(history: &PolicyHistory, name: &str) -> Result<(String, Vec<PolicyFile>)> {
+    if let Ok(number) = name.parse() {
+        let files = version_files(history, number)?.to_vec();
+        return Ok((format!("version {number}"), files));
+    }
+    let files = files::read(&[name.into()])?;
+    Ok((name.to_owned(), files))
 }
 
 /// Runs `writ policy rollback`. The earlier files become a new version.

@@ -32,29 +32,38 @@ pub(super) async fn fetch_identities(
 
 /// Returns all databases. Only administrators receive their role mappings.
 pub(super) async fn fetch_databases(admin: &mut AdminClient) -> Result<Vec<DatabaseProfile>> {
-    let v1::ListEnvironmentsReply { databases: all_databases, environments, .. } =
+    let v1::ListEnvironmentsReply { databases: fleet_databases, environments, .. } =
         admin.list_environments(v1::Empty {}).await?.into_inner();
-    let own_databases = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
+    let visible_databases = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
 
-    // If a database is in both lists, the entry of the second one wins.
+    // The fleet's list lacks connection details, so an entry of the second list replaces it.
     let mut by_name: BTreeMap<String, v1::Database> = BTreeMap::new();
-    for entry in all_databases.into_iter().chain(own_databases) {
-        by_name.insert(qualified_name(&entry.environment, &entry.name), entry);
+    for entry in fleet_databases.into_iter().chain(visible_databases) {
+        let name = qualified_name(&entry.environment, &entry.name);
+        by_name.insert(name, entry);
     }
 
     let mut profiles = Vec::new();
     for entry in by_name.into_values() {
         let engine = crate::client::engine_of(&entry)?;
         let v1::Database { name, environment, owner, tags, roles, .. } = entry;
+
+        // An environment is protected unless it is listed with protection turned off.
         let listed_environment = environments.iter().find(|listed| listed.name == environment);
         let protected = listed_environment.and_then(|listed| listed.protected).unwrap_or(true);
 
-        let name = name.parse().map_err(decode_error)?;
-        let environment = environment.parse().map_err(decode_error)?;
-        let roles =
-            roles.iter().map(|rule| rule.parse().map_err(decode_error)).collect::<Result<_>>()?;
-        let tags = tags.into_iter().collect();
-        profiles.push(DatabaseProfile { protected, name, environment, roles, tags, owner, engine });
+        profiles.push(DatabaseProfile {
+            name: name.parse().map_err(decode_error)?,
+            environment: environment.parse().map_err(decode_error)?,
+            roles: roles
+                .iter()
+                .map(|rule| rule.parse().map_err(decode_error))
+                .collect::<Result<_>>()?,
+            tags: tags.into_iter().collect(),
+            protected,
+            owner,
+            engine,
+        });
     }
 
     Ok(profiles)

@@ -52,68 +52,84 @@ pub(crate) async fn run(
         PolicyCommand::Observe(arguments) => observe::run(settings, arguments).await,
         PolicyCommand::Suggest(arguments) => suggest::run(settings, &arguments).await,
         PolicyCommand::Sees { who, database, column, policies } => {
-            visibility::run(
-                settings,
-                visibility::VisibilityQuery { principal: who, database, column, policies },
-            )
-            .await
+            let query = visibility::VisibilityQuery { principal: who, database, column, policies };
+            visibility::run(settings, query).await
         }
         PolicyCommand::Show { default_pack } => show(settings, default_pack).await,
     }
 }
 
+/// Checks that the policy files at `paths` compile, and that the names in them exist. With
+/// `allow_unknown`, an unknown name is only a warning.
 async fn check(
     settings: &ClientSettings,
     paths: &[PathBuf],
     allow_unknown: bool,
 ) -> Result<CommandOutcome> {
     let files = files::read(paths)?;
-    let all = writ_policy::with_default_pack(&files);
+    let all_files = writ_policy::with_default_pack(&files);
+
     let mut problems: Vec<String> = Vec::new();
     let mut warnings: Vec<String> = Vec::new();
-    match writ_policy::Policies::compile(&all) {
+    match writ_policy::Policies::compile(&all_files) {
         Ok(policies) => warnings.extend(policies.warnings().iter().map(ToString::to_string)),
         Err(error) => problems.extend(error.problems.iter().map(ToString::to_string)),
     }
 
+    // Names are looked up only in files that compile. A failed lookup is only a warning.
     let snapshots = snapshot::load_from_directories(paths)?;
-    let unknown = if !problems.is_empty() {
-        Ok(Vec::new())
-    } else if !snapshots.is_empty() {
-        Ok(KnownNames::from_snapshots(&snapshots).unknown_name_messages(&files))
-    } else if settings.has_login() {
-        match client::connect(settings).await {
-            Ok(mut admin) => {
-                names::find_unknown_names_online(settings, &mut admin, &files, &[]).await
+    let mut names_checked = true;
+    if problems.is_empty() {
+        match find_unknown_names(settings, &snapshots, &files).await {
+            Ok(unknown_names) if allow_unknown => warnings.extend(unknown_names),
+            Ok(unknown_names) => problems.extend(add_unknown_names_hint(unknown_names)),
+            Err(failure) => {
+                names_checked = false;
+                warnings.push(format!(
+                    "the names of groups, tables and tags were not checked: {failure}; log in as an administrator, or run `writ policy snapshot`"
+                ));
             }
-            Err(failure) => Err(failure),
         }
-    } else {
-        Err(Failure::other("you are not logged in"))
-    };
-
-    let names_checked = unknown.is_ok();
-    match unknown {
-        Ok(unknown) if allow_unknown => warnings.extend(unknown),
-        Ok(unknown) => problems.extend(add_unknown_names_hint(unknown)),
-        Err(why) => warnings.push(format!(
-            "the names of groups, tables and tags were not checked: {why}; log in as an administrator, or run `writ policy snapshot`"
-        )),
     }
+
     for warning in &warnings {
         print_note(&format!("warning: {warning}"));
     }
 
     let is_valid = problems.is_empty();
-    let problem = problems.join("\n");
+    let problem_text = problems.join("\n");
+    let value = json!({
+        "ok": is_valid,
+        "files": all_files.len(),
+        "problem": problem_text,
+        "warnings": warnings,
+        "names_checked": names_checked,
+    });
     let text = if is_valid {
-        format!("{} policy files compile, including the default pack", all.len())
+        format!("{} policy files compile, including the default pack", all_files.len())
     } else {
-        problem.clone()
+        problem_text
     };
-    let value = json!({ "ok": is_valid, "files": all.len(), "problem": problem, "warnings": warnings, "names_checked": names_checked });
     print_result(settings.format, &text, &value);
     Ok(if is_valid { CommandOutcome::Done } else { CommandOutcome::No })
+}
+
+/// Returns a message for each unknown name in `files`. The known names come from `snapshots`, or
+/// from the running installation if there are none.
+async fn find_unknown_names(
+    settings: &ClientSettings,
+    snapshots: &[snapshot::SchemaSnapshot],
+    files: &[PolicyFile],
+) -> Result<Vec<String>> {
+    if !snapshots.is_empty() {
+        return Ok(KnownNames::from_snapshots(snapshots).unknown_name_messages(files));
+    }
+    if !settings.has_login() {
+        return Err(Failure::other("you are not logged in"));
+    }
+
+    let mut admin = client::connect(settings).await?;
+    names::find_unknown_names_online(settings, &mut admin, files, &[]).await
 }
 
 fn add_unknown_names_hint(mut unknown: Vec<String>) -> Vec<String> {
@@ -122,7 +138,8 @@ fn add_unknown_names_hint(mut unknown: Vec<String>) -> Vec<String> {
     unknown
 }
 
-/// Reads a policy set that is about to be applied. `declared` has the names that the same change creates.
+/// Reads and validates a policy set that is about to be applied. `declared` has the names that the
+/// same change creates.
 pub(crate) async fn read_and_validate_policies(
     settings: &ClientSettings,
     paths: &[PathBuf],
@@ -136,12 +153,15 @@ pub(crate) async fn read_and_validate_policies(
     }
 
     let mut admin = client::connect(settings).await?;
-    let unknown = names::find_unknown_names_online(settings, &mut admin, &files, declared).await?;
+    let unknown_names =
+        names::find_unknown_names_online(settings, &mut admin, &files, declared).await?;
+
+    // A name that does not exist is an error, unless the user expects it to exist later.
     let prefix = if allow_unknown { "warning: " } else { "" };
-    for line in &unknown {
-        print_note(&format!("{prefix}{line}"));
+    for message in &unknown_names {
+        print_note(&format!("{prefix}{message}"));
     }
-    if !unknown.is_empty() && !allow_unknown {
+    if !unknown_names.is_empty() && !allow_unknown {
         return Err(Failure::other(
             "nothing was applied; correct the names, or add --allow-unknown if they will exist later",
         ));
@@ -167,32 +187,42 @@ async fn apply(settings: &ClientSettings, arguments: ApplyPolicyArgs) -> Result<
     )
 }
 
-/// Replaces the set in force, which must have the digest `replaces` unless that is empty.
+/// Replaces the policy set in force with `files`. Unless `replaces` is empty, it must be the
+/// digest of the set in force.
 async fn submit_policy_set(
     settings: &ClientSettings,
     admin: &mut AdminClient,
     files: &[PolicyFile],
     replaces: String,
-    PolicyApprovalArgs { wait, lake }: &PolicyApprovalArgs,
+    approval: &PolicyApprovalArgs,
 ) -> Result<v1::SubmitReply> {
-    let command = |plan: &str| {
-        let policies = Some(v1::PolicySet { files: files.iter().map(Into::into).collect() });
-        let apply =
-            v1::ApplyPolicies { policies, replaces: replaces.clone(), plan: plan.to_owned() };
+    let command_with_plan = |plan: &str| {
+        let policy_set = v1::PolicySet { files: files.iter().map(Into::into).collect() };
+        let apply = v1::ApplyPolicies {
+            policies: Some(policy_set),
+            replaces: replaces.clone(),
+            plan: plan.to_owned(),
+        };
         v1::Command { command: Some(Command::ApplyPolicies(apply)) }
     };
 
-    // A plan takes time, so it is made only for a new request.
-    let plan = match admin.submit(command("")).await {
-        Err(status) if client::pending_approval_id(&status) == Some("") => {
-            plan::plan_text_for_approver(settings, lake, files).await
-        }
-        Err(status) if client::pending_approval_id(&status).is_some() => String::new(),
-        reply => return Ok(reply?.into_inner()),
+    // A plan takes time to make and only an approver needs it, so the first attempt has none.
+    let status = match admin.submit(command_with_plan("")).await {
+        Ok(reply) => return Ok(reply.into_inner()),
+        Err(status) => status,
     };
 
-    client::submit_with_approval(admin, *wait, async |admin| admin.submit(command(&plan)).await)
-        .await
+    let plan = match client::pending_approval_id(&status) {
+        // An empty ID means that the control plane needs a plan for a new approval request.
+        Some("") => plan::plan_text_for_approver(settings, &approval.lake, files).await,
+        Some(_existing_request) => String::new(),
+        None => return Err(status.into()),
+    };
+
+    client::submit_with_approval(admin, approval.wait, async |admin| {
+        admin.submit(command_with_plan(&plan)).await
+    })
+    .await
 }
 
 async fn show(settings: &ClientSettings, default_pack: bool) -> Result<CommandOutcome> {

@@ -160,56 +160,61 @@ fn matches_like_pattern(text: &str, pattern: &str) -> bool {
     })
 }
 
-/// Like [`KnownNames::unknown_name_messages`], with the names of a running installation. Schemas are read only as far as needed.
+/// Returns a message for each name in `files` that the running installation does not know.
+/// The names in `declared` count as known.
 pub(super) async fn find_unknown_names_online(
     settings: &ClientSettings,
     admin: &mut AdminClient,
     files: &[PolicyFile],
     declared: &[(Kind, String)],
 ) -> Result<Vec<String>> {
-    let mut known = KnownNames::built_in();
+    // Nothing is fetched if the files use only built-in and declared names.
+    let mut known_names = KnownNames::built_in();
     for (kind, name) in declared {
-        known.add(*kind, name);
+        known_names.add(*kind, name);
     }
-    if known.unknown_references(files).is_empty() {
+    if known_names.unknown_references(files).is_empty() {
         return Ok(Vec::new());
     }
 
+    // Add the names of all principals, groups, environments and databases.
     let (principals, groups) = installation::fetch_identities(admin).await?;
-    known.add_identities(&principals, &groups);
+    known_names.add_identities(&principals, &groups);
 
-    let environments =
-        admin.list_environments(writ_proto::v1::Empty {}).await?.into_inner().environments;
-    for environment in environments {
-        known.add(Kind::Environment, environment.name);
+    let reply = admin.list_environments(writ_proto::v1::Empty {}).await?.into_inner();
+    for environment in reply.environments {
+        known_names.add(Kind::Environment, environment.name);
     }
 
     let databases = installation::fetch_databases(admin).await?;
     for database in &databases {
-        known.add_database(database, &[]);
+        known_names.add_database(database, &[]);
     }
 
+    // Read a database's schema only if it may define a name that is still unknown.
     for database in &databases {
         let name = database.name.as_str();
         let classified_kinds = [Kind::ColumnOfAnyDatabase, Kind::Tag, Kind::TagPattern];
-        if may_define_any(name, &known.unknown_references(files), &classified_kinds) {
+        let unknown = known_names.unknown_references(files);
+        if may_define_any(name, &unknown, &classified_kinds) {
             let classifications = installation::fetch_classifications(admin, database).await?;
-            known.add_database(database, &classifications);
+            known_names.add_database(database, &classifications);
         }
 
-        // Only an edge knows views and functions.
-        if may_define_any(name, &known.unknown_references(files), &[Kind::ColumnOfAnyDatabase]) {
+        // Only an edge knows views and functions, so they need its catalog.
+        let still_unknown = known_names.unknown_references(files);
+        if may_define_any(name, &still_unknown, &[Kind::ColumnOfAnyDatabase]) {
             match installation::fetch_catalog(settings, database).await {
-                Ok(catalog) => known.add_catalog(database, &catalog),
-                Err(why) => print_note(&format!(
-                    "note: the views and functions of {} are not known: {why}",
+                Ok(catalog) => known_names.add_catalog(database, &catalog),
+                Err(failure) => print_note(&format!(
+                    "note: the views and functions of {} are not known: {failure}",
                     database.name
                 )),
             }
         }
     }
 
-    Ok(known.unknown_name_messages(files))
+    Ok(known_names.unknown_name_messages(files))
 }
 
 /// Returns true if one of `references` names something in `database`, or is of one of `kinds`.

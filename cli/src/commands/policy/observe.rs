@@ -10,7 +10,7 @@ use crate::failure::{CommandOutcome, Failure, Result};
 use crate::output::{format_time, print_result};
 use crate::settings::ClientSettings;
 
-/// Runs `writ policy observe`.
+/// Runs `writ policy observe`, which starts or stops observe mode for a service.
 pub(super) async fn run(
     settings: &ClientSettings,
     arguments: ObserveArgs,
@@ -20,48 +20,59 @@ pub(super) async fn run(
     let reason = reason.unwrap_or_default();
     let mut admin = client::connect(settings).await?;
 
-    if !stop {
-        let request =
-            v1::ObserveServiceRequest { service: service.clone(), duration_ms: duration, reason };
-        let v1::Approval { id, access_ends_at_micros: ends_at, .. } =
-            admin.observe_service(request).await?.into_inner();
-
-        let is_pending = ends_at == 0;
-        let status = if is_pending { "pending" } else { "active" };
-        let text = if is_pending {
-            format!(
-                "observe mode for {service} waits for another administrator: writ approvals approve {id}"
-            )
-        } else {
-            format!("{service} is in observe mode until {}", format_time(ends_at))
-        };
-        let value = json!({ "id": id, "status": status, "ends_at": format_time(ends_at) });
-        print_result(settings.format, &text, &value);
+    if stop {
+        stop_observing(&mut admin, &service, &reason).await?;
+        let text = format!("observe mode for {service} has ended");
+        print_result(settings.format, &text, &json!({ "status": "ended" }));
         return Ok(CommandOutcome::Done);
     }
 
+    let request =
+        v1::ObserveServiceRequest { service: service.clone(), duration_ms: duration, reason };
+    let approval = admin.observe_service(request).await?.into_inner();
+
+    // The access has no end time until it is approved.
+    let is_pending = approval.access_ends_at_micros == 0;
+    let ends_at = format_time(approval.access_ends_at_micros);
+    let id = approval.id;
+
+    let status = if is_pending { "pending" } else { "active" };
+    let text = if is_pending {
+        format!(
+            "observe mode for {service} waits for another administrator: writ approvals approve {id}"
+        )
+    } else {
+        format!("{service} is in observe mode until {ends_at}")
+    };
+    let value = json!({ "id": id, "status": status, "ends_at": ends_at });
+    print_result(settings.format, &text, &value);
+    Ok(CommandOutcome::Done)
+}
+
+/// Revokes each pending or active approval of observe mode for `service`. Fails if there is none.
+async fn stop_observing(
+    admin: &mut client::AdminClient,
+    service: &str,
+    reason: &str,
+) -> Result<()> {
     let request = v1::ListApprovalsRequest { all: true, recent: 0 };
-    let mut open = admin.list_approvals(request).await?.into_inner().approvals;
-    open.retain(|approval| {
-        let is_open =
-            approval.status() == ApprovalStatus::Pending || approval.access_ends_at_micros != 0;
+    let mut approvals = admin.list_approvals(request).await?.into_inner().approvals;
+
+    approvals.retain(|approval| {
+        // An approval has an end time only while its access is in effect.
+        let is_active = approval.access_ends_at_micros != 0;
+        let is_pending = approval.status() == ApprovalStatus::Pending;
         let is_for_service =
             approval.request.as_ref().is_some_and(|request| request.principal == service);
-        is_open && is_for_service && approval.is_for_observe_mode()
+        (is_active || is_pending) && is_for_service && approval.is_for_observe_mode()
     });
-    if open.is_empty() {
+    if approvals.is_empty() {
         return Err(Failure::other(format!("{service} is not in observe mode")));
     }
 
-    for v1::Approval { id, .. } in open {
-        let revoke = v1::RevokeApproval { id, reason: reason.clone() };
-        client::submit(&mut admin, Command::RevokeApproval(revoke)).await?;
+    for approval in approvals {
+        let revoke = v1::RevokeApproval { id: approval.id, reason: reason.to_owned() };
+        client::submit(admin, Command::RevokeApproval(revoke)).await?;
     }
-
-    print_result(
-        settings.format,
-        &format!("observe mode for {service} has ended"),
-        &json!({ "status": "ended" }),
-    );
-    Ok(CommandOutcome::Done)
+    Ok(())
 }

@@ -64,32 +64,36 @@ pub(crate) async fn plan_text_for_approver(
     text
 }
 
+/// Decides the statements of the last `period` again under the policy in `files`, and reports how
+/// the decisions would change.
 async fn replay_traffic(
     settings: &ClientSettings,
     lake: &LakeAddress,
     files: &[PolicyFile],
     period: DurationMs,
 ) -> Result<PlanReport> {
+    const GROUPS_PER_PROGRESS_NOTE: usize = 5_000;
+
     let proposed = Arc::new(files::compile(files)?);
     let mut admin = client::connect(settings).await?;
-    let unknown = names::find_unknown_names_online(settings, &mut admin, files, &[]).await?;
+    let unknown_names = names::find_unknown_names_online(settings, &mut admin, files, &[]).await?;
 
+    // The replay needs the policies that were in force during the period, and the databases.
     let history = history::load(&mut admin).await?;
-    let active_digest = policy_digest(&history.versions[history.current_version()].files);
+    let active_version = &history.versions[history.current_version()];
+    let active_digest = policy_digest(&active_version.files);
     let since = traffic::period_start(period);
     let databases = installation::fetch_databases(&mut admin).await?;
-    let mut replayer = TrafficReplayer::new(
-        history,
-        since,
-        databases,
-        Some((files, Arc::clone(&proposed))),
-        writ_engines::server_activity,
-    )
-    .ok_or_else(|| Failure::other("the policy in force does not compile; upgrade writ"))?;
+    let proposal = Some((files, Arc::clone(&proposed)));
+    let mut replayer =
+        TrafficReplayer::new(history, since, databases, proposal, writ_engines::server_activity)
+            .ok_or_else(|| Failure::other("the policy in force does not compile; upgrade writ"))?;
 
-    let keys = replayer.context_columns();
-    let traffic = traffic::load(settings, lake, period, TrafficScope::Everyone, keys).await?;
-    if traffic.groups.is_empty() {
+    // The lake groups the statements that differ in nothing that the policies read.
+    let columns = replayer.context_columns();
+    let traffic = traffic::load(settings, lake, period, TrafficScope::Everyone, columns).await?;
+    let group_count = traffic.groups.len();
+    if group_count == 0 {
         return Err(Failure::other(format!(
             "no statement was recorded in the last {}; use a longer --since",
             period.describe()
@@ -97,18 +101,16 @@ async fn replay_traffic(
     }
 
     let mut report = PlanReport::new(period, replayer.current_policies(), &proposed, active_digest);
-    report.warnings =
-        unknown.into_iter().chain(proposed.warnings().iter().map(ToString::to_string)).collect();
+    report.warnings = unknown_names;
+    report.warnings.extend(proposed.warnings().iter().map(ToString::to_string));
 
-    for (done, group) in traffic.groups.iter().enumerate() {
-        if done % 5_000 == 4_999 {
-            print_note(&format!(
-                "replayed {} of {} distinct cases",
-                done + 1,
-                traffic.groups.len()
-            ));
+    for (index, group) in traffic.groups.iter().enumerate() {
+        let number = index + 1;
+        if number.is_multiple_of(GROUPS_PER_PROGRESS_NOTE) {
+            print_note(&format!("replayed {number} of {group_count} distinct cases"));
         }
-        report.add(group, replayer.replay(&traffic, group, None));
+        let outcome = replayer.replay(&traffic, group, None);
+        report.add(group, outcome);
     }
 
     Ok(report)

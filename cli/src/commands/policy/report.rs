@@ -71,34 +71,39 @@ pub(super) struct PlanReport {
 }
 
 impl PlanReport {
+    /// Creates a report that lists the rules in which `proposed` differs from `current`. It has no
+    /// statements yet.
     pub(super) fn new(
         period: DurationMs,
         current: &Policies,
         proposed: &Policies,
         active_digest: String,
     ) -> Self {
-        let before = current.rule_sources();
-        let after = proposed.rule_sources();
+        let old_sources = current.rule_sources();
+        let new_sources = proposed.rule_sources();
+
+        // Group the IDs of the rules that differ by the kind of change.
         let mut rules: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-        let added_ids = after.keys().filter(|id| !before.contains_key(*id));
-        for id in before.keys().chain(added_ids) {
-            let kind = match (before.get(id), after.get(id)) {
+        let added_ids = new_sources.keys().filter(|id| !old_sources.contains_key(*id));
+        for id in old_sources.keys().chain(added_ids) {
+            let change = match (old_sources.get(id), new_sources.get(id)) {
                 (None, _) => "added",
                 (_, None) => "removed",
                 (old, new) if old != new => "changed",
-                _ => continue,
+                _unchanged => continue,
             };
-            rules.entry(kind).or_default().push(id.to_string());
+            rules.entry(change).or_default().push(id.to_string());
         }
+
         Self {
             period,
             active_digest,
             rules,
-            statements: Default::default(),
-            changed: Default::default(),
-            changes: Default::default(),
-            skipped: Default::default(),
-            warnings: Default::default(),
+            statements: 0,
+            changed: 0,
+            changes: BTreeMap::new(),
+            skipped: BTreeMap::new(),
+            warnings: Vec::new(),
         }
     }
 
@@ -177,65 +182,78 @@ impl PlanReport {
         })
     }
 
+    /// Renders the report as a heading, a list of facts, and a table of the changed decisions.
     pub(super) fn render_paragraphs(&self, format: PlanFormat) -> Vec<String> {
-        let is_markdown = format == PlanFormat::Markdown;
-        // Clients choose SQL and names, and must not be able to add links or markup to a pull request.
-        let code = |text: &str| {
-            if !is_markdown {
-                return text.to_owned();
-            }
-            let escaped = text.replace('`', "'").replace('|', "\\|").replace(['\n', '\r'], " ");
-            format!("`{escaped}`")
-        };
-
         let summary = self.summary_sentence();
-        let heading =
-            if is_markdown { format!("### Policy plan\n\n**{summary}**") } else { summary };
+        let facts = self.render_facts(format);
 
-        let replayed = format_thousands(self.replayed_count());
-        let period = self.period.describe();
-        let mut facts = vec![format!(
-            "Replayed {replayed} of {} from the last {period}. The plan says nothing about statements that nobody sent.",
-            pluralize(self.statements, "statement")
-        )];
-        for (kind, ids) in &self.rules {
-            let ids: Vec<String> = ids.iter().map(|id| code(id)).collect();
-            facts.push(format!("Rules {kind}: {}", ids.join(", ")));
+        let mut paragraphs = Vec::new();
+        if format == PlanFormat::Markdown {
+            paragraphs.push(format!("### Policy plan\n\n**{summary}**"));
+            paragraphs.push(format!("- {}", facts.join("\n- ")));
+        } else {
+            paragraphs.push(summary);
+            paragraphs.push(facts.join("\n"));
         }
-        for warning in &self.warnings {
-            facts.push(format!("Warning: {}", code(warning)));
-        }
-        for (why, tally) in &self.skipped {
-            let count = pluralize(tally.count, "statement");
-            let example = code(&tally.first_example());
-            facts.push(format!(
-                "Not replayed: {count}, because {}. Example: {example}",
-                why.as_str()
-            ));
-        }
-        let facts =
-            if is_markdown { format!("- {}", facts.join("\n- ")) } else { facts.join("\n") };
 
+        // The table has one row for each combination of change, cause and principal.
         let mut rows = Vec::new();
         for ((change, cause, principal), tally) in self.changes.iter().take(ROWS_MAX) {
             rows.push(vec![
                 change.as_str().to_owned(),
-                code(cause),
-                code(principal),
+                Self::render_code(format, cause),
+                Self::render_code(format, principal),
                 format_thousands(tally.count),
-                code(&tally.first_example()),
+                Self::render_code(format, &tally.first_example()),
             ]);
         }
-
-        let mut paragraphs = vec![heading, facts];
         if !rows.is_empty() {
             paragraphs.push(render_change_rows(format, rows));
         }
+
         if self.changes.len() > ROWS_MAX {
             let omitted = self.changes.len() - ROWS_MAX;
             paragraphs.push(format!("{omitted} more rows are in the output of --json."));
         }
         paragraphs
+    }
+
+    /// Returns lines that describe the replay's coverage, the changed rules and the warnings.
+    fn render_facts(&self, format: PlanFormat) -> Vec<String> {
+        let replayed = format_thousands(self.replayed_count());
+        let total = pluralize(self.statements, "statement");
+        let period = self.period.describe();
+        let mut facts = vec![format!(
+            "Replayed {replayed} of {total} from the last {period}. The plan says nothing about statements that nobody sent."
+        )];
+
+        for (change, ids) in &self.rules {
+            let names: Vec<String> = ids.iter().map(|id| Self::render_code(format, id)).collect();
+            facts.push(format!("Rules {change}: {}", names.join(", ")));
+        }
+
+        for warning in &self.warnings {
+            facts.push(format!("Warning: {}", Self::render_code(format, warning)));
+        }
+
+        for (obstacle, tally) in &self.skipped {
+            let count = pluralize(tally.count, "statement");
+            let reason = obstacle.as_str();
+            let example = Self::render_code(format, &tally.first_example());
+            facts.push(format!("Not replayed: {count}, because {reason}. Example: {example}"));
+        }
+        facts
+    }
+
+    /// Renders `text` as a code span in Markdown, and unchanged in the other formats.
+    ///
+    /// Clients choose SQL and names, and must not be able to add links or markup to a pull request.
+    fn render_code(format: PlanFormat, text: &str) -> String {
+        if format != PlanFormat::Markdown {
+            return text.to_owned();
+        }
+        let escaped = text.replace('`', "'").replace('|', "\\|").replace(['\n', '\r'], " ");
+        format!("`{escaped}`")
     }
 }
 

@@ -87,42 +87,47 @@ impl SchemaSnapshot {
 
     /// Returns the names of the parts that differ. Statistics and the order of objects are ignored.
     fn differing_parts(&self, other: &Self) -> Vec<&'static str> {
-        fn debug_string_set<T: std::fmt::Debug>(
-            items: impl IntoIterator<Item = T>,
-        ) -> BTreeSet<String> {
-            items.into_iter().map(|it| format!("{it:?}")).collect()
-        }
-
-        let named_parts = |snapshot: &Self| {
-            let catalog = &snapshot.catalog;
-            let code = &catalog.implicit_code;
-            let tags = snapshot.classifications.iter().map(|entry| (&entry.column, &entry.tag));
-            let tables = catalog
-                .relations
-                .iter()
-                .map(|table| Relation { row_estimate: 0.0, ..table.clone() });
-            let functions =
-                &debug_string_set(&catalog.functions) | &debug_string_set(&code.functions);
-            [
-                ("database settings", debug_string_set([&snapshot.database])),
-                ("groups", debug_string_set(&snapshot.groups)),
-                ("principals", debug_string_set(&snapshot.principals)),
-                ("tags", debug_string_set(tags)),
-                ("tables", debug_string_set(tables)),
-                ("constraints", debug_string_set(code.keys.iter())),
-                ("functions", functions),
-                ("triggers", debug_string_set(&code.hooks)),
-                ("definitions", debug_string_set(&catalog.engine_definitions)),
-            ]
-        };
+        let our_parts = self.comparable_parts();
+        let their_parts = other.comparable_parts();
 
         let mut differing = Vec::new();
-        for ((name, ours), (_, theirs)) in named_parts(self).into_iter().zip(named_parts(other)) {
+        for ((name, ours), (_, theirs)) in our_parts.into_iter().zip(their_parts) {
             if ours != theirs {
                 differing.push(name);
             }
         }
         differing
+    }
+
+    /// Returns each part of the snapshot with its name. A part is a set of strings, so that the
+    /// order of its objects does not matter.
+    fn comparable_parts(&self) -> Vec<(&'static str, BTreeSet<String>)> {
+        fn string_set<T: std::fmt::Debug>(items: impl IntoIterator<Item = T>) -> BTreeSet<String> {
+            items.into_iter().map(|item| format!("{item:?}")).collect()
+        }
+
+        let catalog = &self.catalog;
+        let implicit_code = &catalog.implicit_code;
+        let tags = self.classifications.iter().map(|entry| (&entry.column, &entry.tag));
+
+        // A row estimate changes without any change to the schema, so it is cleared.
+        let tables =
+            catalog.relations.iter().map(|table| Relation { row_estimate: 0.0, ..table.clone() });
+
+        let mut functions = string_set(&catalog.functions);
+        functions.extend(string_set(&implicit_code.functions));
+
+        vec![
+            ("database settings", string_set([&self.database])),
+            ("groups", string_set(&self.groups)),
+            ("principals", string_set(&self.principals)),
+            ("tags", string_set(tags)),
+            ("tables", string_set(tables)),
+            ("constraints", string_set(implicit_code.keys.iter())),
+            ("functions", functions),
+            ("triggers", string_set(&implicit_code.hooks)),
+            ("definitions", string_set(&catalog.engine_definitions)),
+        ]
     }
 }
 
@@ -171,7 +176,8 @@ pub(super) fn index_by_database_name(
     }
 }
 
-/// Runs `writ policy snapshot`.
+/// Runs `writ policy snapshot`, which saves a snapshot of each database. With `--check`, it only
+/// reports whether the saved snapshots are up to date.
 pub(super) async fn run(
     settings: &ClientSettings,
     arguments: &SnapshotArgs,
@@ -180,9 +186,10 @@ pub(super) async fn run(
     if !dir.is_dir() {
         return Err(Failure::usage(format!("{} is not a directory", dir.display())));
     }
-
     let saved = load_from_directories(std::slice::from_ref(dir))?;
     let mut admin = client::connect(settings).await?;
+
+    // Use the databases that the user named, or else those with a saved snapshot, or else all.
     let names: Vec<String> = if !databases.is_empty() {
         databases.clone()
     } else if !saved.is_empty() {
@@ -195,40 +202,44 @@ pub(super) async fn run(
         return Err(Failure::other("there are no databases; add one with `writ databases add`"));
     }
 
-    let mut results = Vec::new();
+    // Take a fresh snapshot of each database, and either compare it or save it.
+    let mut rows = Vec::new();
     for name in names {
         let database = installation::fetch_database(&mut admin, &name).await?;
-        let name = qualified_database_name(&database);
+        let qualified_name = qualified_database_name(&database);
         let path = dir.join(format!("{}.{}{FILE_SUFFIX}", database.name, database.environment));
-        let fresh = SchemaSnapshot::capture(settings, &mut admin, database)
-            .await?
-            .strip_personal_and_transient();
+        let captured = SchemaSnapshot::capture(settings, &mut admin, database).await?;
+        let fresh = captured.strip_personal_and_transient();
 
-        let status = if !check {
+        let status = if *check {
+            describe_freshness(&saved, &qualified_name, &fresh)
+        } else {
             let text = fresh.to_json()?;
             std::fs::write(&path, text).map_err(|error| file_error(&path, error))?;
             "saved".to_owned()
-        } else if let Ok(position) = index_by_database_name(&saved, &name) {
-            let parts = saved[position].differing_parts(&fresh);
-            if parts.is_empty() {
-                "up to date".to_owned()
-            } else {
-                format!("out of date: {}", parts.join(", "))
-            }
-        } else {
-            "missing".to_owned()
         };
-        results.push(json!({ "database": name, "file": path, "status": status }));
+        rows.push(json!({ "database": qualified_name, "file": path, "status": status }));
     }
 
-    print_rows(
-        settings.format,
-        &[("DATABASE", "database"), ("FILE", "file"), ("STATUS", "status")],
-        &results,
-        "",
-    );
-    let is_current = !check || results.iter().all(|it| it["status"] == "up to date");
-    Ok(if is_current { CommandOutcome::Done } else { CommandOutcome::No })
+    let columns = [("DATABASE", "database"), ("FILE", "file"), ("STATUS", "status")];
+    print_rows(settings.format, &columns, &rows, "");
+
+    let has_check_failed = *check && rows.iter().any(|row| row["status"] != "up to date");
+    Ok(if has_check_failed { CommandOutcome::No } else { CommandOutcome::Done })
+}
+
+/// Describes how the saved snapshot of the database `name` compares with `fresh`.
+fn describe_freshness(saved: &[SchemaSnapshot], name: &str, fresh: &SchemaSnapshot) -> String {
+    let Ok(index) = index_by_database_name(saved, name) else {
+        return "missing".to_owned();
+    };
+
+    let parts = saved[index].differing_parts(fresh);
+    if parts.is_empty() {
+        "up to date".to_owned()
+    } else {
+        format!("out of date: {}", parts.join(", "))
+    }
 }
 
 #[cfg(test)]

@@ -72,49 +72,64 @@ impl SuggestedRule {
 
     /// Returns the rule in Cedar, whose strings are written as Rust's `Debug` writes them.
     fn to_cedar(&self, service: &PrincipalId, key: &RuleKey) -> String {
+        const EXAMPLES_MAX: usize = 3;
         let RuleKey { environment, database, permission } = key;
+
+        // The rule permits either calls of one function, or statements without an approval.
         let mut conditions = vec![format!("context.environment == {environment:?}")];
-        let (name, annotation, action, resource) = match permission {
+        let mut annotation = String::new();
+        let mut warning = "";
+        let (name, action, resource) = match permission {
             SuggestedPermission::Call(function) => {
-                ("call".to_owned(), String::new(), "Call", format!("== Function::{function:?}"))
+                warning = "// Masks do not apply inside the function.\n";
+                ("call".to_owned(), "Call", format!("== Function::{function:?}"))
             }
             SuggestedPermission::Exemption { holds, kinds } => {
-                for (attribute, values) in &self.values {
-                    if values.is_empty() {
-                        conditions.push(format!("context.{attribute}.isEmpty()"));
-                    } else {
-                        let list = Vec::from_iter(values);
-                        conditions.push(format!("{list:?}.containsAll(context.{attribute})"));
-                    }
-                }
-                if self.excludes_public {
-                    conditions.push("!context.schemas.contains(\"public\")".to_owned());
-                }
-                if !self.values.contains_key("defines") {
-                    conditions.push("!context.written.isEmpty()".to_owned());
-                }
-                (
-                    kinds.join("-"),
-                    format!("@exempt_from({holds:?})\n"),
-                    "WithoutApproval",
-                    format!("in Database::{database:?}"),
-                )
+                annotation = format!("@exempt_from({holds:?})\n");
+                conditions.extend(self.exemption_conditions());
+                (kinds.join("-"), "WithoutApproval", format!("in Database::{database:?}"))
             }
         };
 
+        let service_name = service.name();
+        let condition = conditions.join(" &&\n  ");
         let body = format!(
-            "{annotation}permit (principal == Service::{:?}, action == Action::{action:?}, resource {resource})\nwhen {{\n  {}\n}};",
-            service.name(),
-            conditions.join(" &&\n  "),
+            "{annotation}permit (principal == Service::{service_name:?}, action == Action::{action:?}, resource {resource})\nwhen {{\n  {condition}\n}};"
         );
 
-        let examples: String =
-            self.examples.iter().take(3).map(|sql| format!("//   {sql}\n")).collect();
-        let warning =
-            if action == "Call" { "// Masks do not apply inside the function.\n" } else { "" };
+        // A comment above the rule shows the reviewer some of the statements that it is for.
         let count = pluralize(self.count, "statement");
+        let mut comment = format!("// {count}, such as:\n");
+        for sql in self.examples.iter().take(EXAMPLES_MAX) {
+            comment += &format!("//   {sql}\n");
+        }
+
         let id = format!("observed.{name}.{}", short_digest(&body));
-        format!("// {count}, such as:\n{examples}{warning}@id({id:?})\n{body}")
+        format!("{comment}{warning}@id({id:?})\n{body}")
+    }
+
+    /// Returns the Cedar conditions that limit an exemption to statements like the observed ones.
+    fn exemption_conditions(&self) -> Vec<String> {
+        // Each attribute may have only the values that were observed.
+        let mut conditions = Vec::new();
+        for (attribute, values) in &self.values {
+            if values.is_empty() {
+                conditions.push(format!("context.{attribute}.isEmpty()"));
+            } else {
+                let list = Vec::from_iter(values);
+                conditions.push(format!("{list:?}.containsAll(context.{attribute})"));
+            }
+        }
+
+        if self.excludes_public {
+            conditions.push("!context.schemas.contains(\"public\")".to_owned());
+        }
+
+        // A rule that does not limit the defined objects applies only if a table is written.
+        if !self.values.contains_key("defines") {
+            conditions.push("!context.written.isEmpty()".to_owned());
+        }
+        conditions
     }
 }
 
@@ -144,55 +159,75 @@ fn observe_mode_statements(
     groups.filter_map(|group| Some((group, &traffic.facts_for_group(group)?.0)))
 }
 
+/// Returns rules that permit the statements that observe mode let through. `holds` has the IDs of
+/// the hold rules from which a rule may exempt a statement.
 fn suggest_rules(
     traffic: &RecordedTraffic,
     holds: &BTreeSet<String>,
 ) -> BTreeMap<RuleKey, SuggestedRule> {
+    // Statements that need the same permission in the same database share one rule.
     let mut rules: BTreeMap<RuleKey, SuggestedRule> = BTreeMap::new();
     for (group, facts) in observe_mode_statements(traffic) {
-        let environment = group.inputs.environment.as_str();
-        let database = group.inputs.database.as_str();
-
-        let mut permissions = Vec::new();
-        if group.rules().any(|rule| rule == OBSERVED_REFUSAL_RULE) {
-            for (schema, name) in facts.opaque.iter().filter_map(user_function_name) {
-                permissions.push(SuggestedPermission::Call(entity_id(&[database, schema, name])));
-            }
-        }
-        let held_by: Vec<&str> = group.rules().filter(|rule| holds.contains(*rule)).collect();
-        if !held_by.is_empty() {
-            let kinds = facts.kinds.iter().map(|kind| kind.as_str()).collect();
-            permissions.push(SuggestedPermission::Exemption { holds: held_by.join(", "), kinds });
-        }
-
-        for permission in permissions {
+        for permission in needed_permissions(group, facts, holds) {
             let key = RuleKey {
-                environment: environment.to_owned(),
-                database: database.to_owned(),
+                environment: group.inputs.environment.as_str().to_owned(),
+                database: group.inputs.database.as_str().to_owned(),
                 permission,
             };
-            rules.entry(key).or_default().add_statement_group(group, facts);
+            let rule = rules.entry(key).or_default();
+            rule.add_statement_group(group, facts);
         }
     }
 
-    // A service that creates schemas, such as one per tenant, will use schemas that do not exist yet.
-    let creates_schema = |facts: &StatementFacts| {
-        facts.kinds.contains(&StatementKind::Create) && facts.ddl.kinds.contains("schema")
-    };
-    for group in traffic.groups.iter().filter(|group| group.inputs.decision != "deny") {
-        let Some((facts, _)) = traffic.facts_for_group(group) else { continue };
-        if !creates_schema(facts) {
+    // A service that creates schemas, such as one per tenant, will use schemas that do not exist
+    // yet. Its rules for that database must cover them.
+    for group in &traffic.groups {
+        let inputs = &group.inputs;
+        if inputs.decision == "deny" {
             continue;
         }
+        let Some((facts, _)) = traffic.facts_for_group(group) else { continue };
+        let creates_schema =
+            facts.kinds.contains(&StatementKind::Create) && facts.ddl.kinds.contains("schema");
+        if !creates_schema {
+            continue;
+        }
+
         for (key, rule) in &mut rules {
-            if key.environment == group.inputs.environment && key.database == group.inputs.database
-            {
+            if key.environment == inputs.environment && key.database == inputs.database {
                 rule.extend_to_future_schemas();
             }
         }
     }
 
     rules
+}
+
+/// Returns the permissions that the statements of `group` need to run outside observe mode.
+fn needed_permissions(
+    group: &StatementGroup,
+    facts: &StatementFacts,
+    holds: &BTreeSet<String>,
+) -> Vec<SuggestedPermission> {
+    let mut permissions = Vec::new();
+
+    // A statement that would have been refused needs permission for each user function it calls.
+    if group.rules().any(|rule| rule == OBSERVED_REFUSAL_RULE) {
+        let database = group.inputs.database.as_str();
+        for (schema, name) in facts.opaque.iter().filter_map(user_function_name) {
+            let function = entity_id(&[database, schema, name]);
+            permissions.push(SuggestedPermission::Call(function));
+        }
+    }
+
+    // A statement that would have been held needs an exemption from those holds.
+    let held_by: Vec<&str> = group.rules().filter(|rule| holds.contains(*rule)).collect();
+    if !held_by.is_empty() {
+        let kinds = facts.kinds.iter().map(|kind| kind.as_str()).collect();
+        permissions.push(SuggestedPermission::Exemption { holds: held_by.join(", "), kinds });
+    }
+
+    permissions
 }
 
 /// Returns the syntax of templates for the database of `group`, or `None` if its engine has no templates. The engine of
@@ -220,39 +255,12 @@ fn write_templates_for_holds(
     service: &PrincipalId,
     directory: &Path,
 ) -> Result<u64> {
+    // Groups that yield the same template get the same name, so it is written once.
     let mut templates = BTreeMap::new();
     for (group, facts) in observe_mode_statements(traffic) {
-        if !facts.opaque.is_empty() || !facts.defines.is_empty() {
-            continue;
+        if let Some((name, text)) = suggest_template(group, facts, databases, service) {
+            templates.insert(name, text);
         }
-        let Some(syntax) = template_syntax(databases, group) else { continue };
-        let mut texts = vec![group.examples[0].as_str(), &group.examples[1]];
-        if texts[0].contains('…') {
-            continue;
-        }
-        let Some(key) = syntax.key(texts[0]) else {
-            continue;
-        };
-
-        texts.retain(|text| syntax.key(text).as_ref() == Some(&key));
-        let Some((sql, parameters)) = syntax.suggest(&texts) else { continue };
-        let Some(kind) = facts.kinds.iter().find(|kind| kind.is_modifying()) else { continue };
-
-        let database = format!("{}/{}", group.inputs.environment, group.inputs.database);
-        let name =
-            format!("{}_{}", kind.as_str(), short_digest(&format!("{service} {database} {sql}")));
-        let database = json!(database);
-        let sql = json!(sql);
-        let parameters = json!(parameters);
-        let limits = format!(
-            "max_rows: 100\nruns_per_hour: 1000\nexpires_in: 30d\nprincipals: [\"{service}\"]\n"
-        );
-        templates.insert(
-            name.clone(),
-            format!(
-                "name: {name}\ndatabase: {database}\nsql: {sql}\nparameters: {parameters}\n{limits}"
-            ),
-        );
     }
 
     std::fs::create_dir_all(directory).map_err(|error| file_error(directory, error))?;
@@ -264,7 +272,54 @@ fn write_templates_for_holds(
     Ok(templates.len() as u64)
 }
 
-/// Runs `writ policy suggest`.
+/// Returns the name and the YAML text of a template for the statements of `group`, or `None` if
+/// no template can cover them.
+fn suggest_template(
+    group: &StatementGroup,
+    facts: &StatementFacts,
+    databases: &[DatabaseProfile],
+    service: &PrincipalId,
+) -> Option<(String, String)> {
+    // The statement must be fully analyzed, and must not define, alter or drop an object.
+    if !facts.opaque.is_empty() || !facts.defines.is_empty() {
+        return None;
+    }
+    let syntax = template_syntax(databases, group)?;
+
+    // An ellipsis marks a text that was not recorded in full.
+    let [first_example, second_example] = &group.examples;
+    if first_example.contains('…') {
+        return None;
+    }
+
+    // The second example is used only if it differs from the first in nothing but its values.
+    let key = syntax.key(first_example)?;
+    let mut examples = vec![first_example.as_str()];
+    if syntax.key(second_example) == Some(key) {
+        examples.push(second_example.as_str());
+    }
+    let (sql, parameters) = syntax.suggest(&examples)?;
+
+    // Only a change gets a template. Its name is the kind of change and a digest.
+    let kind = facts.kinds.iter().find(|kind| kind.is_modifying())?;
+    let database = format!("{}/{}", group.inputs.environment, group.inputs.database);
+    let digest = short_digest(&format!("{service} {database} {sql}"));
+    let name = format!("{}_{digest}", kind.as_str());
+
+    // JSON is valid YAML, so it serves to quote the values.
+    let limits = format!(
+        "max_rows: 100\nruns_per_hour: 1000\nexpires_in: 30d\nprincipals: [\"{service}\"]\n"
+    );
+    let text = format!(
+        "name: {name}\ndatabase: {}\nsql: {}\nparameters: {}\n{limits}",
+        json!(database),
+        json!(sql),
+        json!(parameters)
+    );
+    Some((name, text))
+}
+
+/// Runs `writ policy suggest`, which prints rules that permit what a service did in observe mode.
 pub(super) async fn run(
     settings: &ClientSettings,
     arguments: &SuggestArgs,
@@ -272,31 +327,34 @@ pub(super) async fn run(
     let SuggestArgs { service, since, templates, lake } = arguments;
     let mut admin = client::connect(settings).await?;
     let active_files = files::fetch_active(&mut admin).await?;
-    let in_force = files::compile(&active_files)?;
-    let holds = in_force
-        .rule_summaries(&[])
-        .into_iter()
-        // An exemption from the hold on stored code gives the rights of the database's owner.
-        .filter(|rule| rule.effect == "hold" && rule.id.as_str() != "pack.hold-code")
-        .map(|rule| rule.id.to_string())
-        .collect();
+    let active_policies = files::compile(&active_files)?;
 
-    let traffic =
-        traffic::load(settings, lake, DurationMs(*since), TrafficScope::Actor(service), &[])
-            .await?;
-    let rules: Vec<String> = suggest_rules(&traffic, &holds)
-        .iter()
-        .map(|(key, rule)| rule.to_cedar(service, key))
-        .collect();
+    // Collect the holds from which a suggested rule may exempt the service. The hold on stored
+    // code is left out, because an exemption from it gives the rights of the database's owner.
+    let mut holds = BTreeSet::new();
+    for rule in active_policies.rule_summaries(&[]) {
+        if rule.effect == "hold" && rule.id.as_str() != "pack.hold-code" {
+            holds.insert(rule.id.to_string());
+        }
+    }
+
+    // Derive the rules from the service's recorded statements.
+    let scope = TrafficScope::Actor(service);
+    let traffic = traffic::load(settings, lake, DurationMs(*since), scope, &[]).await?;
+    let mut rules = Vec::new();
+    for (key, rule) in suggest_rules(&traffic, &holds) {
+        rules.push(rule.to_cedar(service, &key));
+    }
     if rules.is_empty() {
-        let count = traffic.groups.iter().map(|it| it.count).sum();
+        let count = traffic.groups.iter().map(|group| group.count).sum();
+        let statements = pluralize(count, "statement");
         let period = DurationMs(*since).describe();
         return Err(Failure::other(format!(
-            "{service} sent {} in the last {period}, and observe mode lifted no hold; see `writ policy observe --help`",
-            pluralize(count, "statement")
+            "{service} sent {statements} in the last {period}, and observe mode lifted no hold; see `writ policy observe --help`"
         )));
     }
 
+    // With `--templates`, the held changes are also written as template files.
     if let Some(directory) = templates {
         let mut admin = client::connect(settings).await?;
         let databases = installation::fetch_databases(&mut admin).await?;

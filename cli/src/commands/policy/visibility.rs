@@ -36,56 +36,76 @@ pub(crate) async fn run(
     query: VisibilityQuery,
 ) -> Result<CommandOutcome> {
     let mut admin = client::connect(settings).await?;
-    let VisibilityQuery { principal, database, column, policies } = query;
-    let database = installation::fetch_database(&mut admin, &database).await?;
+    let database = installation::fetch_database(&mut admin, &query.database).await?;
     let classifications = installation::fetch_classifications(&mut admin, &database).await?;
-    let policy_files = files::read_or_fetch_active(&mut admin, &policies).await?;
+    let policy_files = files::read_or_fetch_active(&mut admin, &query.policies).await?;
     let policies = files::compile(&policy_files)?;
 
-    let (principals, _) = installation::fetch_identities(&mut admin).await?;
-    let actor = resolve_actor(&principals, &principal)
+    let (principals, _groups) = installation::fetch_identities(&mut admin).await?;
+    let actor = resolve_actor(&principals, &query.principal)
         .map_err(|error| Failure::other(error.to_string()))?
         .with_groups_at(Timestamp(now_micros()));
 
-    let seen = column_rows(&policies, &actor, &database.into(), &classifications)?;
-    let wanted = |row: &Value| match &column {
-        Some(column) => row["column"] == json!(column),
-        None => row["holds"] != json!("harmless") || row["sees"] != json!(UNMASKED_LABEL),
-    };
-    let seen: Vec<Value> = seen.into_iter().filter(wanted).collect();
+    let mut rows = column_rows(&policies, &actor, &database.into(), &classifications)?;
+    let is_unmasked = |row: &Value| row["sees"] == json!(UNMASKED_LABEL);
+    match &query.column {
+        Some(column) => rows.retain(|row| row["column"] == json!(column)),
+        // The full list omits the harmless columns that the principal sees unmasked.
+        None => rows.retain(|row| row["holds"] != json!("harmless") || !is_unmasked(row)),
+    }
 
     let columns = [("COLUMN", "column"), ("HOLDS", "holds"), ("SEES", "sees"), ("WHY", "why")];
-    print_rows(settings.format, &columns, &seen, "no such columns yet");
+    print_rows(settings.format, &columns, &rows, "no such columns yet");
 
-    let all_seen = !seen.is_empty() && seen.iter().all(|row| row["sees"] == json!(UNMASKED_LABEL));
-    Ok(if column.is_none() || all_seen { CommandOutcome::Done } else { CommandOutcome::No })
+    if query.column.is_none() {
+        return Ok(CommandOutcome::Done);
+    }
+
+    // A column that does not exist counts as not readable.
+    let is_readable = !rows.is_empty() && rows.iter().all(is_unmasked);
+    Ok(if is_readable { CommandOutcome::Done } else { CommandOutcome::No })
 }
 
-/// Returns one row per column. Fails if the principal may not connect, or if its masks cannot be determined.
+/// Returns one row per column, with what `actor` sees of it. Fails if the actor may not connect,
+/// or if its masks cannot be determined.
 fn column_rows(
     policies: &Policies,
     actor: &Actor,
     database: &SimulatedDatabase,
-    known: &[ColumnClassification],
+    classifications: &[ColumnClassification],
 ) -> Result<Vec<Value>> {
+    // Simulate a session that starts now. An agent gets the default delegation.
+    let now = Timestamp(now_micros());
     let delegated = default_agent_delegation(actor).map(Into::into);
-    let context = RequestContext { delegated, ..RequestContext::at_time(Timestamp(now_micros())) };
-    let session =
-        SimulatedSession::connect(policies, actor, database, &context).map_err(|refusal| {
-            let reason =
-                if let Verdict::Deny(it) = &refusal.verdict { it.reason.as_str() } else { "" };
-            Failure::other(format!(
+    let context = RequestContext { delegated, ..RequestContext::at_time(now) };
+    let session = match SimulatedSession::connect(policies, actor, database, &context) {
+        Ok(session) => session,
+        Err(refusal) => {
+            let reason = match &refusal.verdict {
+                Verdict::Deny(denial) => denial.reason.as_str(),
+                _ => "",
+            };
+            return Err(Failure::other(format!(
                 "{} may not connect to {}: {reason}",
                 actor.principal.id, database.entry.name
-            ))
-        })?;
-
-    let views = column_views(&session, known).map_err(|denial| Failure::other(denial.reason))?;
-    let row = |ColumnView { found, sees, reason, .. }| {
-        let holds = found.tag.as_ref().map_or("harmless", |tag| tag.as_str());
-        json!({ "column": found.column.to_string(), "holds": holds, "sees": sees, "why": reason })
+            )));
+        }
     };
-    Ok(views.into_iter().map(row).collect())
+
+    let views =
+        column_views(&session, classifications).map_err(|denial| Failure::other(denial.reason))?;
+
+    let mut rows = Vec::new();
+    for ColumnView { found: classification, sees, reason, .. } in views {
+        let holds = classification.tag.as_ref().map_or("harmless", |tag| tag.as_str());
+        rows.push(json!({
+            "column": classification.column.to_string(),
+            "holds": holds,
+            "sees": sees,
+            "why": reason,
+        }));
+    }
+    Ok(rows)
 }
 
 #[cfg(test)]

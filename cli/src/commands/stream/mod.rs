@@ -59,35 +59,45 @@ fn save_cursor(path: &Path, place: LakePosition) -> Result<()> {
 pub(super) async fn run(settings: &ClientSettings, stream: &StreamArgs) -> Result<CommandOutcome> {
     let receiver = SiemReceiver::from_args(stream)?;
     let client = audit::connect_and_warn_if_restricted(settings, &stream.lake).await?;
-    let newest = audit::newest_lake_index(&client).await?;
+    let newest_index = audit::newest_lake_index(&client).await?;
 
-    let mut place = match read_cursor(&stream.cursor)? {
-        Some(LakePosition { index: kept, ingested_by_us: None })
-            if newest.is_some_and(|newest| kept > newest) =>
-        {
-            let why = "the cursor belongs to another lake, or this lake was rolled back; delete the file to start over";
-            return Err(file_error(&stream.cursor, format!("record {kept} does not exist: {why}")));
-        }
-        Some(kept) => kept,
+    // Resume at the saved cursor. A first run starts at the lake's end, or with `--all` at its
+    // beginning.
+    let mut position = match read_cursor(&stream.cursor)? {
+        Some(saved) => saved,
         None if stream.all => LakePosition { index: INDEX_BEFORE_FIRST, ingested_by_us: None },
-        None => LakePosition { index: newest.unwrap_or(INDEX_BEFORE_FIRST), ingested_by_us: None },
+        None => {
+            let index = newest_index.unwrap_or(INDEX_BEFORE_FIRST);
+            LakePosition { index, ingested_by_us: None }
+        }
     };
-    save_cursor(&stream.cursor, place)?;
+
+    // A cursor beyond the lake's end can be corrected only if it has an ingestion time.
+    if let Some(newest_index) = newest_index
+        && position.index > newest_index
+        && position.ingested_by_us.is_none()
+    {
+        let advice = "the cursor belongs to another lake, or this lake was rolled back; delete the file to start over";
+        let message = format!("record {} does not exist: {advice}", position.index);
+        return Err(file_error(&stream.cursor, message));
+    }
+    save_cursor(&stream.cursor, position)?;
     drop(client);
 
-    print_note(&format!("sending statements from record {} on to {receiver}", place.index + 1));
-    let send = async {
-        let mut pauses = ReconnectBackoff::default();
+    print_note(&format!("sending statements from record {} on to {receiver}", position.index + 1));
+    let send_forever = async {
+        let mut backoff = ReconnectBackoff::default();
         loop {
-            let before = place.index;
-            let Err(error) = stream_statements(settings, stream, &receiver, &mut place).await;
-            pauses.print_failure_and_sleep(&error, place.index != before).await;
+            let start_index = position.index;
+            let Err(failure) = stream_statements(settings, stream, &receiver, &mut position).await;
+            let has_progressed = position.index != start_index;
+            backoff.print_failure_and_sleep(&failure, has_progressed).await;
         }
     };
 
     tokio::select! {
         signal = wait_for_stop_signal() => signal.map(|()| CommandOutcome::Done),
-        never = send => never,
+        never = send_forever => never,
     }
 }
 
@@ -103,41 +113,47 @@ fn event_columns_query() -> String {
     )
 }
 
-/// Sends the statements after `place`, and advances `place` after each delivered batch.
+/// Sends the statements after `position`, and advances `position` after each delivered batch.
+/// Returns only on a failure.
 async fn stream_statements(
     settings: &ClientSettings,
     stream: &StreamArgs,
     receiver: &SiemReceiver,
-    place: &mut LakePosition,
+    position: &mut LakePosition,
 ) -> Result<std::convert::Infallible> {
     let client = audit::connect_and_warn_if_restricted(settings, &stream.lake).await?;
-    let mut cursor = LakeCursor::new(event_columns_query(), *place, &client).await?;
+
+    // The cursor starts before `position` if the lake was restored from a copy.
+    let mut cursor = LakeCursor::new(event_columns_query(), *position, &client).await?;
+    *position = cursor.last;
+    save_cursor(&stream.cursor, *position)?;
+
     let mut has_sent = false;
-    *place = cursor.last;
-    save_cursor(&stream.cursor, *place)?;
-
     loop {
-        let event = |row: &Value| ocsf::event_from_row(|column| row[column].as_str());
-        let rows = cursor.next_rows(&client).await?;
-        let events: Vec<_> = rows.iter().map(event).collect();
+        let mut events = Vec::new();
+        for row in &cursor.next_rows(&client).await? {
+            events.push(ocsf::event_from_row(|column| row[column].as_str()));
+        }
 
-        let mut rest = events.as_slice();
+        let mut unsent = events.as_slice();
         loop {
-            let (batch, later) = rest.split_at(next_batch_len(rest));
-            let Some(last) = batch.last() else { break };
-            receiver
-                .send(batch)
-                .await
-                .map_err(|why| Failure::other(format!("{receiver}: {why}")))?;
+            let (batch, after_batch) = unsent.split_at(next_batch_len(unsent));
+            let Some(last_event) = batch.last() else { break };
+
+            if let Err(error) = receiver.send(batch).await {
+                return Err(Failure::other(format!("{receiver}: {error}")));
+            }
             if !has_sent {
                 has_sent = true;
                 print_note(&format!("{receiver} is accepting events"));
             }
 
-            let index = last["metadata"]["sequence"].as_i64().unwrap_or(place.index);
-            *place = LakePosition { index, ..cursor.last };
-            save_cursor(&stream.cursor, *place)?;
-            rest = later;
+            // The position is saved only after delivery, so that a failure skips no event. An
+            // event's sequence number is its index in the lake.
+            let index = last_event["metadata"]["sequence"].as_i64().unwrap_or(position.index);
+            *position = LakePosition { index, ..cursor.last };
+            save_cursor(&stream.cursor, *position)?;
+            unsent = after_batch;
         }
     }
 }

@@ -86,34 +86,46 @@ fn syslog_frame(event: &Value) -> String {
 }
 
 impl SiemReceiver {
+    /// Validates the receiver's URL, and prepares its TLS and HTTP clients without connecting.
     pub(super) fn from_args(stream: &StreamArgs) -> Result<Self> {
-        let wrong = || {
+        let invalid_url = || {
             Failure::usage(format!(
                 "--to must be {SYSLOG_SCHEME}://HOST:PORT or https://HOST/PATH; put credentials in --authorization-file"
             ))
         };
 
-        let url = Url::parse(&stream.to).map_err(|_| wrong())?;
-        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-        if ![SYSLOG_SCHEME, "https"].contains(&url.scheme()) || url.authority().contains('@') {
-            return Err(wrong());
+        let url = Url::parse(&stream.to).map_err(|_| invalid_url())?;
+        let is_syslog = url.scheme() == SYSLOG_SCHEME;
+        let is_supported_scheme = is_syslog || url.scheme() == "https";
+        let has_credentials = url.authority().contains('@');
+        if !is_supported_scheme || has_credentials {
+            return Err(invalid_url());
         }
-        if url.scheme() == SYSLOG_SCHEME && stream.authorization_file.is_some() {
+        if is_syslog && stream.authorization_file.is_some() {
             return Err(Failure::usage(
                 "syslog does not support --authorization-file; use --client-certificate",
             ));
         }
 
         let tls = tls_config(stream)?;
-        let http = http_client::builder(url.as_str(), None, ProxyUse::ForHttps)
+        let http_builder = http_client::builder(url.as_str(), None, ProxyUse::ForHttps)
             .map_err(|error| Failure::other(error.to_string()))?;
-        // Each batch gets a new connection, so that an idle one which the receiver closed is no error.
-        let http = http.use_preconfigured_tls(tls.clone()).pool_max_idle_per_host(0).build();
 
-        let name = ServerName::try_from(host).map_err(|_| wrong())?;
-        let http = http.map_err(|error| Failure::other(http_client::describe_error(error)))?;
-        let authorization =
-            stream.authorization_file.as_deref().map(read_auth_header).transpose()?;
+        // A URL has brackets around an IPv6 address, but a TLS server name does not.
+        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+        let name = ServerName::try_from(host.to_owned()).map_err(|_| invalid_url())?;
+
+        // Each batch gets a new connection, because the receiver may close an idle one.
+        let http = http_builder
+            .use_preconfigured_tls(tls.clone())
+            .pool_max_idle_per_host(0)
+            .build()
+            .map_err(|error| Failure::other(http_client::describe_error(error)))?;
+
+        let authorization = match stream.authorization_file.as_deref() {
+            Some(path) => Some(read_auth_header(path)?),
+            None => None,
+        };
         Ok(Self { name, url, tls: Arc::new(tls).into(), http, authorization })
     }
 

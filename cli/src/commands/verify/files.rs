@@ -85,33 +85,35 @@ impl StoredLake {
             .map_err(to_failure)
     }
 
-    /// Verifies a temporary copy of the bucket. Also returns what the bucket's versions could not exclude.
+    /// Verifies a temporary copy of the bucket. Also returns the kind of tampering that the
+    /// verification could not exclude, if there is one.
     fn verify_bucket(
         &self,
         bucket: &Bucket,
         key: PublicKey,
         tree_sizes: &[u64],
     ) -> Result<(VerifyReport, Option<String>)> {
+        // The copy contains audit records, so only this user may read it.
         let mut builder = tempfile::Builder::new();
-        if let Some(private) = writ_node::platform::permissions(0o700) {
-            builder.permissions(private);
+        if let Some(owner_only) = writ_node::platform::permissions(0o700) {
+            builder.permissions(owner_only);
         }
-        let copy = builder.prefix("writ-verify-").tempdir();
-        let copy = copy.map_err(|it| {
-            Failure::other(format!("could not create a temporary directory: {it}; set TMPDIR"))
+        let copy = builder.prefix("writ-verify-").tempdir().map_err(|error| {
+            Failure::other(format!("could not create a temporary directory: {error}; set TMPDIR"))
         })?;
 
+        // The copy does not keep the objects' signatures, so `fetch` checks them.
         let reporter = ProgressReporter::new();
-        let unsigned =
-            fetch(bucket, copy.path(), &|done, all| reporter.report("copied file", done, all))
-                .map_err(to_failure)?;
+        let on_progress = |done, total| reporter.report("copied file", done, total);
+        let unsigned_objects = fetch(bucket, copy.path(), &on_progress).map_err(to_failure)?;
+
         let mut report = self.verify_directory(copy.path(), key, tree_sizes)?;
+        report.findings.extend(unsigned_objects);
 
-        report.findings.extend(unsigned);
-
+        // Only the bucket's versions reveal objects that were deleted or overwritten.
         let not_excluded = match bucket.find_hidden_objects() {
-            Ok(Some(hidden)) => {
-                report.findings.extend(hidden);
+            Ok(Some(hidden_objects)) => {
+                report.findings.extend(hidden_objects);
                 return Ok((report, None));
             }
             Ok(None) => "the deletion of the newest objects, because the bucket keeps no versions"
@@ -145,8 +147,9 @@ impl LakeSource for StoredLake {
     }
 
     async fn verify(&self, key: PublicKey, tree_sizes: BTreeSet<u64>) -> Result<VerifiedLake> {
+        // For a bucket, there can be a kind of tampering that the verification cannot exclude.
         let sizes = Vec::from_iter(tree_sizes);
-        let (report, limit) = match &self.location {
+        let (report, not_excluded) = match &self.location {
             LakeLocation::Directory(dir) => (self.verify_directory(dir, key, &sizes)?, None),
             LakeLocation::Bucket(bucket) => self.verify_bucket(bucket, key, &sizes)?,
         };
@@ -162,18 +165,17 @@ impl LakeSource for StoredLake {
             "leftovers": report.leftovers,
             "uncommitted": report.uncommitted,
         });
-
         let text = report.to_string();
         let findings = report.findings.iter().map(ToString::to_string).collect();
-        let VerifyReport { lake: id, sealed, removed, roots, .. } = report;
+
         Ok(VerifiedLake {
-            id,
-            sealed,
-            removed,
-            roots,
+            id: report.lake,
+            sealed: report.sealed,
+            removed: report.removed,
+            roots: report.roots,
             text,
             findings,
-            not_excluded: limit.into_iter().collect(),
+            not_excluded: not_excluded.into_iter().collect(),
             json,
         })
     }

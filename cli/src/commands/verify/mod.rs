@@ -97,15 +97,19 @@ impl VerifiedLake {
     }
 }
 
-/// Runs the command.
+/// Runs `writ audit verify`, and prints whether the lake is intact.
 pub(crate) async fn run(settings: &ClientSettings, args: &VerifyArgs) -> Result<CommandOutcome> {
+    // With a directory, the lake's files are read. Otherwise the running lake is queried.
     let mut lake = match &args.dir {
         None => {
             let source = remote::RemoteLake::connect(settings, &args.lake).await?;
             verify_source(&source, args).await?
         }
         #[cfg(feature = "lake")]
-        Some(dir) => verify_source(&files::StoredLake::open(dir, args)?, args).await?,
+        Some(dir) => {
+            let source = files::StoredLake::open(dir, args)?;
+            verify_source(&source, args).await?
+        }
         #[cfg(not(feature = "lake"))]
         Some(_) => {
             return Err(Failure::other(
@@ -114,22 +118,23 @@ pub(crate) async fn run(settings: &ClientSettings, args: &VerifyArgs) -> Result<
         }
     };
 
+    // If nothing was found, list the kinds of tampering that could not have been found.
     let is_intact = lake.findings.is_empty();
     if is_intact {
-        let limits = lake.not_excluded.clone();
-        for limit in &limits {
-            lake.add_line(&format!("not excluded: {limit}"));
+        for tampering in lake.not_excluded.clone() {
+            lake.add_line(&format!("not excluded: {tampering}"));
         }
     }
 
-    let has_own_key = args.key.is_none() && args.witness_policy.is_none();
-    if has_own_key {
+    // A trusted key comes from `--key` or from a witness policy.
+    let is_key_from_lake = args.key.is_none() && args.witness_policy.is_none();
+    if is_key_from_lake {
         lake.add_line("The key was read from the lake itself; use --key FILE to verify against a key that you trust.");
     }
 
     let VerifiedLake { id, sealed, text, findings, not_excluded, mut json, .. } = lake;
     json["intact"] = json!(is_intact);
-    json["key_of_the_lake"] = json!(has_own_key);
+    json["key_of_the_lake"] = json!(is_key_from_lake);
     json["lake"] = json!(id);
     json["sealed"] = json!(sealed);
     json["findings"] = json!(findings);
@@ -146,34 +151,43 @@ pub(crate) fn read_public_key(path: &Path) -> Result<PublicKey> {
     text.parse().map_err(|error| file_error(path, error))
 }
 
+/// Verifies the lake's records, and compares them with the anchors and witnesses that `args` names.
 async fn verify_source(source: &impl LakeSource, args: &VerifyArgs) -> Result<VerifiedLake> {
     let anchors = super::evidence::parse_anchors(&args.anchor)?;
-    let policy = args.witness_policy.as_deref().map(witnesses::read_policy).transpose()?;
+    let policy = match args.witness_policy.as_deref() {
+        Some(path) => Some(witnesses::read_policy(path)?),
+        None => None,
+    };
     let key = match &args.key {
         Some(path) => read_public_key(path)?,
         None => source.own_key().await?,
     };
 
+    // Collect the cosigned notes that the lake has stored. If possible, also ask the witnesses
+    // to confirm that these are their latest.
     let mut testimony = None;
-    let mut is_online = false;
+    let mut asks_witnesses = false;
     if let Some(policy) = &policy {
         let origin =
             policy.lake_with_key(key).map_err(|error| Failure::other(error.to_string()))?;
-        let testimony = testimony.insert(WitnessTestimony::new(policy, origin));
+        let mut collected = WitnessTestimony::new(policy, origin);
         let notes = source.latest_notes().await?;
-        testimony.add_notes(notes);
+        collected.add_notes(notes);
 
         let has_url = policy.witnesses().iter().any(|witness| witness.submission_url.is_some());
-        is_online = has_url && !args.offline;
-        if is_online {
-            witnesses::ask_all(policy, testimony, source).await?;
+        asks_witnesses = has_url && !args.offline;
+        if asks_witnesses {
+            witnesses::ask_all(policy, &mut collected, source).await?;
         }
+        testimony = Some(collected);
     }
 
+    // The verification computes the Merkle root at each size that a witness or an anchor names.
     let witnessed_sizes = testimony.iter().flat_map(WitnessTestimony::tree_sizes);
     let anchored_sizes = anchors.iter().map(|anchor| anchor.records);
     let tree_sizes = witnessed_sizes.chain(anchored_sizes).collect();
     let mut lake = source.verify(key, tree_sizes).await?;
+
     for anchor in &anchors {
         lake.check_anchor(anchor);
     }
@@ -181,11 +195,12 @@ async fn verify_source(source: &impl LakeSource, args: &VerifyArgs) -> Result<Ve
         lake.check_witnesses(testimony);
     }
 
+    // Only witnesses that were asked can exclude every rollback. Record what remains possible.
     if policy.is_none() {
         let has_anchor = !anchors.is_empty() || !args.checkpoint.is_empty();
-        let limit = if has_anchor { WITH_ANCHOR_ONLY } else { WITHOUT_WITNESSES };
-        lake.not_excluded.push(limit.to_owned());
-    } else if !is_online {
+        let tampering = if has_anchor { WITH_ANCHOR_ONLY } else { WITHOUT_WITNESSES };
+        lake.not_excluded.push(tampering.to_owned());
+    } else if !asks_witnesses {
         lake.not_excluded.push(WITHOUT_ASKING.to_owned());
     }
     Ok(lake)

@@ -44,13 +44,9 @@ impl LakeSource for RemoteLake {
     }
 
     async fn verify(&self, key: PublicKey, tree_sizes: BTreeSet<u64>) -> Result<VerifiedLake> {
+        let Self(reader) = self;
         let progress = ProgressReporter::new();
-        let report = self
-            .0
-            .verify_records(key, tree_sizes, &|done, all| {
-                progress.report("verified up to record", done, all)
-            })
-            .await?;
+        let on_progress = |done, total| progress.report("verified up to record", done, total);
 
         let RemoteReport {
             lake,
@@ -63,9 +59,12 @@ impl LakeSource for RemoteLake {
             gaps,
             roots,
             findings,
-        } = report;
+        } = reader.verify_records(key, tree_sizes, &on_progress).await?;
 
+        // The sealed count includes the records that retention has removed.
         let records = sealed.saturating_sub(removed);
+
+        // The report has a summary, then what could not be verified in full, then the findings.
         let mut lines = vec![format!(
             "lake {lake}: {records} records from {} sources, sealed by checkpoint {checkpoint}",
             sources.len()
@@ -75,29 +74,31 @@ impl LakeSource for RemoteLake {
                 "removed by retention, with a valid proof: the first {removed} records"
             ));
         }
-        lines.extend(
-            erased.iter().map(|order| format!("erased, by the lake's signed order: {order}")),
-        );
-        lines.extend(gaps.iter().map(|gap| format!("gap: {gap}")));
+        for order in &erased {
+            lines.push(format!("erased, by the lake's signed order: {order}"));
+        }
+        for gap in &gaps {
+            lines.push(format!("gap: {gap}"));
+        }
         if withheld > 0 {
             lines.push(format!(
                 "verified by hash only, because they have database addresses: {withheld} of the records"
             ));
         }
-        lines.extend(findings.iter().map(|finding| format!("TAMPERED: {finding}")));
+        for finding in &findings {
+            lines.push(format!("TAMPERED: {finding}"));
+        }
 
-        // The lake chose most of this text.
+        // The lake chose most of this text, so control characters are replaced.
         let text = lines.iter().map(|line| line.replace(char::is_control, " ") + "\n").collect();
-        let json = json!({ "records": records, "withheld": withheld, "sources": sources, "erased": erased, "gaps": gaps });
-        Ok(VerifiedLake {
-            id: lake,
-            sealed,
-            removed,
-            roots,
-            text,
-            findings,
-            not_excluded: vec![WITHOUT_FILES.to_owned()],
-            json,
-        })
+        let json = json!({
+            "records": records,
+            "withheld": withheld,
+            "sources": sources,
+            "erased": erased,
+            "gaps": gaps,
+        });
+        let not_excluded = vec![WITHOUT_FILES.to_owned()];
+        Ok(VerifiedLake { id: lake, sealed, removed, roots, text, findings, not_excluded, json })
     }
 }

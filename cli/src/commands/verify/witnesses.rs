@@ -49,25 +49,29 @@ pub(crate) fn describe_cosigners(tree: &CosignedTree) -> String {
     all.join(", ")
 }
 
-/// Asks each witness that has a URL to confirm one of the lake's notes as its latest.
+/// Asks each witness that has a URL to confirm one of the lake's notes as its latest, and adds the
+/// replies to `testimony`.
 pub(super) async fn ask_all<'p>(
     policy: &'p WitnessPolicy,
     testimony: &mut WitnessTestimony<'p>,
     lake: &impl LakeSource,
 ) -> Result<()> {
     for _ in 0..REQUESTS_MAX {
+        // All witnesses are asked at the same time.
         let mut calls = Vec::new();
         for witness in policy.witnesses() {
             let Some(url) = witness.submission_url.as_deref() else { continue };
-            let Some(note) = testimony.next_question(witness) else { continue };
-            let note = note.clone();
+            let Some(note) = testimony.next_question(witness).cloned() else { continue };
+
             calls.push(async move {
+                // A submission whose old size is the note's own size changes nothing. The witness
+                // cosigns the note again if it is its latest, and otherwise reports its size.
                 let request = note.submission(note.size, &[]);
                 let response =
-                    post_text(url, request, WitnessReply::TIMEOUT, WitnessReply::BYTES_MAX).await;
-                let reply =
-                    WitnessReply::from_response(response.map_err(|error| error.to_string()));
-                (witness, note, reply)
+                    post_text(url, request, WitnessReply::TIMEOUT, WitnessReply::BYTES_MAX)
+                        .await
+                        .map_err(|error| error.to_string());
+                (witness, note, WitnessReply::from_response(response))
             });
         }
 
@@ -76,6 +80,8 @@ pub(super) async fn ask_all<'p>(
             testimony.add_reply(witness, note, reply);
         }
 
+        // A running lake may have submitted a newer checkpoint meanwhile. In that case, read its
+        // notes and ask again.
         if !testimony.needs_newer_notes() {
             break;
         }

@@ -40,22 +40,25 @@ impl AgentConfigurator for MysqlEngine {
     }
 }
 
-/// Writes an option file into `dir`, and returns the variables that make MySQL clients use it. The first database is the
-/// default, and each has a group for `--defaults-group-suffix=_NAME`.
+/// Writes an option file into `dir`, and returns the variables that make MySQL clients use it.
+///
+/// Each database that has an edge gets a group for `--defaults-group-suffix=_NAME`.
 async fn write_option_file(
     login: &AgentLogin<'_>,
     databases: &[v1::Database],
     dir: &Path,
 ) -> Result<Vec<(&'static str, String)>> {
     let AgentLogin { settings, user, token, ca_file, edge: _ } = *login;
-    let mut options = format!(
-        "[client]\nuser={user}\nssl-ca=\"{}\"\n[client-mariadb]\nssl-verify-server-cert\n",
-        ca_file.replace('\\', "/")
-    );
+
+    // The user and the TLS settings are the same for all databases.
+    let ca_path = ca_file.replace('\\', "/");
+    let mut options = format!("[client]\nuser={user}\nssl-ca=\"{ca_path}\"\n");
+    options += "[client-mariadb]\nssl-verify-server-cert\n";
 
     let mut variables = Vec::new();
     for v1::Database { name, environment, .. } in databases {
-        let edge = match find_fastest_edge(settings, &qualified_name(environment, name)).await {
+        let reference = qualified_name(environment, name);
+        let edge = match find_fastest_edge(settings, &reference).await {
             Ok(edge) => edge,
             Err(failure) => {
                 print_note(&format!("{name} is not available to the program: {failure}"));
@@ -63,11 +66,15 @@ async fn write_option_file(
             }
         };
 
+        // Without `protocol=tcp`, the clients would use a socket for the host `localhost`.
         let (host, port) = split_edge_address(&edge)?;
-        options += &format!("[client_{name}]\nhost={host}\nport={port}\nprotocol=tcp\n");
-        if variables.is_empty() {
-            // With the host `localhost`, the clients would otherwise use a socket.
-            options += &format!("[client]\nhost={host}\nport={port}\nprotocol=tcp\n");
+        let address_options = format!("host={host}\nport={port}\nprotocol=tcp\n");
+        options += &format!("[client_{name}]\n{address_options}");
+
+        // The first available database is also the default.
+        let is_first_available = variables.is_empty();
+        if is_first_available {
+            options += &format!("[client]\n{address_options}");
             let url = format!(
                 "mysql://{}:{token}@{edge}/{name}?ssl-mode=VERIFY_IDENTITY&ssl-ca={}",
                 percent_encode(user),

@@ -147,7 +147,7 @@ impl GreetedEdge {
         Ok((Self { address, plain }, greeting))
     }
 
-    /// Logs in with the route's token. Also returns the edge's OK packet.
+    /// Logs in with the route's token. Returns the TLS connection and the edge's OK packet.
     async fn log_in(
         mut self,
         route: &EdgeRoute,
@@ -156,15 +156,19 @@ impl GreetedEdge {
         request.capabilities |= capability::SSL;
         request.user = name_without_kind(&route.principal).to_owned();
         request.method = CACHING_SHA2_PASSWORD.to_owned();
-        // The edge needs only to see that there is a password.
+        // This response is a placeholder. The edge needs only to see that there is a password.
         request.response = vec![1; 32];
-
         let payload = request.encode();
-        self.plain.write(payload.get(..TLS_REQUEST_BYTES).unwrap_or_default()).await?;
+
+        // A MySQL client asks for TLS by sending the first bytes of its login request.
+        let tls_request = payload.get(..TLS_REQUEST_BYTES).unwrap_or_default();
+        self.plain.write(tls_request).await?;
         let (host, _) = split_edge_address(&self.address)?;
         let ca = route.settings.ca_path()?;
         let tls = pg_client::start_tls(self.plain.stream, host, ca, PeerRole::Edge).await?;
 
+        // The complete request follows over TLS. When the edge asks for the password itself, it
+        // gets the token.
         let mut edge = LoginStream { stream: tls, sequence: self.plain.sequence };
         edge.write(&payload).await?;
         let mut answer = edge.read().await?;
@@ -196,35 +200,40 @@ pub(super) async fn call_edge<T: serde::de::DeserializeOwned>(
         attributes: vec![("program_name".to_owned(), "writ".to_owned())],
         ..LoginRequest::default()
     };
-    let (greeted, ..) = GreetedEdge::connect(&route).await?;
-    let (mut edge, _) = greeted.log_in(&route, request).await?;
+    let (greeted_edge, _) = GreetedEdge::connect(&route).await?;
+    let (mut session, _) = greeted_edge.log_in(&route, request).await?;
 
-    edge.sequence = 0;
-    edge.write(&[&[command::QUERY], call.query().as_bytes()].concat()).await?;
+    // The call is sent as a query. Packet numbers restart at zero with each command.
+    let query_packet = [&[command::QUERY], call.query().as_bytes()].concat();
+    session.sequence = 0;
+    session.write(&query_packet).await?;
 
+    // The cells of the result, joined in order, form one JSON document.
     let mut reader = ReplyReader::Result;
     let mut document = String::new();
-    let unreadable =
-        || Failure::other("the edge's answer cannot be read; use the edge's version of writ");
     while reader != ReplyReader::Done {
-        let payload = edge.read().await?;
-        let part = reader.advance(&payload).ok_or_else(unreadable)?;
+        let payload = session.read().await?;
+        let part = reader.advance(&payload).ok_or_else(unreadable_answer)?;
         match part {
             ReplyPart::Row => {
-                let cells = parse_text_row(&payload).ok_or_else(unreadable)?;
+                let cells = parse_text_row(&payload).ok_or_else(unreadable_answer)?;
                 document.extend(cells);
             }
             ReplyPart::Error => {
-                let error = ErrorPacket::parse(&payload).ok_or_else(unreadable)?;
+                let error = ErrorPacket::parse(&payload).ok_or_else(unreadable_answer)?;
                 return Err(Failure::other(error.message));
             }
             _ => {}
         }
     }
 
-    edge.sequence = 0;
-    edge.write(&[command::QUIT]).await?;
-    serde_json::from_str(&document).map_err(|_| unreadable())
+    session.sequence = 0;
+    session.write(&[command::QUIT]).await?;
+    serde_json::from_str(&document).map_err(|_| unreadable_answer())
+}
+
+fn unreadable_answer() -> Failure {
+    Failure::other("the edge's answer cannot be read; use the edge's version of writ")
 }
 
 /// Greets the client, and returns its request if it proves that it knows `password`.
@@ -235,28 +244,31 @@ async fn check_local_password(
 ) -> Result<LoginRequest> {
     client.write(&greeting.encode()).await?;
     let packet = client.read().await?;
-    let mut request = LoginRequest::parse(&packet).ok_or_else(|| {
-        Failure::other("the login request is invalid; turn SSL off for this local port")
-    })?;
+    let Some(mut request) = LoginRequest::parse(&packet) else {
+        let message = "the login request is invalid; turn SSL off for this local port";
+        return Err(Failure::other(message));
+    };
 
+    // Only one authentication method is supported. A client that chose another must switch.
     if request.method != CACHING_SHA2_PASSWORD {
         client.write(&greeting.challenge.encode_switch()).await?;
         request.response = client.read().await?;
     }
 
-    // After a switch, some clients take the terminator for a part of the challenge.
+    // After a switch, some clients include the nonce's zero terminator in their hash.
     let nonce = &greeting.challenge.nonce;
-    let is_proof = |nonce: &[u8]| {
-        aws_lc_rs::constant_time::verify_slices_are_equal(
-            &request.response,
-            &caching_sha2_response(password.as_bytes(), nonce),
-        )
-        .is_ok()
-    };
-
-    if is_proof(nonce) || is_proof(&[nonce, &[0][..]].concat()) {
-        Ok(request)
-    } else {
-        Err(Failure::other(WRONG_PASSWORD_MESSAGE))
+    let terminated_nonce = [nonce.as_slice(), b"\0"].concat();
+    let knows_password = proves_password(&request.response, password, nonce)
+        || proves_password(&request.response, password, &terminated_nonce);
+    if !knows_password {
+        return Err(Failure::other(WRONG_PASSWORD_MESSAGE));
     }
+
+    Ok(request)
+}
+
+/// Returns true if `response` is the `caching_sha2_password` hash of `password` and `nonce`.
+fn proves_password(response: &[u8], password: &str, nonce: &[u8]) -> bool {
+    let expected = caching_sha2_response(password.as_bytes(), nonce);
+    aws_lc_rs::constant_time::verify_slices_are_equal(response, &expected).is_ok()
 }

@@ -24,46 +24,36 @@ impl DatabaseChecker for MysqlEngine {
     ) -> Result<()> {
         let v1::Database { name, environment, username, .. } = database;
         let reference = qualified_name(environment, name);
+
+        // The remaining checks connect to an edge, which needs a port for this database.
         let mut admin = client::connect(settings).await?;
         let has_port = client::has_edge_port(&mut admin, environment, name).await?;
         if !has_port {
-            report.fail(
-                "MySQL ports",
-                format!("no edge has a port for {reference}"),
-                port_hint(name),
-            );
+            let message = format!("no edge has a port for {reference}");
+            report.fail("MySQL ports", message, port_hint(name));
             return Ok(());
         }
         report.pass_if_no_findings("MySQL ports", "every MySQL database has a port on an edge");
 
-        let AccountReport { main, limited, .. } =
+        let AccountReport { main: main_problems, limited: limited_problems, .. } =
             read_account_report(settings, &reference, None).await?;
-        let list = |problems: &[AccountProblem]| {
-            let lines: Vec<String> = problems
-                .iter()
-                .map(|it| format!("{} {} on {}", it.account, it.description, it.object))
-                .collect();
-            format!("{reference}: {}", abbreviate_list(&lines, "; "))
-        };
 
-        if !main.is_empty() {
-            report.warn(
-                ROLE_CHECK,
-                list(&main),
-                format!("Give {username} all privileges on your own databases, and none ON *.*."),
-            );
+        // Problems of the main account are only warnings.
+        if !main_problems.is_empty() {
+            let fix =
+                format!("Give {username} all privileges on your own databases, and none ON *.*.");
+            report.warn(ROLE_CHECK, describe_problems(&reference, &main_problems), fix);
         }
 
+        // Masked sessions rely on the limited accounts, so a problem with those is a failure.
         let check = LoginKind::Writer.as_str();
         let fix = format!("Run `writ databases harden {reference} --apply`.");
-        if !limited.is_empty() {
-            report.fail(check, list(&limited), fix);
+        if !limited_problems.is_empty() {
+            report.fail(check, describe_problems(&reference, &limited_problems), fix);
         } else if database.writer.is_none() {
-            report.warn(
-                check,
-                format!("{reference} has none, so masked sessions use the account {username}"),
-                fix,
-            );
+            let message =
+                format!("{reference} has none, so masked sessions use the account {username}");
+            report.warn(check, message, fix);
         }
 
         Ok(())
@@ -72,6 +62,15 @@ impl DatabaseChecker for MysqlEngine {
     fn missing_port_hint(&self, name: &str) -> Option<String> {
         Some(port_hint(name))
     }
+}
+
+/// Returns one line that lists the account problems of the database `reference`.
+fn describe_problems(reference: &str, problems: &[AccountProblem]) -> String {
+    let descriptions: Vec<String> = problems
+        .iter()
+        .map(|problem| format!("{} {} on {}", problem.account, problem.description, problem.object))
+        .collect();
+    format!("{reference}: {}", abbreviate_list(&descriptions, "; "))
 }
 
 /// Returns the way to give a MySQL database a port on an edge.

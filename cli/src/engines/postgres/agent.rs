@@ -20,6 +20,7 @@ impl AgentConfigurator for PostgresEngine {
         databases: &[v1::Database],
         environment: &mut ProgramEnvironment,
     ) -> Result<()> {
+        // PostgreSQL clients read their connection settings from libpq's variables.
         let variables = &mut environment.variables;
         variables.extend([
             ("PGUSER", login.user.to_owned()),
@@ -27,21 +28,25 @@ impl AgentConfigurator for PostgresEngine {
             ("PGSSLMODE", "verify-full".to_owned()),
             ("PGSSLROOTCERT", login.ca_file.to_owned()),
         ]);
-        if let [only] = databases {
-            variables.push(("PGDATABASE", only.name.clone()));
+
+        // A default database is set only if there is exactly one to choose from.
+        if let [database] = databases {
+            variables.push(("PGDATABASE", database.name.clone()));
         }
 
-        let edge = match (login.edge, databases.first()) {
-            (Some(edge), _) => edge.to_owned(),
-            (None, Some(database)) => {
-                let reference = qualified_name(&database.environment, &database.name);
-                find_fastest_edge(login.settings, &reference).await?
-            }
-            (None, None) => return Ok(()),
+        // The user's choice of edge takes precedence. Otherwise the first database decides.
+        let edge = if let Some(chosen_edge) = login.edge {
+            chosen_edge.to_owned()
+        } else if let Some(database) = databases.first() {
+            let reference = qualified_name(&database.environment, &database.name);
+            find_fastest_edge(login.settings, &reference).await?
+        } else {
+            return Ok(());
         };
 
         let (host, port) = split_edge_address(&edge)?;
-        variables.extend([("PGHOST", host.to_owned()), ("PGPORT", port.to_string())]);
+        variables.push(("PGHOST", host.to_owned()));
+        variables.push(("PGPORT", port.to_string()));
         variables.push(("WRIT_EDGE", edge));
         Ok(())
     }

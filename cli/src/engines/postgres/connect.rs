@@ -20,6 +20,13 @@ use crate::pg_client;
 const CANCEL_REQUEST: [u8; 4] = 80_877_102_u32.to_be_bytes();
 const SSL_REQUEST: [u8; 4] = 80_877_103_u32.to_be_bytes();
 const GSS_REQUEST: [u8; 4] = 80_877_104_u32.to_be_bytes();
+/// The tags of messages. A startup packet has none.
+const NO_TAG: &[u8] = b"";
+const AUTHENTICATION_TAG: u8 = b'R';
+const ERROR_TAG: u8 = b'E';
+const NEGOTIATE_VERSION_TAG: u8 = b'v';
+const NOTICE_TAG: u8 = b'N';
+const PASSWORD_TAG: u8 = b'p';
 /// The body of an `AuthenticationCleartextPassword` message.
 const CLEARTEXT_PASSWORD: [u8; 4] = 3_u32.to_be_bytes();
 /// The maximum size of a message before the login is complete, in bytes.
@@ -95,35 +102,38 @@ fn psql_command(route: &EdgeRoute) -> Command {
     psql
 }
 
-/// Runs the startup exchange. Returns the connection to the edge, or `None` if the client has been
-/// refused.
+/// Runs the startup exchange between a local client and the edge. Returns the connection to the
+/// edge, or `None` if the client has been refused.
 async fn run_startup_handshake(
     client: &mut TcpStream,
     route: &EdgeRoute,
     access: &LocalAccess,
 ) -> Result<Option<TlsStream<TcpStream>>> {
+    // The local port offers no encryption, so each request for it is answered with "no".
     let mut startup = read_message(client).await?;
     while startup == SSL_REQUEST || startup == GSS_REQUEST {
         client.write_u8(b'N').await.map_err(Failure::connection_lost)?;
         startup = read_message(client).await?;
     }
 
+    // A cancel request carries its own secret key, so it is forwarded without a login.
     if startup.starts_with(&CANCEL_REQUEST) {
         let mut edge = connect_to_edge(route).await?;
-        write_message(&mut edge, b"", &startup).await?;
+        write_message(&mut edge, NO_TAG, &startup).await?;
         return Ok(Some(edge));
     }
 
     if !access.admits(client).await {
         let error = fatal_error_body("28000", OTHER_USER_MESSAGE);
-        write_message(client, b"E", &error).await?;
+        write_message(client, &[ERROR_TAG], &error).await?;
         return Ok(None);
     }
 
+    // The session belongs to the route's principal, whichever user the client named.
     let mut edge = connect_to_edge(route).await?;
     let user = name_without_kind(&route.principal);
     let edge_startup = rewrite_startup_packet(&startup, user, &route.database)?;
-    write_message(&mut edge, b"", &edge_startup).await?;
+    write_message(&mut edge, NO_TAG, &edge_startup).await?;
 
     // The edge may negotiate the protocol version, or refuse, before it asks for the password.
     loop {
@@ -131,27 +141,33 @@ async fn run_startup_handshake(
         let body = read_message(&mut edge).await?;
         write_message(client, &[tag], &body).await?;
         match tag {
-            b'R' if body == CLEARTEXT_PASSWORD => break,
-            b'v' | b'N' => {}
+            AUTHENTICATION_TAG if body == CLEARTEXT_PASSWORD => break,
+            NEGOTIATE_VERSION_TAG | NOTICE_TAG => {}
             _ => return Ok(None),
         }
     }
 
-    let tag = client.read_u8().await.map_err(Failure::connection_lost)?;
-    let given = read_message(client).await?;
-    let expected = [access.password.as_bytes(), b"\0"].concat();
-    if tag != b'p' || aws_lc_rs::constant_time::verify_slices_are_equal(&given, &expected).is_err()
-    {
+    if !client_sends_password(client, &access.password).await? {
         let error = fatal_error_body("28P01", WRONG_PASSWORD_MESSAGE);
-        write_message(client, b"E", &error).await?;
+        write_message(client, &[ERROR_TAG], &error).await?;
         return Ok(None);
     }
-
     access.was_used.store(true, Ordering::Relaxed);
+
+    // The edge gets the token in place of the local password.
     let token = route.valid_token().await?;
     let password = [token.as_bytes(), b"\0"].concat();
-    write_message(&mut edge, b"p", &password).await?;
+    write_message(&mut edge, &[PASSWORD_TAG], &password).await?;
     Ok(Some(edge))
+}
+
+/// Reads the client's next message, and returns true if it is a password message with `password`.
+async fn client_sends_password(client: &mut TcpStream, password: &str) -> Result<bool> {
+    let tag = client.read_u8().await.map_err(Failure::connection_lost)?;
+    let body = read_message(client).await?;
+    let expected = [password.as_bytes(), b"\0"].concat();
+    Ok(tag == PASSWORD_TAG
+        && aws_lc_rs::constant_time::verify_slices_are_equal(&body, &expected).is_ok())
 }
 
 async fn connect_to_edge(route: &EdgeRoute) -> Result<TlsStream<TcpStream>> {

@@ -35,36 +35,21 @@ impl DatabaseChecker for PostgresEngine {
         let session = open_session(settings, edge, &name).await?;
         check_login_role_privileges(report, &session, &name, &database.username).await?;
 
-        for (kind, login) in
-            [(LoginKind::Restricted, &database.restricted), (LoginKind::Writer, &database.writer)]
-        {
-            let Some(login) = login else {
-                if database.roles.is_empty() {
-                    let fix = format!(
-                        "Let PostgreSQL protect masked columns too: `writ databases harden {name} --apply`."
-                    );
-                    report.warn(
-                        kind.as_str(),
-                        format!("{name} has none, so the edge is the only barrier"),
-                        fix,
-                    );
-                }
+        let limited_logins =
+            [(LoginKind::Restricted, &database.restricted), (LoginKind::Writer, &database.writer)];
+        for (kind, login) in limited_logins {
+            if let Some(login) = login {
+                check_limited_role(report, &session, &name, kind, &login.username).await?;
                 continue;
-            };
+            }
 
-            let problems =
-                RoleState::read(&session, kind, &login.username).await?.privilege_problems();
-            let problems: Vec<String> =
-                problems.iter().map(|it| format!("{}: {}", it.object, it.description)).collect();
-            if !problems.is_empty() {
+            // A missing login is not reported if the database maps principals to its own roles.
+            if database.roles.is_empty() {
+                let message = format!("{name} has none, so the edge is the only barrier");
                 let fix = format!(
-                    "`writ databases harden {name} --check` lists all of them, and --apply resets the role's grants."
+                    "Let PostgreSQL protect masked columns too: `writ databases harden {name} --apply`."
                 );
-                report.fail(
-                    kind.as_str(),
-                    format!("{} on {name}: {}", login.username, abbreviate_list(&problems, "; ")),
-                    fix,
-                );
+                report.warn(kind.as_str(), message, fix);
             }
         }
 
@@ -76,42 +61,73 @@ impl DatabaseChecker for PostgresEngine {
     }
 }
 
+/// Reports if `role`, which the edge logs in with, has too many or too few privileges on the
+/// database `name`.
 async fn check_login_role_privileges(
     report: &mut Report,
     session: &Client,
     name: &str,
     role: &str,
 ) -> Result<()> {
-    let quoted = format!("\"{}\"", role.replace('"', "\"\""));
+    let quoted_role = format!("\"{}\"", role.replace('"', "\"\""));
+
+    // These attributes let a statement escape PostgreSQL's own checks. The query returns one
+    // Boolean column for each, in this order.
     let attributes = ["SUPERUSER", "CREATEROLE", "REPLICATION", "BYPASSRLS"];
     let attribute_rows = pg_client::query_rows(session, ROLE_ATTRIBUTES_QUERY).await?;
     for row in attribute_rows {
         for (column, attribute) in attributes.into_iter().enumerate() {
-            if row.get(column) != Some("t") {
+            let has_attribute = row.get(column) == Some("t");
+            if !has_attribute {
                 continue;
             }
+
             let severity =
                 if attribute == "SUPERUSER" { Severity::Failure } else { Severity::Warning };
+            let message = format!("{role} on {name} has {attribute}");
             let fix = format!(
-                "Use a role with only your applications' privileges, or run: ALTER ROLE {quoted} NO{attribute};"
+                "Use a role with only your applications' privileges, or run: ALTER ROLE {quoted_role} NO{attribute};"
             );
-            report.add(severity, ROLE_CHECK, format!("{role} on {name} has {attribute}"), fix);
+            report.add(severity, ROLE_CHECK, message, fix);
         }
     }
 
+    // A table that the role cannot read cannot be sampled for classification.
     let table_rows = pg_client::query_rows(session, UNREADABLE_TABLES_QUERY).await?;
     let tables: Vec<String> =
-        table_rows.iter().filter_map(|row| row.get(0).map(str::to_owned)).collect();
+        table_rows.iter().filter_map(|row| row.get(0)).map(str::to_owned).collect();
     if !tables.is_empty() {
+        let message = format!("{role} on {name} cannot read {}", abbreviate_list(&tables, ", "));
         let fix = format!(
-            "If people need these tables, grant {quoted} USAGE on the schema and SELECT on them."
+            "If people need these tables, grant {quoted_role} USAGE on the schema and SELECT on them."
         );
-        report.warn(
-            ROLE_CHECK,
-            format!("{role} on {name} cannot read {}", abbreviate_list(&tables, ", ")),
-            fix,
-        );
+        report.warn(ROLE_CHECK, message, fix);
     }
 
+    Ok(())
+}
+
+/// Reports a failure if the privileges of the limited `role` on the database `name` are wrong.
+async fn check_limited_role(
+    report: &mut Report,
+    session: &Client,
+    name: &str,
+    kind: LoginKind,
+    role: &str,
+) -> Result<()> {
+    let problems = RoleState::read(session, kind, role).await?.privilege_problems();
+    if problems.is_empty() {
+        return Ok(());
+    }
+
+    let descriptions: Vec<String> = problems
+        .iter()
+        .map(|problem| format!("{}: {}", problem.object, problem.description))
+        .collect();
+    let message = format!("{role} on {name}: {}", abbreviate_list(&descriptions, "; "));
+    let fix = format!(
+        "`writ databases harden {name} --check` lists all of them, and --apply resets the role's grants."
+    );
+    report.fail(kind.as_str(), message, fix);
     Ok(())
 }

@@ -153,24 +153,32 @@ fn problem_rows(roles: &[RoleState]) -> Vec<Value> {
     roles.iter().flat_map(of_role).collect()
 }
 
+/// Prints what is wrong with the limited `roles` of `database`. The outcome is `No` if there is
+/// any problem.
 fn print_role_problems(
     settings: &ClientSettings,
     database: &str,
     roles: &[RoleState],
 ) -> CommandOutcome {
-    let list = problem_rows(roles);
-    let names = roles.iter().map(|role| role.name.as_str()).collect::<Vec<_>>().join(" and ");
-    let none = format!("{names} can read the unmasked columns of {database} and nothing else");
-    print_rows_wrapped(settings.format, &PROBLEM_COLUMNS, &list, &none);
+    let problems = problem_rows(roles);
+    let role_names: Vec<&str> = roles.iter().map(|role| role.name.as_str()).collect();
+    let message_if_empty = format!(
+        "{} can read the unmasked columns of {database} and nothing else",
+        role_names.join(" and ")
+    );
+    print_rows_wrapped(settings.format, &PROBLEM_COLUMNS, &problems, &message_if_empty);
 
-    for (index, column) in roles.iter().take(1).flat_map(|role| role.readable.ordering_indexes()) {
-        print_note(&format!(
-            "note: the index {index} can return rows in the order of the masked column {column}. \
-             Masked principals need an approval to write that column."
-        ));
+    // No privilege prevents a scan in index order, so these indexes are notes and not problems.
+    if let Some(role) = roles.first() {
+        for (index, column) in role.readable.ordering_indexes() {
+            print_note(&format!(
+                "note: the index {index} can return rows in the order of the masked column {column}. \
+                 Masked principals need an approval to write that column."
+            ));
+        }
     }
 
-    if list.is_empty() {
+    if problems.is_empty() {
         return CommandOutcome::Done;
     }
     print_note(&format!(

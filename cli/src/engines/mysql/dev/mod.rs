@@ -48,53 +48,41 @@ struct MysqlTarget {
 }
 
 impl MysqlTarget {
-    /// Parses a URL. An unknown option is an error, because it may ask for TLS in another spelling.
+    /// Parses the `mysql://` URL that the user gave with `--database-url`.
     fn parse(text: &str) -> Result<Self> {
-        let invalid = |what: &str| {
-            Failure::usage(format!(
-                "--database-url {what}; use mysql://USER:PASSWORD@HOST:PORT/DB?ssl-mode=VERIFY_IDENTITY&ssl-ca=FILE"
-            ))
-        };
+        let url = url::Url::parse(text).map_err(|_| invalid_url("cannot be parsed"))?;
 
-        let url = url::Url::parse(text).map_err(|_| invalid("cannot be parsed"))?;
-        let mut mode = None;
+        let mut tls = None;
         let mut ca = None;
         for (name, value) in url.query_pairs() {
             match &*name {
-                "ssl-mode" => {
-                    let entry =
-                        TLS_MODES.iter().find(|(name, _)| name.eq_ignore_ascii_case(&value));
-                    let (_, tls) = entry.ok_or_else(|| invalid("has an unknown ssl-mode"))?;
-                    mode = *tls;
-                }
+                "ssl-mode" => tls = parse_ssl_mode(&value)?,
                 "ssl-ca" => {
                     let path = Path::new(&*value);
-                    let absolute =
+                    let absolute_path =
                         std::path::absolute(path).map_err(|error| file_error(path, error))?;
-                    ca = Some(absolute);
+                    ca = Some(absolute_path);
                 }
-                _ => return Err(invalid(&format!("has the unknown option {name}"))),
+                // An unknown option is an error, because it may ask for TLS in another spelling.
+                _ => return Err(invalid_url(&format!("has the unknown option {name}"))),
             }
         }
 
-        if mode.is_none() && ca.is_some() {
-            mode = Some(UpstreamTls::VerifyCa);
+        // A CA file implies that the server's certificate is to be verified.
+        if tls.is_none() && ca.is_some() {
+            tls = Some(UpstreamTls::VerifyCa);
         }
 
-        let decode = |part: &str, what: &str| {
-            percent_decode(part).ok_or_else(|| invalid(&format!("has an invalid {what}")))
-        };
-        let target = Self {
-            host: url.host_str().ok_or_else(|| invalid("names no host"))?.to_owned(),
-            port: url.port().unwrap_or(DatabaseEngine::Mysql.default_port()),
-            user: decode(url.username(), "user name")?,
-            password: decode(url.password().unwrap_or_default(), "password")?,
-            dbname: decode(url.path().trim_start_matches('/'), "database name")?,
-            tls: mode,
-            ca,
-        };
+        let host = url.host_str().ok_or_else(|| invalid_url("names no host"))?;
+        let port = url.port().unwrap_or(DatabaseEngine::Mysql.default_port());
+        let user = decode_url_part(url.username(), "user name")?;
+        let password = decode_url_part(url.password().unwrap_or_default(), "password")?;
+        let dbname = decode_url_part(url.path().trim_start_matches('/'), "database name")?;
+        if dbname.is_empty() {
+            return Err(invalid_url("names no database"));
+        }
 
-        if target.dbname.is_empty() { Err(invalid("names no database")) } else { Ok(target) }
+        Ok(Self { host: host.to_owned(), port, user, password, dbname, tls, ca })
     }
 
     fn url(&self) -> String {
@@ -126,6 +114,26 @@ impl MysqlTarget {
         greeting.map_err(|error| {
             Failure::other(format!("the database at {host}:{port} cannot be reached: {error}"))
         })
+    }
+}
+
+/// Returns the usage error for a `--database-url` that has `problem`.
+fn invalid_url(problem: &str) -> Failure {
+    Failure::usage(format!(
+        "--database-url {problem}; use mysql://USER:PASSWORD@HOST:PORT/DB?ssl-mode=VERIFY_IDENTITY&ssl-ca=FILE"
+    ))
+}
+
+/// Percent-decodes one part of a URL. `part_name` is for the error message.
+fn decode_url_part(part: &str, part_name: &str) -> Result<String> {
+    percent_decode(part).ok_or_else(|| invalid_url(&format!("has an invalid {part_name}")))
+}
+
+/// Parses a value of `ssl-mode`. Returns `None` if it leaves the choice to the server.
+fn parse_ssl_mode(value: &str) -> Result<Option<UpstreamTls>> {
+    match TLS_MODES.iter().find(|(name, _)| name.eq_ignore_ascii_case(value)) {
+        Some((_, tls)) => Ok(*tls),
+        None => Err(invalid_url("has an unknown ssl-mode")),
     }
 }
 
@@ -166,6 +174,8 @@ impl DevDatabase for MysqlEngine {
 
     async fn build_entry(&self, dir: &Path, settings: &DevSettings) -> Result<v1::Database> {
         let target = direct_target(dir, settings)?;
+
+        // If the URL leaves the choice to the server, TLS is required when the server offers it.
         let tls = match target.tls {
             Some(tls) => tls,
             None => {
@@ -175,37 +185,38 @@ impl DevDatabase for MysqlEngine {
             }
         };
 
-        let file = dir.join(SECRETS_DIRECTORY).join("mysql.password");
-        write_private(&file, &target.password)?;
-        let from = if target.password.is_empty() {
+        // The entry does not contain the password. It refers to a file that does.
+        let password_file = dir.join(SECRETS_DIRECTORY).join("mysql.password");
+        write_private(&password_file, &target.password)?;
+        let password_source = if target.password.is_empty() {
             v1::credential_ref::From::None(true)
         } else {
-            v1::credential_ref::From::File(file.display().to_string())
+            v1::credential_ref::From::File(password_file.display().to_string())
         };
 
-        // Accounts are created only in the private MariaDB.
-        let logins = PrivateMariadb { dir, settings }.limited_logins();
-        let is_private = settings.database_url.is_none();
-        let [restricted, writer] = if is_private { logins.map(Some) } else { [None, None] };
-
-        Ok(v1::Database {
+        let mut entry = v1::Database {
             name: self.entry_name(settings)?,
             engine: DatabaseEngine::Mysql.as_str().to_owned(),
-            tags: target
-                .ca
-                .iter()
-                .map(|ca| (CA_FILE_TAG.to_owned(), ca.display().to_string()))
-                .collect(),
             host: target.host,
             port: target.port.into(),
             dbname: target.dbname,
             username: target.user,
-            credential: Some(v1::CredentialRef { from: Some(from) }),
+            credential: Some(v1::CredentialRef { from: Some(password_source) }),
             tls: tls.into(),
-            restricted,
-            writer,
             ..v1::Database::default()
-        })
+        };
+        if let Some(ca) = target.ca {
+            entry.tags.insert(CA_FILE_TAG.to_owned(), ca.display().to_string());
+        }
+
+        // Limited accounts are created only in the private MariaDB, not in an external database.
+        if settings.database_url.is_none() {
+            let [restricted, writer] = PrivateMariadb { dir, settings }.limited_logins();
+            entry.restricted = Some(restricted);
+            entry.writer = Some(writer);
+        }
+
+        Ok(entry)
     }
 
     fn edge_port(&self, settings: &DevSettings) -> EdgePort {
@@ -237,23 +248,26 @@ impl DevDatabase for MysqlEngine {
         settings: &DevSettings,
         logins: &[SampleLogin],
     ) -> Result<()> {
-        let direct = direct_target(dir, settings)?;
-        env.set(
-            "WRIT_MYSQL_DIRECT_URL",
-            settings.database_url.clone().unwrap_or_else(|| direct.url()),
-        );
+        // The direct URL bypasses the edge. A URL that the user gave is kept as written.
+        let server = direct_target(dir, settings)?;
+        let direct_url = match &settings.database_url {
+            Some(url) => url.clone(),
+            None => server.url(),
+        };
+        env.set("WRIT_MYSQL_DIRECT_URL", direct_url);
 
+        // Each sample login gets a URL that reaches the same database through the edge.
         for login in logins {
-            let target = MysqlTarget {
+            let edge = MysqlTarget {
                 host: login.host.clone(),
                 port: settings.edge_mysql_addr().port(),
                 user: login.user.clone(),
                 password: login.password.clone(),
-                dbname: direct.dbname.clone(),
+                dbname: server.dbname.clone(),
                 tls: Some(UpstreamTls::VerifyFull),
                 ca: Some(login.ca.clone()),
             };
-            env.set(format!("WRIT_MYSQL_URL_{}", login.role), target.url());
+            env.set(format!("WRIT_MYSQL_URL_{}", login.role), edge.url());
         }
         Ok(())
     }

@@ -105,70 +105,82 @@ impl PrivateMariadb<'_> {
         }
 
         let address = self.settings.mariadb_addr();
-        let log = self.dir.join("log/mariadb.log");
+        let log_file = self.dir.join("log/mariadb.log");
         check_port_free(address)?;
         print_progress(&format!("MariaDB: starting on port {}", address.port()));
 
+        // MariaDB resolves the relative paths against the data directory.
         let mut command = mariadb_command("mariadbd", &self.data_dir())?;
-        // The relative paths are in the data directory.
-        command.args([
-            "--socket=./mariadb.sock",
-            "--pid-file=mariadb.pid",
-            "--max-allowed-packet=64M",
-            "--character-set-server=utf8mb4",
-        ]);
-        command.args([
-            format!("--bind-address={}", address.ip()),
-            format!("--port={}", address.port()),
-        ]);
+        command
+            .arg("--socket=./mariadb.sock")
+            .arg("--pid-file=mariadb.pid")
+            .arg("--max-allowed-packet=64M")
+            .arg("--character-set-server=utf8mb4")
+            .arg(format!("--bind-address={}", address.ip()))
+            .arg(format!("--port={}", address.port()));
 
-        process::detach_from_terminal(&mut command, &log)?;
+        process::detach_from_terminal(&mut command, &log_file)?;
         let mut server =
             command.spawn().map_err(|error| Failure::other(format!("mariadbd: {error}")))?;
 
-        let is_alive = || match server.try_wait() {
+        // The server is ready once it greets a client. The wait ends early if the process exits.
+        let check_alive = || match server.try_wait() {
             Ok(None) => Ok(()),
-            Ok(Some(_)) | Err(_) => Err(process::early_exit_error("MariaDB", &log)),
+            Ok(Some(_)) | Err(_) => Err(process::early_exit_error("MariaDB", &log_file)),
         };
         let target = self.app_target()?;
-        poll_until("MariaDB", is_alive, || target.read_greeting()).await.map(drop)
+        poll_until("MariaDB", check_alive, || target.read_greeting()).await?;
+        Ok(())
     }
 
-    /// Fills a temporary directory and renames it, so that a partial server is never mistaken for a complete one.
+    /// Creates the server's data directory, with the sample shop and its accounts.
     fn create(&self) -> Result<()> {
-        let fresh = self.home().join("new");
-        let script = self.dir.join(SECRETS_DIRECTORY).join("mariadb.sql");
-        let _ = std::fs::remove_dir_all(&fresh);
+        // The directory has a temporary name until it is complete, so that a partial server is
+        // never mistaken for a complete one.
+        let new_dir = self.home().join("new");
+        let _ = std::fs::remove_dir_all(&new_dir);
         create_server_directory(&self.home())?;
-        create_server_directory(&fresh)?;
+        create_server_directory(&new_dir)?;
 
-        let mut install = mariadb_command("mariadb-install-db", &fresh)?;
+        let mut install = mariadb_command("mariadb-install-db", &new_dir)?;
         install.arg("--skip-test-db");
         run_checked_command(install, "mariadb-install-db")?;
 
-        let MysqlTarget { user, host, password, .. } = self.app_target()?;
-        let account = format!("{user}@'{host}'");
-        let mut grant = format!(
-            "FLUSH PRIVILEGES;\nCREATE USER {account} IDENTIFIED BY '{password}';\nGRANT ALL ON {SHOP_DATABASE}.* TO {account};\n"
-        );
-        for (kind, name) in LIMITED_ACCOUNTS {
-            let password = read_or_create_secret(&self.password_file(name))?;
-            let unlock = format!(
-                "ALTER USER {} IDENTIFIED BY '{password}' ACCOUNT UNLOCK",
-                quote_account(name)
-            );
-            let statements = setup_statements(kind, name, &[grant_object(SHOP_DATABASE, false)]);
-            grant.extend(statements.into_iter().chain([unlock]).map(|it| it + ";\n"));
-        }
-        write_private(&script, &format!("{SHOP_SQL}{grant}"))?;
+        let script_path = self.dir.join(SECRETS_DIRECTORY).join("mariadb.sql");
+        let accounts_sql = self.accounts_sql()?;
+        write_private(&script_path, &format!("{SHOP_SQL}{accounts_sql}"))?;
 
-        let mut load = mariadb_command("mariadbd", &fresh)?;
-        let input = File::open(&script).map_err(|error| file_error(&script, error))?;
-        load.arg("--bootstrap").stdin(input);
-        let _ = std::fs::remove_file(&script);
+        // The script contains passwords, so its file is removed as soon as it is open.
+        let mut load = mariadb_command("mariadbd", &new_dir)?;
+        let script = File::open(&script_path).map_err(|error| file_error(&script_path, error))?;
+        load.arg("--bootstrap").stdin(script);
+        let _ = std::fs::remove_file(&script_path);
         run_checked_command(load, "loading the sample shop")?;
 
-        std::fs::rename(&fresh, self.data_dir()).map_err(|error| file_error(&fresh, error))
+        std::fs::rename(&new_dir, self.data_dir()).map_err(|error| file_error(&new_dir, error))
+    }
+
+    /// Returns the statements that create the edge's account and the limited accounts.
+    fn accounts_sql(&self) -> Result<String> {
+        let MysqlTarget { user, host, password, .. } = self.app_target()?;
+        let account = format!("{user}@'{host}'");
+        let mut sql = "FLUSH PRIVILEGES;\n".to_owned();
+        sql += &format!("CREATE USER {account} IDENTIFIED BY '{password}';\n");
+        sql += &format!("GRANT ALL ON {SHOP_DATABASE}.* TO {account};\n");
+
+        let has_partial_revokes = false;
+        let objects = [grant_object(SHOP_DATABASE, has_partial_revokes)];
+        for (kind, name) in LIMITED_ACCOUNTS {
+            let password = read_or_create_secret(&self.password_file(name))?;
+            for statement in setup_statements(kind, name, &objects) {
+                sql += &format!("{statement};\n");
+            }
+
+            // A new limited account is locked until it has a password.
+            let account = quote_account(name);
+            sql += &format!("ALTER USER {account} IDENTIFIED BY '{password}' ACCOUNT UNLOCK;\n");
+        }
+        Ok(sql)
     }
 
     /// Process IDs are reused, so the process must also have this data directory among its arguments.

@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 use writ_proto::v1;
 
 use crate::failure::{Failure, Result, file_error};
-use crate::pg_client::PgTarget;
+use crate::pg_client::{self, PgTarget};
 
 /// An SSLRequest: its length, and the request code.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
@@ -21,44 +21,55 @@ pub(super) fn parse_external_url(url: &str) -> Result<(PgTarget, Option<v1::Upst
         Failure::usage("invalid --database-url; use postgresql://USER:PASSWORD@HOST:PORT/DB")
     })?;
 
-    let option =
-        |name| url.query_pairs().find(|(key, _)| key == name).map(|(_, it)| it.into_owned());
-    let mode = option("sslmode");
-    let root = option("sslrootcert");
+    let ssl_mode = pg_client::url_parameter(&url, "sslmode");
+    let root_certificate = pg_client::url_parameter(&url, "sslrootcert");
+    let tls = upstream_tls(ssl_mode.as_deref(), root_certificate.as_deref())?;
 
-    let tls = match (mode.as_deref(), root.as_deref()) {
-        (Some("disable"), _) => Some(v1::UpstreamTls::Disable),
-        (Some("verify-full"), _) | (None, Some("system")) => Some(v1::UpstreamTls::VerifyFull),
-        (Some("require"), None) => Some(v1::UpstreamTls::Require),
-        (None | Some("prefer" | "allow"), None) => None,
-        // With a root certificate, libpq treats the other modes as verify-ca.
-        (None | Some("verify-ca" | "require" | "prefer" | "allow"), Some(root))
-            if root != "system" =>
-        {
-            Some(v1::UpstreamTls::VerifyCa)
-        }
-        (Some("verify-ca"), _) | (None | Some("require" | "prefer" | "allow"), Some(_)) => {
-            return Err(Failure::usage(
-                "--database-url names no CA file; add sslrootcert=FILE, or use sslmode=verify-full",
-            ));
-        }
-        (Some(mode), _) => {
-            return Err(Failure::usage(format!(
-                "unknown sslmode \"{mode}\" in --database-url; use verify-full, verify-ca, require, prefer or disable"
-            )));
-        }
-    };
+    // The value `system` means the system's trusted CAs. Any other value names a file.
+    let mut ca = None;
+    if let Some(file) = root_certificate
+        && file != "system"
+        && tls != Some(v1::UpstreamTls::Disable)
+    {
+        let path = std::path::absolute(&file).map_err(|error| file_error(file.as_ref(), error))?;
+        ca = Some(path);
+    }
 
+    // The TLS options are already handled. `PgTarget::parse` would otherwise require a CA file.
     url.set_query(Some("sslmode=disable"));
-    let root = root.filter(|root| root != "system" && tls != Some(v1::UpstreamTls::Disable));
-    let ca = match root {
-        Some(root) => {
-            Some(std::path::absolute(&root).map_err(|error| file_error(root.as_ref(), error))?)
-        }
-        None => None,
-    };
     let target = PgTarget::parse(url.as_str())?;
     Ok((PgTarget { ca, ..target }, tls))
+}
+
+/// Translates libpq's `sslmode` and `sslrootcert` into the edge's TLS mode. Returns `None` if they
+/// leave the choice to the server.
+fn upstream_tls(
+    ssl_mode: Option<&str>,
+    root_certificate: Option<&str>,
+) -> Result<Option<v1::UpstreamTls>> {
+    match (ssl_mode, root_certificate) {
+        (Some("disable"), _) => Ok(Some(v1::UpstreamTls::Disable)),
+        (Some("verify-full"), _) | (None, Some("system")) => Ok(Some(v1::UpstreamTls::VerifyFull)),
+        (Some("require"), None) => Ok(Some(v1::UpstreamTls::Require)),
+        (None | Some("prefer" | "allow"), None) => Ok(None),
+
+        // With a CA file, libpq treats the other modes as verify-ca.
+        (None | Some("verify-ca" | "require" | "prefer" | "allow"), Some(file))
+            if file != "system" =>
+        {
+            Ok(Some(v1::UpstreamTls::VerifyCa))
+        }
+
+        // The remaining known modes ask for a verification, but have no CA file for it.
+        (Some("verify-ca"), _) | (None | Some("require" | "prefer" | "allow"), Some(_)) => {
+            Err(Failure::usage(
+                "--database-url names no CA file; add sslrootcert=FILE, or use sslmode=verify-full",
+            ))
+        }
+        (Some(mode), _) => Err(Failure::usage(format!(
+            "unknown sslmode \"{mode}\" in --database-url; use verify-full, verify-ca, require, prefer or disable"
+        ))),
+    }
 }
 
 /// Asks the server whether it accepts TLS, as libpq does for `sslmode=prefer`.

@@ -66,56 +66,35 @@ impl DevDatabase for PostgresEngine {
     }
 
     async fn build_entry(&self, dir: &Path, settings: &DevSettings) -> Result<v1::Database> {
-        let (target, password_file, tls) = match &settings.database_url {
-            None => {
-                let postgres = PrivatePostgres::new(dir, settings);
-                (postgres.app_role_target()?, postgres.password_file(), v1::UpstreamTls::Disable)
-            }
-            Some(url) => {
-                let (target, tls) = parse_external_url(url)?;
-                let tls = match tls {
-                    Some(tls) => tls,
-                    None if offers_tls(&target).await? => v1::UpstreamTls::Require,
-                    None => v1::UpstreamTls::Disable,
-                };
-                let password_file = dir.join(SECRETS_DIRECTORY).join("database.password");
-                write_private(&password_file, &target.password)?;
-                (target, password_file, tls)
-            }
+        // Without a URL from the user, the entry describes the private PostgreSQL.
+        let Some(url) = &settings.database_url else {
+            let postgres = PrivatePostgres::new(dir, settings);
+            let target = postgres.app_role_target()?;
+            let mut entry =
+                database_entry(target, &postgres.password_file(), v1::UpstreamTls::Disable);
+
+            // Limited roles are created only in the private PostgreSQL.
+            let limited_login = |role: &str| v1::LimitedLogin {
+                username: role.to_owned(),
+                credential: Some(file_credential(&postgres.role_password_file(role))),
+            };
+            entry.restricted = Some(limited_login(RESTRICTED_ROLE));
+            entry.writer = Some(limited_login(WRITER_ROLE));
+            return Ok(entry);
         };
 
-        let in_file = |path: &Path| v1::CredentialRef {
-            from: Some(v1::credential_ref::From::File(path.display().to_string())),
+        // If the URL leaves the choice to the server, TLS is required when the server offers it.
+        let (target, requested_tls) = parse_external_url(url)?;
+        let tls = match requested_tls {
+            Some(tls) => tls,
+            None if offers_tls(&target).await? => v1::UpstreamTls::Require,
+            None => v1::UpstreamTls::Disable,
         };
-        // Roles are created only in the private PostgreSQL.
-        let limited_login = |role: &str| {
-            if settings.database_url.is_some() {
-                return None;
-            }
-            let file = PrivatePostgres::new(dir, settings).role_password_file(role);
-            Some(v1::LimitedLogin { username: role.to_owned(), credential: Some(in_file(&file)) })
-        };
-        let restricted = limited_login(RESTRICTED_ROLE);
-        let writer = limited_login(WRITER_ROLE);
 
-        Ok(v1::Database {
-            name: target.dbname.clone(),
-            engine: DatabaseEngine::Postgresql.as_str().to_owned(),
-            tags: target
-                .ca
-                .iter()
-                .map(|ca| (CA_FILE_TAG.to_owned(), ca.display().to_string()))
-                .collect(),
-            host: target.host,
-            port: target.port.into(),
-            dbname: target.dbname,
-            username: target.user,
-            credential: Some(in_file(&password_file)),
-            tls: tls.into(),
-            restricted,
-            writer,
-            ..v1::Database::default()
-        })
+        // The entry does not contain the password. It refers to a file that does.
+        let password_file = dir.join(SECRETS_DIRECTORY).join("database.password");
+        write_private(&password_file, &target.password)?;
+        Ok(database_entry(target, &password_file, tls))
     }
 
     fn edge_port(&self, settings: &DevSettings) -> EdgePort {
@@ -235,4 +214,26 @@ async fn has_tables(target: &PgTarget) -> Result<bool> {
     let client = pg_client::connect(target, PeerRole::Edge).await?;
     let rows = client.query(SQL, &[]).await;
     Ok(!rows.map_err(|e| Failure::other(pg_client::format_error(&e)))?.is_empty())
+}
+
+/// Returns the entry for `target`, without limited logins.
+fn database_entry(target: PgTarget, password_file: &Path, tls: v1::UpstreamTls) -> v1::Database {
+    let ca_tag = target.ca.map(|ca| (CA_FILE_TAG.to_owned(), ca.display().to_string()));
+    v1::Database {
+        name: target.dbname.clone(),
+        engine: DatabaseEngine::Postgresql.as_str().to_owned(),
+        tags: ca_tag.into_iter().collect(),
+        host: target.host,
+        port: target.port.into(),
+        dbname: target.dbname,
+        username: target.user,
+        credential: Some(file_credential(password_file)),
+        tls: tls.into(),
+        ..v1::Database::default()
+    }
+}
+
+/// Returns a reference to the password in the file `path`.
+fn file_credential(path: &Path) -> v1::CredentialRef {
+    v1::CredentialRef { from: Some(v1::credential_ref::From::File(path.display().to_string())) }
 }

@@ -166,38 +166,32 @@ impl<'a> PrivatePostgres<'a> {
     /// mistaken for a complete one.
     fn run_initdb(&self) -> Result<()> {
         let home = &self.settings.postgres_dir;
-        let fresh = home.join("new");
-        let _ = std::fs::remove_dir_all(&fresh);
-        create_server_directory(&fresh)?;
+        let new_dir = home.join("new");
+        let _ = std::fs::remove_dir_all(&new_dir);
+        create_server_directory(&new_dir)?;
 
-        let password = home.join("initial.password");
-        let text =
-            read_or_create_secret(&self.dir.join(SECRETS_DIRECTORY).join("postgres.password"))?;
-        crate::settings::write_private(&password, &text)?;
+        // `initdb` runs as the server's user, so it needs its own copy of the superuser's password.
+        let password_file = self.dir.join(SECRETS_DIRECTORY).join("postgres.password");
+        let password = read_or_create_secret(&password_file)?;
+        let password_copy = home.join("initial.password");
+        crate::settings::write_private(&password_copy, &password)?;
         give_to_server_user(home)?;
-        give_to_server_user(&password)?;
+        give_to_server_user(&password_copy)?;
 
         let mut initdb = postgres_command("initdb")?;
-        initdb
-            .arg("--pgdata")
-            .arg(&fresh)
-            .args([
-                "--username",
-                SUPERUSER,
-                "--auth",
-                "scram-sha-256",
-                "--encoding",
-                "UTF8",
-                "--locale",
-                "C.UTF-8",
-            ])
-            .arg("--pwfile")
-            .arg(&password);
-        let made = run_checked_command(initdb, "initdb");
-        let _ = std::fs::remove_file(&password);
-        made?;
+        initdb.arg("--pgdata").arg(&new_dir);
+        initdb.args(["--username", SUPERUSER]);
+        initdb.args(["--auth", "scram-sha-256"]);
+        initdb.args(["--encoding", "UTF8"]);
+        initdb.args(["--locale", "C.UTF-8"]);
+        initdb.arg("--pwfile").arg(&password_copy);
 
-        std::fs::rename(&fresh, self.pgdata_dir()).map_err(|error| file_error(&fresh, error))
+        // The copy is removed even if `initdb` fails.
+        let initdb_result = run_checked_command(initdb, "initdb");
+        let _ = std::fs::remove_file(&password_copy);
+        initdb_result?;
+
+        std::fs::rename(&new_dir, self.pgdata_dir()).map_err(|error| file_error(&new_dir, error))
     }
 
     fn pg_ctl_command(&self) -> Result<Command> {
@@ -246,44 +240,52 @@ impl<'a> PrivatePostgres<'a> {
         run_checked_command(command, "stopping PostgreSQL")
     }
 
+    /// Creates the sample shop's role, database and tables, skipping those that already exist.
     async fn load_sample_data(&self) -> Result<()> {
         let root_target = self.superuser_target("postgres")?;
         let root = pg_client::connect_without_tls(&root_target).await?;
 
+        // The edge logs in with this role.
         let password = read_or_create_secret(&self.password_file())?;
-        let roles = root.query("SELECT 1 FROM pg_roles WHERE rolname = 'shop_app'", &[]).await;
-        let roles = roles.map_err(|e| sample_db_error(&e))?;
-        if roles.is_empty() {
-            let create = format!(
+        if !has_rows(&root, "SELECT 1 FROM pg_roles WHERE rolname = 'shop_app'").await? {
+            let create_role = format!(
                 "CREATE ROLE {APP_ROLE} LOGIN NOSUPERUSER NOCREATEROLE NOCREATEDB PASSWORD '{password}'; \
                  GRANT pg_monitor, pg_signal_backend TO {APP_ROLE}"
             );
-            root.batch_execute(&create).await.map_err(|e| sample_db_error(&e))?;
+            execute(&root, &create_role).await?;
         }
 
-        let databases = root.query("SELECT 1 FROM pg_database WHERE datname = 'shop'", &[]).await;
-        let databases = databases.map_err(|e| sample_db_error(&e))?;
-        if databases.is_empty() {
-            let create = format!("CREATE DATABASE {SHOP_DATABASE} OWNER {APP_ROLE}");
-            root.batch_execute(&create).await.map_err(|e| sample_db_error(&e))?;
+        // The role owns the database and its schema.
+        if !has_rows(&root, "SELECT 1 FROM pg_database WHERE datname = 'shop'").await? {
+            execute(&root, &format!("CREATE DATABASE {SHOP_DATABASE} OWNER {APP_ROLE}")).await?;
+
             let shop_target = self.superuser_target(SHOP_DATABASE)?;
             let shop = pg_client::connect_without_tls(&shop_target).await?;
-            let set_owner = format!("ALTER SCHEMA public OWNER TO {APP_ROLE}");
-            shop.batch_execute(&set_owner).await.map_err(|e| sample_db_error(&e))?;
+            execute(&shop, &format!("ALTER SCHEMA public OWNER TO {APP_ROLE}")).await?;
         }
 
+        // The role creates the tables itself, so that it owns them too.
         let app_target = self.app_role_target()?;
         let shop = pg_client::connect_without_tls(&app_target).await?;
-        let tables = shop.query("SELECT 1 FROM pg_tables WHERE tablename = 'customers'", &[]).await;
-        let tables = tables.map_err(|e| sample_db_error(&e))?;
-        if tables.is_empty() {
+        if !has_rows(&shop, "SELECT 1 FROM pg_tables WHERE tablename = 'customers'").await? {
             print_progress("PostgreSQL: loading the sample shop");
-            shop.batch_execute(SHOP_SQL).await.map_err(|e| sample_db_error(&e))?;
-            shop.batch_execute("ANALYZE").await.map_err(|e| sample_db_error(&e))?;
+            execute(&shop, SHOP_SQL).await?;
+            execute(&shop, "ANALYZE").await?;
         }
 
         Ok(())
     }
+}
+
+/// Returns true if `query` returns at least one row.
+async fn has_rows(client: &tokio_postgres::Client, query: &str) -> Result<bool> {
+    let rows = client.query(query, &[]).await.map_err(|error| sample_db_error(&error))?;
+    Ok(!rows.is_empty())
+}
+
+/// Runs one or more statements on the sample server.
+async fn execute(client: &tokio_postgres::Client, sql: &str) -> Result<()> {
+    client.batch_execute(sql).await.map_err(|error| sample_db_error(&error))
 }
 
 fn sample_db_error(error: &tokio_postgres::Error) -> Failure {
