@@ -70,28 +70,34 @@ async fn check_csrf(console: &Console, request: Request) -> PageResult<Request> 
         return Ok(request);
     }
 
+    // The browser's headers must not show that another site sent the form.
     let (head, body) = request.into_parts();
-    let forged = || {
-        PageError::forbidden(
-            "This form did not come from your current console session, so nothing was changed. Reload the page and try again.",
-        )
-    };
     if is_cross_site(&head.headers, &console.settings.url) {
-        return Err(forged());
+        return Err(forged_form_error());
     }
-    let session = console.session_from_cookie(&head.headers).ok_or_else(session_ended_error)?;
 
-    let body = axum::body::to_bytes(body, FORM_BYTES_MAX).await;
-    let body = body.map_err(|_| PageError::invalid("The form is too large; shorten its text."))?;
-    let field = url::form_urlencoded::parse(&body).find(|(name, _)| name == CSRF_FIELD);
+    // The form must also contain the CSRF token of the session.
+    let session = console.session_from_cookie(&head.headers).ok_or_else(session_ended_error)?;
+    let Ok(form) = axum::body::to_bytes(body, FORM_BYTES_MAX).await else {
+        return Err(PageError::invalid("The form is too large; shorten its text."));
+    };
+    let csrf_field = url::form_urlencoded::parse(&form).find(|(name, _)| name == CSRF_FIELD);
+
     // Comparing digests keeps the time independent of the token.
-    let given_digest = field.map(|(_, token)| Sha256::digest(&*token));
+    let given_digest = csrf_field.map(|(_, token)| Sha256::digest(&*token));
     let expected_digest = Sha256::digest(&session.csrf);
     if given_digest != Some(expected_digest) {
-        return Err(forged());
+        return Err(forged_form_error());
     }
 
-    Ok(Request::from_parts(head, Body::from(body)))
+    // Reading the form consumed the body, so the handler gets a rebuilt request.
+    Ok(Request::from_parts(head, Body::from(form)))
+}
+
+fn forged_form_error() -> PageError {
+    PageError::forbidden(
+        "This form did not come from your current console session, so nothing was changed. Reload the page and try again.",
+    )
 }
 
 fn is_cross_site(headers: &HeaderMap, origin: &str) -> bool {
@@ -112,24 +118,29 @@ pub(crate) async fn require_signed_in_user(
 ) -> Response {
     let user = match SignedInUser::authenticate(&console, request.headers()).await {
         Ok(user) => user,
-        Err(error) if !error.is_unauthenticated() => return error.into_response(),
-        Err(_) if request.method() == Method::POST => return session_ended_error().into_response(),
-        Err(_) => {
-            let wanted = request.uri().path_and_query().map_or("/", |path| path.as_str());
-            return login::redirect(&console, &query_url("/login", &[("next", wanted)]));
+        Err(error) if error.is_unauthenticated() => {
+            // A redirect cannot repeat a form after the sign-in, so a form gets an error.
+            if request.method() == Method::POST {
+                return session_ended_error().into_response();
+            }
+            let return_path = request.uri().path_and_query().map_or("/", |path| path.as_str());
+            return login::redirect(&console, &query_url("/login", &[("next", return_path)]));
         }
+        Err(error) => return error.into_response(),
     };
 
     let path = request.uri().path().to_owned();
     request.extensions_mut().insert(user.clone());
     let mut response = next.run(request).await;
 
-    if response.status().is_client_error() && response.extensions().get::<Page>().is_none() {
-        // An extractor or the router rejected the request, in plain text.
+    // An extractor or the router rejects a request in plain text. An error page replaces that text.
+    let has_page = response.extensions().get::<Page>().is_some();
+    if response.status().is_client_error() && !has_page {
         let message = "The address or the form is incomplete or has an invalid value.";
         response = PageError::new(response.status(), "Invalid request", message).into_response();
     }
 
+    // A handler returns only the content of a page. The layout is added here.
     if let Some(page) = response.extensions_mut().remove::<Page>() {
         let html = layout::render_signed_in(&page, &user, &path).await;
         *response.body_mut() = html.into_string().into();

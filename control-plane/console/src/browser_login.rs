@@ -81,28 +81,30 @@ pub(crate) async fn show_invitation_form(
     Page::new("Accept your invitation", content)
 }
 
+/// Starts a session for a browser that presents an invitation or proves that it has a login key.
+/// The sign-in page's script calls this, so the reply is in JSON.
 async fn sign_in(
     State(console): State<Arc<Console>>,
     headers: HeaderMap,
     Json(credential): Json<BrowserCredential>,
 ) -> Response {
-    let refusal = |status: StatusCode, message: &str| {
-        (status, Json(json!({ "error": message }))).into_response()
-    };
-
     // Another site must not sign this browser in to an account of its choice.
-    if headers.get(header::ORIGIN).is_none_or(|origin| *origin != *console.settings.url) {
+    let origin = headers.get(header::ORIGIN);
+    let is_from_console = origin.is_some_and(|origin| *origin == *console.settings.url);
+    if !is_from_console {
         return refusal(StatusCode::FORBIDDEN, &format!("Sign in at {}.", console.settings.url));
     }
 
+    // The control plane verifies the credential. The call itself is anonymous.
     let mut client = console.control_plane_client("");
-    let (reply, if_unknown) = match credential {
+    let (reply, message_if_rejected) = match credential {
         BrowserCredential::Invitation { invitation, public_key } => {
             let request = v1::UseInvitationRequest {
                 invitation: writ_node::token_secret(&invitation).to_owned(),
                 public_key: URL_SAFE_NO_PAD.decode(public_key).unwrap_or_default(),
             };
-            (client.use_invitation(request).await, "This invitation is no longer valid.")
+            let reply = client.use_invitation(request).await;
+            (reply, "This invitation is no longer valid.")
         }
         BrowserCredential::Proof { principal, proof } => {
             let reply = client.log_in(v1::LogInRequest { principal, proof }).await;
@@ -110,19 +112,26 @@ async fn sign_in(
         }
     };
 
-    match reply.map(tonic::Response::into_inner) {
-        Ok(login) => {
+    match reply {
+        Ok(reply) => {
+            let login = reply.into_inner();
             let body = Json(json!({ "principal": login.principal }));
             let cookie = console.start_session_without_provider(&headers, login);
             ([(header::SET_COOKIE, cookie)], body).into_response()
         }
-        Err(status) if status.code() == Code::Unauthenticated => refusal(
-            StatusCode::UNAUTHORIZED,
-            &format!("{if_unknown} Ask an administrator for a new invitation."),
-        ),
+        Err(status) if status.code() == Code::Unauthenticated => {
+            let message =
+                format!("{message_if_rejected} Ask an administrator for a new invitation.");
+            refusal(StatusCode::UNAUTHORIZED, &message)
+        }
         Err(status) => {
             let error = crate::error::PageError::from(status);
             refusal(error.status, &format!("{}: {}", error.title, error.message))
         }
     }
+}
+
+/// Returns an error reply for the sign-in page's script.
+fn refusal(status: StatusCode, message: &str) -> Response {
+    (status, Json(json!({ "error": message }))).into_response()
 }

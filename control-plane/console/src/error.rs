@@ -57,6 +57,19 @@ impl PageError {
     }
 }
 
+/// Returns the tag that the metadata of `status` suggests in place of an unknown one.
+fn suggested_tag(status: &tonic::Status) -> Option<String> {
+    let value = status.metadata().get_bin(writ_proto::SUGGESTED_TAG_METADATA_KEY)?;
+    let bytes = value.to_bytes().ok()?;
+    String::from_utf8(bytes.to_vec()).ok()
+}
+
+/// Returns the id of the approval request that the metadata of `status` names.
+fn approval_request_id(status: &tonic::Status) -> Option<String> {
+    let id = status.metadata().get(APPROVAL_METADATA_KEY)?.to_str().ok()?;
+    if id.is_empty() { None } else { Some(id.to_owned()) }
+}
+
 impl From<tonic::Status> for PageError {
     fn from(status: tonic::Status) -> Self {
         let message = status.message();
@@ -64,17 +77,13 @@ impl From<tonic::Status> for PageError {
             Code::Unauthenticated => Self::new(StatusCode::UNAUTHORIZED, "Signed out", message),
             Code::PermissionDenied => Self::forbidden(message),
             Code::NotFound => {
-                let tag = status.metadata().get_bin(writ_proto::SUGGESTED_TAG_METADATA_KEY);
-                let tag_bytes = tag.and_then(|value| value.to_bytes().ok());
-                let suggested_tag =
-                    tag_bytes.and_then(|bytes| String::from_utf8(bytes.to_vec()).ok());
-                Self { suggested_tag, ..Self::not_found(message) }
+                // For an unknown tag, the control plane may name the one that was probably meant.
+                Self { suggested_tag: suggested_tag(&status), ..Self::not_found(message) }
             }
             Code::InvalidArgument => Self::invalid(message),
             Code::FailedPrecondition => {
-                let value = status.metadata().get(APPROVAL_METADATA_KEY);
-                let request_id = value.and_then(|value| value.to_str().ok());
-                let request = request_id.filter(|id| !id.is_empty()).map(str::to_owned);
+                // A change that waits for a second administrator comes with its approval request.
+                let request = approval_request_id(&status);
                 Self { request, ..Self::new(StatusCode::CONFLICT, "Refused", message) }
             }
             Code::ResourceExhausted => {
@@ -83,11 +92,10 @@ impl From<tonic::Status> for PageError {
             Code::Aborted => {
                 Self::new(StatusCode::BAD_GATEWAY, "The request did not complete", message)
             }
-            _ => Self::new(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "The control plane is not available",
-                message,
-            ),
+            _ => {
+                let title = "The control plane is not available";
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, title, message)
+            }
         }
     }
 }

@@ -51,6 +51,27 @@ pub(crate) struct PackOptions {
     pub(crate) alert_days: u32,
 }
 
+impl PackOptions {
+    /// Returns the command that exports the pack for the period that ends at `end`.
+    fn export_command(&self, program: &Path, end: Moment) -> Command {
+        let mut command = Command::new(program);
+        command.args(["evidence", "export", "--json", "--framework", self.framework]);
+        command.args([format!("--from={}", self.from), format!("--to={end}")]);
+        command.arg(format!("--dormant-days={}", self.dormant_days));
+        command.arg(format!("--leaver-hours={}", self.leaver_hours));
+        command.arg(format!("--review-days={}", self.review_days));
+        command.arg(format!("--alert-days={}", self.alert_days));
+        command
+    }
+
+    /// Returns the name of the pack's directory for the period that ends at `end`.
+    fn pack_name(&self, end: Moment) -> String {
+        let first_day = self.from.start_of_day();
+        let last_day = end.start_of_day();
+        format!("writ-{}-{}-to-{}", self.framework, first_day.short(), last_day.short())
+    }
+}
+
 /// The result of one test, as in the pack's `results.json`.
 #[derive(Deserialize)]
 pub struct TestOutcome {
@@ -109,55 +130,49 @@ pub(crate) struct EvidenceExport {
 impl EvidenceExport {
     /// Starts an export as `user`. It replaces the session's previous export.
     pub(crate) async fn start(user: &SignedInUser, options: PackOptions) -> PageResult<Arc<Self>> {
+        // The command makes its own connection to the lake, so only the address and token are kept.
         let (address, login) =
             user.log_in_to_lake().await.map(|(lake, login)| (lake.address, login))?;
         let console = Arc::clone(&user.console);
         let started_at = Moment::from_micros(user.now());
         let url = lake_url(&address, &user.principal.id, &login.token, &console.settings.ca_file);
-        let to = match options.to {
-            Some(to) => to,
+
+        // By default, the period ends at the latest time up to which the edges have reported.
+        let end = match options.to {
+            Some(end) => end,
             None => latest_counter_coverage_time(user, options.from, started_at).await?,
         };
-
-        let mut command = Command::new(&console.settings.program);
+        let mut command = options.export_command(&console.settings.program, end);
         command.env_clear().env("WRIT_LAKE_URL", url.unwrap_or_default());
-        command.args(["evidence", "export", "--json", "--framework", options.framework]);
-        command.args([format!("--from={}", options.from), format!("--to={to}")]);
-        command.arg(format!("--dormant-days={}", options.dormant_days));
-        command.arg(format!("--leaver-hours={}", options.leaver_hours));
-        command.arg(format!("--review-days={}", options.review_days));
-        command.arg(format!("--alert-days={}", options.alert_days));
-
-        let name = format!(
-            "writ-{}-{}-to-{}",
-            options.framework,
-            options.from.start_of_day().short(),
-            to.start_of_day().short()
-        );
+        let name = options.pack_name(end);
 
         let (sender, outcome) = watch::channel(None);
         let session: Weak<BrowserSession> = Arc::downgrade(&user.session);
         let task = tokio::spawn(async move {
-            let turn = console.exports.acquire().await;
+            // The permit limits the number of exports that run at once.
+            let permit = console.exports.acquire().await;
             let export = run_export_command(command, &console.settings.export_dir, name);
             let finished = tokio::time::timeout(EXPORT_TIMEOUT, export).await;
-            drop(turn);
+            drop(permit);
 
             let result = match finished {
-                Ok(pack) => pack.map(Arc::new).map_err(|error| error.to_string()),
+                Ok(Ok(pack)) => Ok(Arc::new(pack)),
+                Ok(Err(error)) => Err(error.to_string()),
                 Err(_) => Err("the export took more than 10 minutes".to_owned()),
             };
             sender.send_replace(Some(result));
 
+            // The pack can be downloaded for a while, and is then discarded. A later export would
+            // have stopped this task, so the session's export is this one.
             tokio::time::sleep(PACK_RETENTION).await;
-            // A later export would have stopped this task, so the session's export is this one.
             let expired_export = session.upgrade().and_then(|session| session.export.lock().take());
             drop(expired_export);
         });
 
+        // The export owns its task, so dropping the export stops the command.
         let id = user.console.random_secret();
         let _task = AbortOnDropHandle::new(task);
-        let export = Arc::new(Self { id, options, started_at, end: to, outcome, _task });
+        let export = Arc::new(Self { id, options, started_at, end, outcome, _task });
         *user.session.export.lock() = Some(Arc::clone(&export));
         Ok(export)
     }
@@ -187,40 +202,45 @@ fn lake_url(address: &str, user: &str, token: &str, ca_file: &Path) -> Option<St
     Some(url.into())
 }
 
+/// Runs `command`, which writes an evidence pack called `name` in a temporary directory under
+/// `export_dir`. Returns the pack's results and an archive of its files.
 async fn run_export_command(
     mut command: Command,
     export_dir: &Path,
     name: String,
 ) -> io::Result<EvidencePack> {
     std::fs::create_dir_all(export_dir)?;
-    let scratch = tempfile::tempdir_in(export_dir)?;
-    let pack = scratch.path().join(&name);
+    let scratch_dir = tempfile::tempdir_in(export_dir)?;
+    let pack_dir = scratch_dir.path().join(&name);
 
-    let output =
-        command.arg("--out").arg(&pack).stdin(Stdio::null()).kill_on_drop(true).output().await?;
-    // The command also fails if it wrote a pack whose records do not verify. The page shows that.
+    command.arg("--out").arg(&pack_dir).stdin(Stdio::null()).kill_on_drop(true);
+    let output = command.output().await?;
+
+    // A printed summary counts as success, whatever the exit status. The command also fails if it
+    // wrote a pack whose records do not verify, and the page shows that.
     let Ok(summary) = serde_json::from_slice(&output.stdout) else {
-        let errors = String::from_utf8_lossy(&output.stderr);
-        let reason = errors.lines().rev().find_map(|line| line.strip_prefix("writ: "));
-        let message = match reason {
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let last_error = stderr.lines().rev().find_map(|line| line.strip_prefix("writ: "));
+        let message = match last_error {
             Some(reason) => reason.to_owned(),
             None => format!("the export ended with {}", output.status),
         };
         return Err(io::Error::other(message));
     };
 
-    let finish = move || {
-        let results_file = File::open(pack.join(RESULTS_FILE))?;
+    let read_and_archive = move || {
+        let results_file = File::open(pack_dir.join(RESULTS_FILE))?;
         let results = serde_json::from_reader(BufReader::new(results_file))?;
 
-        let archive_file = tempfile::tempfile_in(scratch.path())?;
+        // The archive's file has no name, so it outlives the temporary directory.
+        let archive_file = tempfile::tempfile_in(scratch_dir.path())?;
         let mut builder = tar::Builder::new(archive_file);
         builder.mode(tar::HeaderMode::Deterministic);
-        builder.append_dir_all(&name, &pack)?;
+        builder.append_dir_all(&name, &pack_dir)?;
         let archive = builder.into_inner()?;
         Ok(EvidencePack { summary, results, archive, name })
     };
-    tokio::task::spawn_blocking(finish).await?
+    tokio::task::spawn_blocking(read_and_archive).await?
 }
 
 /// Reads the first [`EXCEPTIONS_PER_TEST_MAX`] elements of a list, and skips the rest.

@@ -106,32 +106,33 @@ impl SignedInUser {
 
     /// Connects to the lake, or reuses an idle connection.
     pub(crate) async fn lake_session(&self) -> PageResult<LakeSession> {
-        let pool = &self.session.lake.0;
-        let is_usable = |connection: &UserConnection| {
-            !connection.lake.reader.is_closed()
-                && connection.groups == self.principal.groups
-                && connection.token_expires_at > self.now() + TOKEN_MARGIN_MICROS
-        };
-
-        // Idle connections that are no longer usable are dropped on the way.
-        let connection = loop {
-            let idle = pool.lock().pop();
-            let Some((_, connection)) = idle else {
-                let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.connect_to_lake())
-                    .await
-                    .map_err(|_| PageError::lake_failure("the lake did not answer in time"))?;
-                break connected?;
-            };
-            if is_usable(&connection) {
-                break connection;
-            }
+        let connection = match self.take_idle_connection() {
+            Some(connection) => connection,
+            None => tokio::time::timeout(CONNECT_TIMEOUT, self.connect_to_lake())
+                .await
+                .map_err(|_| PageError::lake_failure("the lake did not answer in time"))??,
         };
 
         Ok(LakeSession {
             scope: connection.scope.clone(),
             connection: Some(connection),
-            pool: Arc::downgrade(pool),
+            pool: Arc::downgrade(&self.session.lake.0),
         })
+    }
+
+    /// Takes a usable connection from the session's pool. Unusable ones are dropped on the way.
+    fn take_idle_connection(&self) -> Option<UserConnection> {
+        loop {
+            let (_, connection) = self.session.lake.0.lock().pop()?;
+
+            // The user's groups at the login determine which records the connection may read.
+            let is_usable = !connection.lake.reader.is_closed()
+                && connection.groups == self.principal.groups
+                && connection.token_expires_at > self.now() + TOKEN_MARGIN_MICROS;
+            if is_usable {
+                return Some(connection);
+            }
+        }
     }
 
     async fn connect_to_lake(&self) -> PageResult<UserConnection> {

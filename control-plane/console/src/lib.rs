@@ -108,18 +108,23 @@ pub fn router(settings: ConsoleSettings, ports: ConsolePorts) -> Router {
         result_memory: Arc::default(),
     });
 
-    let signed_in = pages::routes()
-        .route(
-            oauth::consent::AUTHORIZE_PATH,
-            get(oauth::consent::show_consent).post(oauth::consent::submit_consent),
-        )
+    // These pages need a signed-in user.
+    let require_sign_in = middleware::from_fn_with_state(
+        Arc::clone(&console),
+        access_control::require_signed_in_user,
+    );
+    let consent = get(oauth::consent::show_consent).post(oauth::consent::submit_consent);
+    let signed_in_pages = pages::routes()
+        .route(oauth::consent::AUTHORIZE_PATH, consent)
         .fallback(async || PageError::not_found("There is no page at this address."))
-        .layer(middleware::from_fn_with_state(
-            Arc::clone(&console),
-            access_control::require_signed_in_user,
-        ));
+        .layer(require_sign_in);
 
-    Router::new()
+    // All pages get the CSRF check, the layout and the security headers.
+    let security_and_layout = middleware::from_fn_with_state(
+        Arc::clone(&console),
+        access_control::apply_security_and_layout,
+    );
+    let all_pages = Router::new()
         .route("/login", get(login::show_sign_in))
         .route("/login/link", get(login::redeem_sign_in_link))
         .route(browser_login::INVITATION_PATH, get(browser_login::show_invitation_form))
@@ -127,15 +132,14 @@ pub fn router(settings: ConsoleSettings, ports: ConsolePorts) -> Router {
         .route("/login/callback", get(login::handle_callback))
         .route("/logout", post(login::sign_out))
         .route("/assets/{name}", get(assets::serve))
-        .merge(signed_in)
-        .layer(middleware::from_fn_with_state(
-            Arc::clone(&console),
-            access_control::apply_security_and_layout,
-        ))
-        .merge(oauth::routes())
-        .merge(browser_login::routes().layer(middleware::map_response_with_state(
-            Arc::clone(&console),
-            access_control::add_security_headers,
-        )))
-        .with_state(console)
+        .merge(signed_in_pages)
+        .layer(security_and_layout);
+
+    // OAuth clients and the sign-in script have no session, so they cannot send a CSRF token.
+    let security_headers = middleware::map_response_with_state(
+        Arc::clone(&console),
+        access_control::add_security_headers,
+    );
+    let script_routes = browser_login::routes().layer(security_headers);
+    all_pages.merge(oauth::routes()).merge(script_routes).with_state(console)
 }

@@ -112,32 +112,39 @@ fn local_path_or_root(path: &str) -> &str {
     if is_valid && path.starts_with('/') { path } else { "/" }
 }
 
+/// Shows the ways to sign in. `query.next` is the page to open afterwards.
 pub(crate) async fn show_sign_in(
     State(console): State<Arc<Console>>,
     headers: HeaderMap,
     Query(query): Query<LoginQuery>,
 ) -> PageResult<Response> {
-    if console.session_from_cookie(&headers).is_some() {
+    let is_signed_in = console.session_from_cookie(&headers).is_some();
+    if is_signed_in {
         return Ok(redirect(&console, &query.next));
     }
 
-    let providers =
-        console.control_plane_client("").list_providers(v1::Empty {}).await?.into_inner().names;
-    let start = |name| {
-        query_url("/login/sso", &[("provider", name), ("next", local_path_or_root(&query.next))])
-    };
+    let mut anonymous_client = console.control_plane_client("");
+    let providers = anonymous_client.list_providers(v1::Empty {}).await?.into_inner().names;
+    let next_path = local_path_or_root(&query.next);
 
     let content = html! {
         .card.sign-in {
             h1 { "Sign in to Writ" }
-            (browser_login::render_saved_logins(local_path_or_root(&query.next)))
+            (browser_login::render_saved_logins(next_path))
             @for name in &providers {
-                a.button.primary href={ (console.settings.url) (start(name)) } { "Continue with " (name) }
+                @let sso_path = query_url("/login/sso", &[("provider", name), ("next", next_path)]);
+                a.button.primary href={ (console.settings.url) (sso_path) } {
+                    "Continue with " (name)
+                }
             }
             a.button href=(browser_login::INVITATION_PATH) { "I have an invitation" }
+
             p.muted { "Or get a one-time link from a terminal:" }
             pre.sql { "writ console" }
-            @if local_path_or_root(&query.next) != "/" { p.muted { "Then reload this page to continue." } }
+            // A one-time link always opens the home page.
+            @if next_path != "/" {
+                p.muted { "Then reload this page to continue." }
+            }
         }
     };
     Ok(Page::new("Sign in", content).into_response())
@@ -223,6 +230,7 @@ pub(crate) async fn handle_callback(
     headers: HeaderMap,
     Query(query): Query<LoginQuery>,
 ) -> PageResult<Response> {
+    // The redirect may belong to a fresh login that the current session is waiting for.
     if let Some(session) = console.session_from_cookie(&headers) {
         let pending = session.step_up.lock().take_if(|pending| pending.login.state == query.state);
         if let Some(pending) = pending {
@@ -236,25 +244,33 @@ pub(crate) async fn handle_callback(
         }
     }
 
-    let name = login_cookie_name(&query.state);
-    let fields: Vec<&str> =
-        console.read_cookie(&headers, &name).unwrap_or_default().split('.').collect();
-    let [state, attempt, next, provider] = fields[..] else { return Err(unknown_login_error()) };
+    // Otherwise it ends a sign-in. The login cookie proves that this browser started it.
+    let cookie_name = login_cookie_name(&query.state);
+    let login_cookie = console.read_cookie(&headers, &cookie_name).unwrap_or_default();
+    let fields: Vec<&str> = login_cookie.split('.').collect();
+    let [state, attempt, encoded_next_path, encoded_provider] = fields[..] else {
+        return Err(unknown_login_error());
+    };
     if state != query.state {
         return Err(unknown_login_error());
     }
 
-    let decode = |text| {
-        String::from_utf8(URL_SAFE_NO_PAD.decode(text).unwrap_or_default()).unwrap_or_default()
-    };
     let login = finish_login(&console, attempt, query).await?;
+    let provider = decode_cookie_field(encoded_provider);
+    let next_path = decode_cookie_field(encoded_next_path);
 
-    let cookies = [
-        console.start_session(&headers, login, decode(provider)),
-        console.set_cookie_header(&name, "", DurationMs(0)),
-    ];
-    let cookies = AppendHeaders(cookies.map(|cookie| (header::SET_COOKIE, cookie)));
-    Ok((cookies, redirect(&console, &decode(next))).into_response())
+    // The session cookie replaces the login cookie, which a lifetime of zero deletes.
+    let cookies = AppendHeaders([
+        (header::SET_COOKIE, console.start_session(&headers, login, provider)),
+        (header::SET_COOKIE, console.set_cookie_header(&cookie_name, "", DurationMs(0))),
+    ]);
+    Ok((cookies, redirect(&console, &next_path)).into_response())
+}
+
+/// Decodes a base64 field of the login cookie. An invalid field reads as empty.
+fn decode_cookie_field(field: &str) -> String {
+    let bytes = URL_SAFE_NO_PAD.decode(field).unwrap_or_default();
+    String::from_utf8(bytes).unwrap_or_default()
 }
 
 /// Sends the user to the identity provider, and carries out `action` when the user returns.
@@ -262,76 +278,82 @@ pub(crate) async fn start_step_up_login(
     user: &SignedInUser,
     action: StepUpAction,
 ) -> PageResult<Response> {
-    let login = start_login(&user.console, &user.session.provider, true).await?;
+    let is_fresh = true;
+    let login = start_login(&user.console, &user.session.provider, is_fresh).await?;
 
+    let consequence = match action {
+        StepUpAction::Vote(..) => "Your approval counts",
+        StepUpAction::Connect(_) => "You get your token",
+        StepUpAction::LinkSlack => "You get your code",
+    };
     let content = html! {
         .empty.card {
             h1 { "Confirm that it is you" }
-            p { @match action {
-                StepUpAction::Vote(..) => "Your approval counts after you log in at your identity provider again.",
-                StepUpAction::Connect(_) => "You get your token after you log in at your identity provider again.",
-                StepUpAction::LinkSlack => "You get your code after you log in at your identity provider again.",
-            } }
+            p { (consequence) " after you log in at your identity provider again." }
             p { a.button.primary href=(login.url) { "Continue to your identity provider" } }
         }
     };
 
-    // The content security policy does not let a form redirect to another site.
-    let refresh = (header::REFRESH, format!("0; url={}", login.url));
+    // The content security policy does not let a form redirect to another site, so the page
+    // forwards the browser with a refresh.
+    let refresh = format!("0; url={}", login.url);
+
+    // The action waits in the session. The cookie ties it to this browser.
     let step_up_cookie = user.console.random_secret();
-    let cookie = (
-        header::SET_COOKIE,
-        user.console.set_cookie_header(STEP_UP_COOKIE, &step_up_cookie, LOGIN_COOKIE_LIFETIME),
-    );
+    let set_cookie =
+        user.console.set_cookie_header(STEP_UP_COOKIE, &step_up_cookie, LOGIN_COOKIE_LIFETIME);
     *user.session.step_up.lock() = Some(PendingStepUp { login, step_up_cookie, action });
 
-    Ok(([refresh, cookie], Page::new("Confirm that it is you", content)).into_response())
+    let headers = [(header::REFRESH, refresh), (header::SET_COOKIE, set_cookie)];
+    Ok((headers, Page::new("Confirm that it is you", content)).into_response())
 }
 
-/// Carries out the action with the token of the fresh login. The session does not keep that token, so a
-/// stolen cookie gains nothing from it.
+/// Carries out the action with the token of the fresh login. The session does not keep that token,
+/// so a stolen cookie gains nothing from it.
 async fn finish_step_up(
     console: &Arc<Console>,
     headers: &HeaderMap,
     PendingStepUp { login, step_up_cookie, action }: PendingStepUp,
     query: LoginQuery,
 ) -> PageResult<Response> {
-    let fresh = finish_login(console, &login.attempt, query).await?;
+    // The fresh login must be that of the session's own user.
+    let fresh_login = finish_login(console, &login.attempt, query).await?;
     let user = SignedInUser::authenticate(console, headers).await?;
-    if fresh.principal != user.session.principal {
-        let own = &user.session.principal;
-        let other = &fresh.principal;
+    if fresh_login.principal != user.session.principal {
         let message = format!(
-            "You are signed in as {own}, but you logged in as {other}. Nothing was approved or issued. Sign in to Writ with single sign-on, and log in again with the same account."
+            "You are signed in as {}, but you logged in as {}. Nothing was approved or issued. Sign in to Writ with single sign-on, and log in again with the same account.",
+            user.session.principal, fresh_login.principal
         );
         return Err(PageError::new(StatusCode::FORBIDDEN, "That is another account", message));
     }
 
-    let (secret, next) = match action {
-        StepUpAction::Vote(id, command) => {
-            let mut client = console.control_plane_client(&fresh.token);
+    // A vote is complete once it is submitted. The other actions issue a secret.
+    let (secret, next_path) = match action {
+        StepUpAction::Vote(request_id, command) => {
+            let mut client = console.control_plane_client(&fresh_login.token);
             client.submit(v1::Command { command: Some(*command) }).await?;
-            return Ok(redirect(console, &format!("/approvals/{id}")));
+            return Ok(redirect(console, &format!("/approvals/{request_id}")));
         }
         StepUpAction::Connect(database) => {
-            let token = user.issue_connection_token(&database.environment, fresh.token).await?;
-            let secret =
-                token.map(|token| IssuedSecret::Connection(database.environment.clone(), token));
+            let environment = &database.environment;
+            let token = user.issue_connection_token(environment, fresh_login.token).await?;
+            let secret = token.map(|token| IssuedSecret::Connection(environment.clone(), token));
             (secret, database.url("/connect"))
         }
         StepUpAction::LinkSlack => {
-            let code = SlackLinkCalls(&user).issue_code(fresh.token).await?;
+            let code = SlackLinkCalls(&user).issue_code(fresh_login.token).await?;
             (code.map(IssuedSecret::SlackCode), "/slack".to_owned())
         }
     };
-
-    let secret = secret.ok_or_else(|| {
-        PageError::forbidden(
+    let Some(secret) = secret else {
+        return Err(PageError::forbidden(
             "Your identity provider did not report a recent login, so nothing was issued.",
-        )
-    })?;
+        ));
+    };
+
+    // The next page shows the secret once, and only to the browser with the step-up cookie.
     *user.session.secret.lock() = Some(WaitingSecret { step_up_cookie, secret });
-    Ok(redirect(console, &next))
+    Ok(redirect(console, &next_path))
 }
 
 pub(crate) async fn sign_out(State(console): State<Arc<Console>>, headers: HeaderMap) -> Response {

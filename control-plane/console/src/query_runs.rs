@@ -162,7 +162,8 @@ fn request_stream(
     stream::iter([first]).chain(cancel)
 }
 
-/// Returns the tables and templates that the user may use. `target` has the browser's address.
+/// Asks an edge for the tables and templates that the user may use, filtered by `search`.
+/// `address` is the browser's address.
 pub(crate) async fn load_schema(
     user: &SignedInUser,
     database: &DatabaseRef,
@@ -172,10 +173,11 @@ pub(crate) async fn load_schema(
     let work = Work::Schema(v1::QuerySchemaSearch { text: search.to_owned() });
     let request = query_request(&user.console, database, address, work);
 
+    // The request stream stays open until the token is cancelled. The guard cancels it on return.
     let ended = CancellationToken::new();
     let mut client = user.console_client();
     let _end_call = ended.clone().drop_guard();
-    let call = async {
+    let first_update = async {
         let requests = request_stream(request, ended);
         let mut updates = client.run_query(requests).await?.into_inner();
         updates.message().await
@@ -183,7 +185,10 @@ pub(crate) async fn load_schema(
 
     let no_answer =
         || tonic::Status::aborted("the edge did not answer; reload the page to try again");
-    let reply = tokio::time::timeout(SCHEMA_TIMEOUT, call).await.map_err(|_| no_answer())?;
+    let Ok(reply) = tokio::time::timeout(SCHEMA_TIMEOUT, first_update).await else {
+        return Err(no_answer().into());
+    };
+
     let message = reply?;
     match message.and_then(|message| message.update) {
         Some(Update::Schema(schema)) => Ok(schema),
@@ -225,7 +230,8 @@ fn run_key(nonce: &str, database: &DatabaseRef, statement: &v1::QueryStatement) 
     digest.finish().first_chunk().copied().unwrap_or_default()
 }
 
-/// `statement` is the form in which the history shows `work`.
+/// Starts `work` in the background, adds it to the session's history, and returns the run's id.
+/// `statement` is the form in which the history shows `work`, and `nonce` identifies the web form.
 fn start_work(
     user: &SignedInUser,
     nonce: &str,
@@ -243,11 +249,13 @@ fn start_work(
         ));
     }
 
+    // A form that is submitted twice has the same key, and must start only one run.
     let key = run_key(nonce, &database, &statement);
+    let run_id = hex::encode(key);
     let mut history = user.session.queries.lock();
     let is_new = history.started.insert(key);
     if !is_new {
-        return Ok(hex::encode(key));
+        return Ok(run_id);
     }
 
     let state = watch::Sender::default();
@@ -256,30 +264,33 @@ fn start_work(
         Work::Script(script) => Some(script.approval.clone()),
         Work::Statement(_) | Work::Schema(_) => None,
     };
-
     let request = query_request(&user.console, &database, address, work);
+    let requests = request_stream(request, cancelled.clone());
+
+    // The task gets copies of what it needs. It has no reference to the session, so that it ends
+    // with the session.
     let mut client = user.console_client();
     let clock = Arc::clone(&user.console.ports.clock);
     let memory = Arc::clone(&user.console.result_memory);
     let is_export = statement.is_export;
     let task_state = state.clone();
-    let requests = request_stream(request, cancelled.clone());
     let ended = cancelled.clone();
     let principal = user.principal.id.clone();
-
-    // The task has no reference to the session, so that it ends with the session.
     let task = tokio::spawn(async move {
         let _end_call = ended.drop_guard();
         let mut steps = Vec::new();
         let call = client.run_query(requests).await;
         let outcome = follow_updates(call, &task_state, &mut steps).await;
-        store_outcome(&task_state, clock().0, outcome, is_export, steps, &memory, &principal);
+        let ended_at = clock().0;
+        store_outcome(&task_state, ended_at, outcome, is_export, steps, &memory, &principal);
+
+        // The returned values are kept only for a limited time.
         tokio::time::sleep(RESULT_RETENTION).await;
         task_state.send_modify(|state| state.data = None);
     });
 
     history.add(QueryRun {
-        id: hex::encode(key),
+        id: run_id.clone(),
         database,
         statement,
         script,
@@ -289,31 +300,37 @@ fn start_work(
         cancelled,
         _task: AbortOnDropHandle::new(task),
     });
-    Ok(hex::encode(key))
+    Ok(run_id)
 }
 
+/// Reads the updates of a run until it ends, and returns its outcome. Progress is published to
+/// `state`, and the results of a script's statements are added to `steps`.
 async fn follow_updates(
     call: Result<tonic::Response<tonic::Streaming<v1::QueryUpdate>>, tonic::Status>,
     state: &watch::Sender<RunState>,
     steps: &mut Vec<v1::ScriptStep>,
 ) -> Result<v1::QueryResult, v1::QueryError> {
-    let failure = |message: &str, is_outcome_unknown| v1::QueryError {
-        message: message.to_owned(),
-        is_outcome_unknown,
-        ..v1::QueryError::default()
-    };
-
     let mut updates = match call {
         Ok(response) => response.into_inner(),
-        Err(status) => return Err(failure(status.message(), !is_refusal(&status))),
+        Err(status) => {
+            // Only a refusal proves that no edge has received the statement.
+            return Err(v1::QueryError {
+                message: status.message().to_owned(),
+                is_outcome_unknown: !is_refusal(&status),
+                ..v1::QueryError::default()
+            });
+        }
     };
 
     loop {
         let message = updates.message().await.ok().flatten();
         match message.and_then(|message| message.update) {
+            // These updates report progress.
             Some(Update::Session(id)) => state.send_modify(|run| run.session = id),
             Some(Update::Held(id)) => state.send_modify(|run| run.request = Some(id)),
             Some(Update::Step(step)) => steps.push(step),
+
+            // The SQL has several statements, so it became a request for a script and did not run.
             Some(Update::Requested(id)) => {
                 state.send_modify(|run| {
                     run.request = Some(id);
@@ -326,13 +343,21 @@ async fn follow_updates(
             }
             Some(Update::Result(result)) => return Ok(result),
             Some(Update::Error(error)) => return Err(error),
+
+            // The stream has ended or sent an unexpected update. The statement may have run.
             Some(Update::Claim(_) | Update::Schema(_)) | None => {
-                return Err(failure("the connection to the edge was lost", true));
+                return Err(v1::QueryError {
+                    message: "the connection to the edge was lost".to_owned(),
+                    is_outcome_unknown: true,
+                    ..v1::QueryError::default()
+                });
             }
         }
     }
 }
 
+/// Publishes the outcome of a run that ended at `now`. The returned values are kept only if
+/// `principal` can reserve `memory` for them.
 fn store_outcome(
     state: &watch::Sender<RunState>,
     now: i64,
@@ -342,6 +367,7 @@ fn store_outcome(
     memory: &ResultMemory,
     principal: &str,
 ) {
+    // A script's values are in its steps, even if it failed. A statement's are in its result.
     let mut row_count = 0;
     let mut data_and_size = None;
     if !steps.is_empty() {
@@ -354,11 +380,12 @@ fn store_outcome(
         data_and_size = Some(take_rows(result, is_export));
     }
 
-    let mut data = None;
+    // Without a reservation, the values are dropped, and the page shows the reason.
+    let mut kept_data = None;
     let mut unkept_reason = None;
-    if let Some((result_data, bytes)) = data_and_size {
+    if let Some((data, bytes)) = data_and_size {
         match memory.reserve(principal, bytes) {
-            Ok(reservation) => data = Some((result_data, Arc::new(reservation))),
+            Ok(reservation) => kept_data = Some((data, Arc::new(reservation))),
             Err(reason) => unkept_reason = Some(reason),
         }
     }
@@ -366,7 +393,7 @@ fn store_outcome(
     state.send_modify(|run| {
         run.outcome = Some((now, outcome));
         run.row_count = row_count;
-        run.data = data;
+        run.data = kept_data;
         run.unkept_reason = unkept_reason;
     });
 }

@@ -122,12 +122,15 @@ impl Console {
         let id = self.random_secret();
         let now = self.now();
 
-        // The forms in the same user's other tabs must keep working.
-        let replaced = self.end_session(headers).filter(|ended| ended.principal == login.principal);
-        let csrf = match &replaced {
-            Some(replaced) => replaced.csrf.clone(),
-            None => self.random_secret(),
+        // If the same user signs in again, the new session inherits the CSRF token and the query
+        // history. The forms in the user's other tabs must keep working.
+        let ended = self.end_session(headers);
+        let previous = ended.filter(|ended| ended.principal == login.principal);
+        let (csrf, queries) = match previous {
+            Some(previous) => (previous.csrf.clone(), Arc::clone(&previous.queries)),
+            None => (self.random_secret(), Arc::default()),
         };
+
         let session = BrowserSession {
             principal: login.principal.clone(),
             provider,
@@ -138,21 +141,24 @@ impl Console {
             recent_users: Mutex::default(),
             step_up: Mutex::default(),
             secret: Mutex::default(),
-            queries: replaced.map(|replaced| Arc::clone(&replaced.queries)).unwrap_or_default(),
+            queries,
             doctor: Mutex::default(),
             export: Mutex::default(),
         };
 
         let mut sessions = self.sessions.0.lock();
         sessions.retain(|_, other| other.is_unexpired(now));
+
+        // A user who already has the maximum number of sessions loses the oldest.
         let user_sessions =
             sessions.iter().filter(|(_, other)| other.principal == session.principal);
         let is_at_limit = user_sessions.clone().count() >= SESSIONS_PER_USER_MAX;
-        let oldest = user_sessions.min_by_key(|(_, other)| other.started_at).map(|(key, _)| *key);
-        if is_at_limit && let Some(oldest) = oldest {
-            sessions.remove(&oldest);
+        let oldest = user_sessions.min_by_key(|(_, other)| other.started_at);
+        if is_at_limit && let Some((&oldest_key, _)) = oldest {
+            sessions.remove(&oldest_key);
         }
 
+        // Only the browser has the id. The store keeps its hash.
         sessions.insert(Sha256::digest(&id).into(), Arc::new(session));
         self.set_cookie_header(SESSION_COOKIE, &id, SESSION_LIFETIME)
     }

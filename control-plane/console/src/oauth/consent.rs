@@ -55,20 +55,20 @@ struct CheckedRequest {
     agents: Vec<String>,
 }
 
-/// Checks a request. An error is shown here, because a redirect would let anybody use the console to
-/// forward browsers to a site of their choice.
+/// Checks an OAuth authorization request. An error is shown here, because a redirect would let
+/// anybody use the console to forward browsers to a site of their choice.
 async fn check_request(
     user: &SignedInUser,
     request: &AuthorizationRequest,
 ) -> PageResult<CheckedRequest> {
-    let client = OAuthClient::from_id(&request.client_id).ok_or_else(|| {
-        PageError::invalid(
+    let Some(client) = OAuthClient::from_id(&request.client_id) else {
+        return Err(PageError::invalid(
             "This client is not registered. Remove Writ from the client, and add it again.",
-        )
-    })?;
-    let redirect = client.registered_redirect(&request.redirect_uri);
-    let redirect = redirect
-        .ok_or_else(|| PageError::invalid("The client did not register this `redirect_uri`."))?;
+        ));
+    };
+    let Some(redirect) = client.registered_redirect(&request.redirect_uri) else {
+        return Err(PageError::invalid("The client did not register this `redirect_uri`."));
+    };
 
     let has_pkce =
         request.code_challenge_method == "S256" && request.code_challenge.len() == CHALLENGE_BYTES;
@@ -82,26 +82,31 @@ async fn check_request(
         user.control_plane_client().list_delegations(v1::Empty {}).await?.into_inner();
 
     // C6: a server that is not one of Writ's edges must not get a token that an edge accepts.
-    let resource = request.resource.trim_end_matches('/');
-    let requested_endpoints = endpoints.into_iter().filter(|endpoint| {
-        request.resource.is_empty()
-            || endpoint.url == resource
-            || endpoint.url.strip_suffix("/mcp") == Some(resource)
-    });
-    let mut environments = requested_endpoints.map(|endpoint| endpoint.environment);
-    // The request must identify one environment, so all of its endpoints have to agree.
-    let environment = environments.next().filter(|first| environments.all(|other| other == *first));
-    let environment = environment.ok_or_else(|| {
-        PageError::forbidden(if request.resource.is_empty() {
+    let Some(environment) = environment_of_resource(&request.resource, &endpoints) else {
+        let message = if request.resource.is_empty() {
             "The client sent no `resource`, so its environment is unknown. \
              Update the client, or use `writ mcp config` without --http."
         } else {
             "The client's `resource` is not the MCP server of an environment that you can use. \
              Compare the client's URL with `writ mcp config --http`."
-        })
-    })?;
+        };
+        return Err(PageError::forbidden(message));
+    };
 
     Ok(CheckedRequest { client_name: client.client_name, redirect, environment, agents })
+}
+
+/// Returns the environment of the endpoints that `resource` names. An empty `resource` names all of
+/// them. Returns `None` unless they identify exactly one environment.
+fn environment_of_resource(resource: &str, endpoints: &[v1::McpEndpoint]) -> Option<String> {
+    let url = resource.trim_end_matches('/');
+    let mut named_endpoints = endpoints.iter().filter(|endpoint| {
+        resource.is_empty() || endpoint.url == url || endpoint.url.strip_suffix("/mcp") == Some(url)
+    });
+
+    let environment = &named_endpoints.next()?.environment;
+    let all_agree = named_endpoints.all(|endpoint| endpoint.environment == *environment);
+    all_agree.then(|| environment.clone())
 }
 
 /// Says who receives the token. The client's name is its own claim, so this is what the user can check.
@@ -113,6 +118,7 @@ fn render_token_recipient(redirect: &Url) -> Markup {
     }
 }
 
+/// Asks the user whether the MCP client that sent `request` may act for them as an agent.
 pub(crate) async fn show_consent(
     Extension(user): CurrentUser,
     Query(request): Query<AuthorizationRequest>,
@@ -126,89 +132,133 @@ pub(crate) async fn show_consent(
         ));
     };
 
-    let DelegationAmounts { rows, rows_changed, statements, .. } =
-        DelegationAmounts::DEFAULT_BUDGET;
-    let budget = format!(
-        "{} statements, {} rows read, {} rows changed",
-        format_thousands(statements),
-        format_thousands(rows),
-        format_thousands(rows_changed)
-    );
+    // The form repeats the query, so that the request is checked again when it is submitted.
+    let form = render_consent_form(&user, &query.unwrap_or_default(), default_agent, &agents);
+    let client = html! { (Untrusted(&client_name)) " " span.muted { "(name not verified)" } };
 
     let content = html! {
         section.card.consent {
             h1 { "Let an agent act for you?" }
-            p.muted { "The agent can do only what both of you may do. Its statements are recorded under its name and yours." }
+            p.muted {
+                "The agent can do only what both of you may do. "
+                "Its statements are recorded under its name and yours."
+            }
+
+            // Access that leaves the user's own machine calls for a warning.
             @if !is_loopback(&redirect) {
-                p.notice.warning { "Continue only if you started this yourself, and trust the destination below." }
+                p.notice.warning {
+                    "Continue only if you started this yourself, and trust the destination below."
+                }
             }
             @if request.resource.is_empty() {
-                p.notice.warning { "The client did not name its MCP server. Continue only if you are connecting it to Writ now." }
+                p.notice.warning {
+                    "The client did not name its MCP server. "
+                    "Continue only if you are connecting it to Writ now."
+                }
             }
+
             dl.facts {
-                (detail_entry("Client", &html! { (Untrusted(&client_name)) " " span.muted { "(name not verified)" } }))
+                (detail_entry("Client", &client))
                 (detail_entry("Access goes to", &render_token_recipient(&redirect)))
                 (detail_entry("Acts for", &html! { (PrincipalName(&user.principal.id)) }))
                 (text_detail_entry("Environment", &environment))
-                (text_detail_entry("Budget", &budget))
+                (text_detail_entry("Budget", &describe_default_budget()))
             }
-            form.decision method="post" action={ (AUTHORIZE_PATH) "?" (query.unwrap_or_default()) } {
-                (user.csrf_field())
-                .field.whole {
-                    label for="purpose" { "Purpose, shown to approvers and auditors" }
-                    input #purpose name="purpose" required maxlength="200" placeholder="Find out why VAT is rounded wrongly";
-                }
-                (select("Agent", "agent", default_agent, agents.iter().map(|it| (it.as_str(), it.as_str()))))
-                (select("Ends after", "hours", "8", DURATION_CHOICES))
-                .whole {
-                    button.primary name="allow" value="true" { "Allow" } " "
-                    button name="allow" value="false" formnovalidate { "Cancel" }
-                }
+            (form)
+            p.hint {
+                "You can stop the agent at any time on the " a href="/agents" { "Agents" } " page."
             }
-            p.hint { "You can stop the agent at any time on the " a href="/agents" { "Agents" } " page." }
         }
     };
     Ok(Page::new("Authorize an agent", content))
 }
 
+/// Returns the limits of a delegation that is started on the consent page.
+fn describe_default_budget() -> String {
+    let budget = DelegationAmounts::DEFAULT_BUDGET;
+    format!(
+        "{} statements, {} rows read, {} rows changed",
+        format_thousands(budget.statements),
+        format_thousands(budget.rows),
+        format_thousands(budget.rows_changed)
+    )
+}
+
+/// Renders the form that allows or cancels the authorization request in `query`.
+fn render_consent_form(
+    user: &SignedInUser,
+    query: &str,
+    default_agent: &str,
+    agents: &[String],
+) -> Markup {
+    let agent_choices = agents.iter().map(|agent| (agent.as_str(), agent.as_str()));
+    let default_hours = "8";
+    html! {
+        form.decision method="post" action={ (AUTHORIZE_PATH) "?" (query) } {
+            (user.csrf_field())
+            .field.whole {
+                label for="purpose" { "Purpose, shown to approvers and auditors" }
+                input #purpose name="purpose" required maxlength="200"
+                    placeholder="Find out why VAT is rounded wrongly";
+            }
+            (select("Agent", "agent", default_agent, agent_choices))
+            (select("Ends after", "hours", default_hours, DURATION_CHOICES))
+            .whole {
+                button.primary name="allow" value="true" { "Allow" } " "
+                button name="allow" value="false" formnovalidate { "Cancel" }
+            }
+        }
+    }
+}
+
+/// Receives the user's decision, and sends the browser back to the client with an authorization
+/// code or with a refusal.
 pub(crate) async fn submit_consent(
     Extension(user): CurrentUser,
     Query(request): Query<AuthorizationRequest>,
     Form(form): Form<ConsentForm>,
 ) -> PageResult<Response> {
+    const MILLIS_PER_HOUR: u64 = 3_600_000;
+
     let CheckedRequest { mut redirect, environment, .. } = check_request(&user, &request).await?;
 
-    let (name, value, title) = if form.allow {
-        let digest = super::redirect_digest(redirect.as_str());
-        let start = v1::StartDelegationRequest {
+    let title = if form.allow {
+        // The code can be redeemed only with this PKCE challenge, client and redirect URI.
+        let redirect_digest = super::redirect_digest(redirect.as_str());
+        let oauth_binding =
+            code_binding_digest(&request.code_challenge, &request.client_id, &redirect_digest);
+        let delegation = v1::StartDelegationRequest {
             agent: form.agent,
             environment,
             purpose: form.purpose,
-            valid_ms: u64::from(form.hours) * 3_600_000,
+            valid_ms: u64::from(form.hours) * MILLIS_PER_HOUR,
             budget: None,
-            oauth_binding: code_binding_digest(
-                &request.code_challenge,
-                &request.client_id,
-                &digest,
-            ),
+            oauth_binding,
         };
-        let started = user.control_plane_client().start_delegation(start).await?.into_inner();
-        let code = started.code + "." + &digest;
-        ("code", code, "The agent can now act for you")
+        let reply = user.control_plane_client().start_delegation(delegation).await?.into_inner();
+
+        // The code carries the digest, because an OAuth 2.1 token request omits the redirect URI.
+        let code = format!("{}.{redirect_digest}", reply.code);
+        redirect.query_pairs_mut().append_pair("code", &code);
+        "The agent can now act for you"
     } else {
-        ("error", "access_denied".to_owned(), "The agent was not authorized")
+        redirect.query_pairs_mut().append_pair("error", "access_denied");
+        "The agent was not authorized"
     };
 
-    redirect
-        .query_pairs_mut()
-        .append_pair(name, &value)
-        .append_pair("iss", &user.console.settings.url);
+    redirect.query_pairs_mut().append_pair("iss", &user.console.settings.url);
     if let Some(state) = &request.state {
         redirect.query_pairs_mut().append_pair("state", state);
     }
 
-    let content = html! { .empty.card { h1 { (title) } p { a.button.primary href=(redirect) { "Return to the client" } } } };
-    // The content security policy does not let a form redirect to another site.
+    // The content security policy does not let a form redirect to another site, so the page
+    // forwards the browser with a refresh.
     let headers = [(header::REFRESH, format!("0; url={redirect}"))];
+    let content = html! {
+        .empty.card {
+            h1 { (title) }
+            p { a.button.primary href=(redirect) { "Return to the client" } }
+        }
+    };
     Ok((headers, Page::new(title, content)).into_response())
 }

@@ -100,51 +100,58 @@ struct TokenRequest {
     redirect_uri: String,
 }
 
+/// Serves OAuth's token endpoint, which exchanges an authorization code for a delegation's token.
 async fn exchange_code(
     State(console): State<Arc<Console>>,
-    request: Result<Form<TokenRequest>, FormRejection>,
+    form: Result<Form<TokenRequest>, FormRejection>,
 ) -> Response {
-    let request = match request {
-        Ok(Form(request)) if request.grant_type == "authorization_code" => request,
-        Ok(_) => {
-            return error_reply(
-                "unsupported_grant_type",
-                "a delegation is not renewed; authorize again",
-            );
-        }
+    let request = match form {
+        Ok(Form(request)) => request,
         Err(rejection) => return error_reply("invalid_request", &rejection.body_text()),
     };
+    if request.grant_type != "authorization_code" {
+        let description = "a delegation is not renewed; authorize again";
+        return error_reply("unsupported_grant_type", description);
+    }
 
-    let challenge = URL_SAFE_NO_PAD.encode(Sha256::digest(&request.code_verifier));
-    let (code, digest) = request.code.rsplit_once('.').unwrap_or_default();
-    let digest = if request.redirect_uri.is_empty() {
-        digest.to_owned()
+    // The code ends with the digest of its redirect URI, for clients that do not repeat the URI.
+    let (code, digest_in_code) = request.code.rsplit_once('.').unwrap_or_default();
+    let uri_digest = if request.redirect_uri.is_empty() {
+        digest_in_code.to_owned()
     } else {
         redirect_digest(&request.redirect_uri)
     };
 
+    // The control plane accepts the code only for its own PKCE challenge, client and redirect URI.
+    let challenge = URL_SAFE_NO_PAD.encode(Sha256::digest(&request.code_verifier));
     let redemption = v1::RedeemConsoleLinkRequest {
         code: code.to_owned(),
         console: (console.ports.proof)(),
-        oauth_binding: code_binding_digest(&challenge, &request.client_id, &digest),
+        oauth_binding: code_binding_digest(&challenge, &request.client_id, &uri_digest),
     };
-
     let reply = console.control_plane_client("").redeem_console_link(redemption).await;
-    match reply.map(tonic::Response::into_inner) {
-        Ok(v1::LogInReply { token, expires_at_micros, .. }) => {
-            let seconds = (expires_at_micros - console.now().0).max(0) / time::SECOND;
-            json_reply(
-                StatusCode::OK,
-                json!({ "access_token": token, "token_type": "Bearer", "expires_in": seconds }),
-            )
+
+    match reply {
+        Ok(reply) => {
+            let v1::LogInReply { token, expires_at_micros, .. } = reply.into_inner();
+            let remaining_micros = (expires_at_micros - console.now().0).max(0);
+            let body = json!({
+                "access_token": token,
+                "token_type": "Bearer",
+                "expires_in": remaining_micros / time::SECOND,
+            });
+            json_reply(StatusCode::OK, body)
         }
-        Err(status) if status.code() == tonic::Code::PermissionDenied => error_reply(
-            "invalid_grant",
-            "the code was already used, has expired, or is for another request",
-        ),
-        Err(status) => json_reply(
-            StatusCode::SERVICE_UNAVAILABLE,
-            json!({ "error": "temporarily_unavailable", "error_description": status.message() }),
-        ),
+        Err(status) if status.code() == tonic::Code::PermissionDenied => {
+            let description = "the code was already used, has expired, or is for another request";
+            error_reply("invalid_grant", description)
+        }
+        Err(status) => {
+            let body = json!({
+                "error": "temporarily_unavailable",
+                "error_description": status.message(),
+            });
+            json_reply(StatusCode::SERVICE_UNAVAILABLE, body)
+        }
     }
 }

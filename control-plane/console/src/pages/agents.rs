@@ -21,6 +21,7 @@ use crate::view::{
     self, DECISIONS, PAGE_ROWS, Page, Tone, badge, input, pluralize, query_url, select, time,
 };
 
+/// Shows the active delegations, and the statements of agents that match `filter`.
 pub(crate) async fn show_agents(
     Extension(user): CurrentUser,
     Query(filter): Query<AuditFilter>,
@@ -28,37 +29,70 @@ pub(crate) async fn show_agents(
     let filter = with_default_period(user.now(), filter);
     let reply = user.control_plane_client().list_delegations(v1::Empty {}).await?;
     let mut delegations = reply.into_inner().delegations;
+
+    // A person can be given by id or by name, as `user:dana` or `dana`.
     let person = filter.person.trim();
     if !person.is_empty() {
         delegations.retain(|delegation| {
             delegation.person == person || delegation.person.strip_prefix("user:") == Some(person)
         });
     }
+    let delegations_card = render_delegations(&user, &delegations);
 
-    let rows = html! { @for it in delegations.iter().rev().take(PAGE_ROWS) { (render_delegation_row(&user, it)) } };
-    let decisions =
-        [("", "All")].into_iter().chain(DECISIONS.map(|(name, label, _)| (name, label)));
+    // An agent must be stoppable while the lake is down, so a failure there is only a notice.
+    let statements_card = match render_agent_statements(&user, &filter).await {
+        Ok(card) => card,
+        Err(error) => error.render_notice(),
+    };
+
+    let mut decision_choices = vec![("", "All")];
+    decision_choices.extend(DECISIONS.map(|(name, label, _)| (name, label)));
+
     let content = html! {
         (view::heading("Agents", "The AI agents that act for people, and what they have done."))
         form.filters action="/agents" role="search" {
             (input("Person", "text", "person", &filter.person))
-            (select("Decision", "decision", &filter.decision, decisions))
-            @if !filter.delegation.is_empty() { (input("Delegation", "text", "delegation", &filter.delegation)) }
+            (select("Decision", "decision", &filter.decision, decision_choices))
+            @if !filter.delegation.is_empty() {
+                (input("Delegation", "text", "delegation", &filter.delegation))
+            }
             (time_input("From (UTC)", "from", &filter.from))
             (time_input("To (UTC)", "to", &filter.to))
             button.primary { "Search" }
             a.button href="/agents" { "Reset" }
         }
-        section.card {
-            h2 { (pluralize(delegations.len() as u64, "active delegation")) }
-            @if delegations.is_empty() { (view::empty_state("No agent is at work", "Start one with `writ agent run`, or connect an editor with `writ mcp config`.")) }
-            @else { (view::table("Delegations", &["Who", "Purpose", "Environment", "Budget used", "Ends", "Action"], &rows)) }
-            @if delegations.len() > PAGE_ROWS { p.hint { "Only the newest " (PAGE_ROWS) " are shown. Search for a person to see others." } }
-        }
-        // An agent must be stoppable while the lake is down.
-        (render_agent_statements(&user, &filter).await.unwrap_or_else(|error| error.render_notice()))
+        (delegations_card)
+        (statements_card)
     };
     Ok(Page::new("Agents", content))
+}
+
+/// Renders the card that lists the newest of the active `delegations`.
+fn render_delegations(user: &SignedInUser, delegations: &[v1::Delegation]) -> Markup {
+    let headings = ["Who", "Purpose", "Environment", "Budget used", "Ends", "Action"];
+    let newest_delegations = delegations.iter().rev().take(PAGE_ROWS);
+    let rows = html! {
+        @for delegation in newest_delegations { (render_delegation_row(user, delegation)) }
+    };
+
+    html! {
+        section.card {
+            h2 { (pluralize(delegations.len() as u64, "active delegation")) }
+            @if delegations.is_empty() {
+                (view::empty_state(
+                    "No agent is at work",
+                    "Start one with `writ agent run`, or connect an editor with `writ mcp config`.",
+                ))
+            } @else {
+                (view::table("Delegations", &headings, &rows))
+            }
+            @if delegations.len() > PAGE_ROWS {
+                p.hint {
+                    "Only the newest " (PAGE_ROWS) " are shown. Search for a person to see others."
+                }
+            }
+        }
+    }
 }
 
 fn render_delegation_row(user: &SignedInUser, delegation: &v1::Delegation) -> Markup {
@@ -86,52 +120,77 @@ fn render_delegation_row(user: &SignedInUser, delegation: &v1::Delegation) -> Ma
 
 /// Renders the agents' statements, each with its purpose and the people who answered for it.
 async fn render_agent_statements(user: &SignedInUser, filter: &AuditFilter) -> PageResult<Markup> {
-    let of_agents = AuditFilter { kind: "agent".to_owned(), ..filter.clone() };
+    let agent_filter = AuditFilter { kind: "agent".to_owned(), ..filter.clone() };
     let mut lake = user.lake_session().await?;
-    let columns = "purpose, rows";
-    let (total, rows, older) =
-        load_statements_page(&mut lake, &of_agents, columns, "/agents").await?;
+    let extra_columns = "purpose, rows";
+    let (total, statements, older_page_url) =
+        load_statements_page(&mut lake, &agent_filter, extra_columns, "/agents").await?;
 
-    let approval_ids: Vec<String> = rows
+    // The voters are in another table, which is read once for all statements of the page.
+    let approval_ids: Vec<String> = statements
         .iter()
-        .map(|row| row.text("approval_id"))
+        .map(|statement| statement.text("approval_id"))
         .filter(|id| !id.is_empty())
         .map(sql_literal)
         .collect();
-    let query = format!(
-        "SELECT approval_id, confirmed_by, approved_by, denied_by FROM approvals WHERE approval_id IN ({})",
-        approval_ids.join(", ")
-    );
-    let approvals =
-        if approval_ids.is_empty() { Vec::new() } else { lake.query_rows(query).await? };
-    let approval_of = |row: &LakeRow| {
-        approvals.iter().find(|approval| approval.text("approval_id") == row.text("approval_id"))
-    };
+    let mut approvals = Vec::new();
+    if !approval_ids.is_empty() {
+        let query = format!(
+            "SELECT approval_id, confirmed_by, approved_by, denied_by FROM approvals \
+             WHERE approval_id IN ({})",
+            approval_ids.join(", ")
+        );
+        approvals = lake.query_rows(query).await?;
+    }
 
-    let body = html! {
-        @for row in &rows {
-            tr {
-                td { (time::render_optional_time(row.time("time"))) }
-                td.name { (text::render_actor(row.text("actor_user"), row.text("on_behalf_of"))) }
-                td.wide {
-                    a href={ "/audit/statements/" (row.number("lake_index")) } { (sql_excerpt(row.text("sql"))) }
-                    @if !row.text("purpose").is_empty() { small { "Purpose: " (Untrusted(row.text("purpose"))) } }
-                }
-                td { (decision_cell(row)) @if let Some(approval) = approval_of(row) { small { (render_voters(approval)) } } }
-                td.number { (rows_cell(row)) }
-            }
-        }
+    let headings = ["Time", "Who", "Statement", "Decision", "#Rows"];
+    let rows = html! {
+        @for statement in &statements { (render_statement_row(statement, &approvals)) }
     };
 
     Ok(html! {
         (view::render_record_scope_notice(lake.readable_record_scope()))
         section.card {
             h2 { (pluralize(total, "statement")) " by agents" }
-            @if rows.is_empty() { (view::empty_state("No statement matches", "Write a name as `dana`, and check the period.")) }
-            @else { (view::table("Statements", &["Time", "Who", "Statement", "Decision", "#Rows"], &body)) }
-            @if let Some(url) = older { .pages { a.button href=(url) { "Older" } } }
+            @if statements.is_empty() {
+                (view::empty_state(
+                    "No statement matches",
+                    "Write a name as `dana`, and check the period.",
+                ))
+            } @else {
+                (view::table("Statements", &headings, &rows))
+            }
+            @if let Some(url) = older_page_url {
+                .pages { a.button href=(url) { "Older" } }
+            }
         }
     })
+}
+
+/// Renders the table row of an agent's statement, with its voters if `approvals` has its request.
+fn render_statement_row(statement: &LakeRow, approvals: &[LakeRow]) -> Markup {
+    let actor = text::render_actor(statement.text("actor_user"), statement.text("on_behalf_of"));
+    let purpose = statement.text("purpose");
+    let approval_id = statement.text("approval_id");
+    let approval = approvals.iter().find(|approval| approval.text("approval_id") == approval_id);
+
+    html! {
+        tr {
+            td { (time::render_optional_time(statement.time("time"))) }
+            td.name { (actor) }
+            td.wide {
+                a href={ "/audit/statements/" (statement.number("lake_index")) } {
+                    (sql_excerpt(statement.text("sql")))
+                }
+                @if !purpose.is_empty() { small { "Purpose: " (Untrusted(purpose)) } }
+            }
+            td {
+                (decision_cell(statement))
+                @if let Some(approval) = approval { small { (render_voters(approval)) } }
+            }
+            td.number { (rows_cell(statement)) }
+        }
+    }
 }
 
 #[derive(Deserialize)]

@@ -75,104 +75,164 @@ pub(crate) async fn show_closed(
 }
 
 impl ListQuery {
+    /// Shows one page of the closed alerts if `is_closed` is true, and otherwise of the open ones.
     async fn show(&self, user: &SignedInUser, is_closed: bool) -> PageResult {
         let mut client = user.console.monitoring_client(user);
-        let mut alerts =
-            client.list_alerts(v1::ListAlertsRequest { all: is_closed }).await?.into_inner().alerts;
-        let problem = client.list_detections(v1::Empty {}).await?.into_inner().problem;
+        let request = v1::ListAlertsRequest { all: is_closed };
+        let mut alerts = client.list_alerts(request).await?.into_inner().alerts;
+        let detection_problem = client.list_detections(v1::Empty {}).await?.into_inner().problem;
 
-        alerts.retain(|alert| alert.closed_by.is_empty() != is_closed);
+        // The most recent alerts come first. Open ones are ordered by severity before that.
         if is_closed {
+            alerts.retain(|alert| !alert.closed_by.is_empty());
             alerts.sort_by_key(|alert| -alert.closed_at_micros);
         } else {
-            alerts.sort_by_key(|alert| {
-                let severity_rank = match alert.severity.as_str() {
-                    "high" => 0,
-                    "medium" => 1,
-                    _ => 2,
-                };
-                (severity_rank, -alert.last_seen_at_micros)
-            });
+            alerts.retain(|alert| alert.closed_by.is_empty());
+            alerts.sort_by_key(|alert| (severity_rank(alert), -alert.last_seen_at_micros));
         }
 
-        let (path, last_title, noun) = if is_closed {
-            (VIEWS[1].0, "Closed", "closed alert")
+        let (path, time_heading, noun) = if is_closed {
+            ("/alerts/closed", "Closed", "closed alert")
         } else {
-            (VIEWS[0].0, "Last seen", "open alert")
+            ("/alerts", "Last seen", "open alert")
         };
-        let (shown, pages) =
-            view::paginate(&alerts, self.page, |page| query_url(path, &[("page", page)]));
+        let page_url = |page: &str| query_url(path, &[("page", page)]);
+        let (shown_alerts, page_links) = view::paginate(&alerts, self.page, page_url);
 
-        let rows = html! {
-            @for it in shown {
-                tr {
-                    td { (severity_badge(&it.severity)) }
-                    td.wide {
-                        a href={ "/alerts/" (it.number) } { (Untrusted(&it.title)) }
-                        small { (Untrusted(&it.summary)) }
-                    }
-                    td { (Untrusted(&it.environment)) }
-                    td.number { (format_thousands(it.count)) }
-                    @if is_closed { td { (time::render_time(it.closed_at_micros)) small { "by " (PrincipalName(&it.closed_by)) } } }
-                    @else { td { (time::render_time(it.last_seen_at_micros)) } }
-                }
-            }
-        };
-
+        let headings = ["Severity", "Alert", "Environment", "#Times", time_heading];
+        let rows = html! { @for alert in shown_alerts { (render_alert_row(alert)) } };
         let content = html! {
             h2 { (view::pluralize(alerts.len() as u64, noun)) }
-            @if !shown.is_empty() { (view::table("Alerts", &["Severity", "Alert", "Environment", "#Times", last_title], &rows)) (pages) }
-            @else if is_closed { (view::empty_state("No alert has been closed", "The audit log keeps every alert, and this list the latest 500.")) }
-            @else { (view::empty_state("Nothing needs attention", "To be told about new alerts, add a channel with `writ channels add`.")) }
+            @if !shown_alerts.is_empty() {
+                (view::table("Alerts", &headings, &rows))
+                (page_links)
+            } @else if is_closed {
+                (view::empty_state(
+                    "No alert has been closed",
+                    "The audit log keeps every alert, and this list the latest 500.",
+                ))
+            } @else {
+                (view::empty_state(
+                    "Nothing needs attention",
+                    "To be told about new alerts, add a channel with `writ channels add`.",
+                ))
+            }
         };
-        Ok(render_view(path, &problem, &content))
+        Ok(render_view(path, &detection_problem, &content))
     }
 }
 
+/// Lists the detection rules, each with the result of its latest run.
 pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
     let reply =
         user.console.monitoring_client(&user).list_detections(v1::Empty {}).await?.into_inner();
 
-    let rows = html! {
-        @for it in &reply.detections {
-            @let rule = DetectionRule::parse(&RuleFile { name: it.name.clone(), text: it.text.clone() }).ok();
-            tr id=(it.name) {
-                td { @if let Some(rule) = &rule { (severity_badge(rule.severity.as_str())) } }
-                td.wide {
-                    details {
-                        summary { (Untrusted(rule.as_ref().map_or(&it.name, |it| &it.title))) }
-                        (text::sql_block(&it.text))
-                    }
-                    small { (Untrusted(&it.name)) @if !it.is_built_in { ", added" } @if let Some(rule) = &rule { ", runs every " (rule.interval.describe().trim_start_matches("1 ")) } }
-                }
-                td {
-                    @if it.is_disabled { (badge(Tone::Neutral, "Disabled")) }
-                    @else if !it.problem.is_empty() { (badge(Tone::Bad, "Failing")) small { (Excerpt(&it.problem, 300)) } }
-                    @else if it.checked_at_micros == 0 { span.muted { "Not yet" } }
-                    @else { (time::render_time(it.checked_at_micros)) }
-                }
-            }
-        }
-    };
-
+    let rows = html! { @for detection in &reply.detections { (render_rule_row(detection)) } };
+    let advice = "A rule is an SQL file. Try one with `writ detections test`, \
+                  and add it with `writ detections apply`.";
     let content = html! {
         h2 { (view::pluralize(reply.detections.len() as u64, "rule")) }
         (view::table("Rules", &["Severity", "Rule", "Last checked"], &rows))
-        p.hint { (Message("A rule is an SQL file. Try one with `writ detections test`, and add it with `writ detections apply`.")) }
+        p.hint { (Message(advice)) }
     };
-    Ok(render_view(VIEWS[2].0, &reply.problem, &content))
+    Ok(render_view("/alerts/rules", &reply.problem, &content))
 }
 
+/// Renders the table row of a detection rule, with the result of its latest run.
+fn render_rule_row(detection: &v1::Detection) -> Markup {
+    const PROBLEM_CHARS_MAX: usize = 300;
+
+    // A rule that cannot be parsed is listed by its name, without a severity and an interval.
+    let file = RuleFile { name: detection.name.clone(), text: detection.text.clone() };
+    let rule = DetectionRule::parse(&file).ok();
+    let title = match &rule {
+        Some(rule) => &rule.title,
+        None => &detection.name,
+    };
+
+    html! {
+        tr id=(detection.name) {
+            td {
+                @if let Some(rule) = &rule { (severity_badge(rule.severity.as_str())) }
+            }
+            td.wide {
+                details {
+                    summary { (Untrusted(title)) }
+                    (text::sql_block(&detection.text))
+                }
+                small {
+                    (Untrusted(&detection.name))
+                    @if !detection.is_built_in { ", added" }
+                    @if let Some(rule) = &rule {
+                        // An interval of "1 hour" reads as "every hour".
+                        ", runs every " (rule.interval.describe().trim_start_matches("1 "))
+                    }
+                }
+            }
+            td {
+                @if detection.is_disabled {
+                    (badge(Tone::Neutral, "Disabled"))
+                } @else if !detection.problem.is_empty() {
+                    (badge(Tone::Bad, "Failing"))
+                    small { (Excerpt(&detection.problem, PROBLEM_CHARS_MAX)) }
+                } @else if detection.checked_at_micros == 0 {
+                    span.muted { "Not yet" }
+                } @else {
+                    (time::render_time(detection.checked_at_micros))
+                }
+            }
+        }
+    }
+}
+
+/// Returns the position of the alert's severity in a list. The most severe alerts come first.
+fn severity_rank(alert: &v1::Alert) -> u8 {
+    match alert.severity.as_str() {
+        "high" => 0,
+        "medium" => 1,
+        _ => 2,
+    }
+}
+
+/// Renders the table row of an alert. The last cell says when it was last seen or closed.
+fn render_alert_row(alert: &v1::Alert) -> Markup {
+    let is_open = alert.closed_by.is_empty();
+    html! {
+        tr {
+            td { (severity_badge(&alert.severity)) }
+            td.wide {
+                a href={ "/alerts/" (alert.number) } { (Untrusted(&alert.title)) }
+                small { (Untrusted(&alert.summary)) }
+            }
+            td { (Untrusted(&alert.environment)) }
+            td.number { (format_thousands(alert.count)) }
+            td {
+                @if is_open {
+                    (time::render_time(alert.last_seen_at_micros))
+                } @else {
+                    (time::render_time(alert.closed_at_micros))
+                    small { "by " (PrincipalName(&alert.closed_by)) }
+                }
+            }
+        }
+    }
+}
+
+/// Shows one alert, with its audit records and the ways to respond to it.
 pub(crate) async fn show_alert(
     Extension(user): CurrentUser,
     Path(number): Path<u64>,
 ) -> PageResult {
-    let alert = user
-        .console
-        .monitoring_client(&user)
-        .show_alert(v1::AlertRequest { number })
-        .await?
-        .into_inner();
+    let mut client = user.console.monitoring_client(&user);
+    let alert = client.show_alert(v1::AlertRequest { number }).await?.into_inner();
+
+    // An alert must be readable while the lake is down, so a failure there is only a notice.
+    let records = match render_records(&alert, &user).await {
+        Ok(records) => records,
+        Err(error) => error.render_notice(),
+    };
+    let response = render_response(&alert, &user).await;
+    let activity_url = query_url("/audit", &[("person", &alert.subject)]);
 
     let content = html! {
         header.heading {
@@ -180,10 +240,13 @@ pub(crate) async fn show_alert(
             h1 { (Untrusted(&alert.title)) }
             p { (severity_badge(&alert.severity)) " " (Untrusted(&alert.summary)) }
         }
+
         section.card {
             dl.facts {
                 @if !alert.subject.is_empty() {
-                    (detail_entry("Who", &html! { a href=(query_url("/audit", &[("person", &alert.subject)])) { (PrincipalName(&alert.subject)) } }))
+                    (detail_entry("Who", &html! {
+                        a href=(activity_url) { (PrincipalName(&alert.subject)) }
+                    }))
                 }
                 (text_detail_entry("Environment", &alert.environment))
                 (text_detail_entry("Database", &alert.database))
@@ -191,14 +254,20 @@ pub(crate) async fn show_alert(
                 (text_detail_entry("Times", &format_thousands(alert.count)))
                 (detail_entry("Raised", &time::render_time(alert.raised_at_micros)))
                 @if let Some(session) = alert.sessions.last() {
-                    (detail_entry("Session", &html! { a href={ "/audit/sessions/" (session) } { "All statements of the latest session" } }))
+                    (detail_entry("Session", &html! {
+                        a href={ "/audit/sessions/" (session) } {
+                            "All statements of the latest session"
+                        }
+                    }))
                 }
-                (detail_entry("Rule", &html! { a href={ "/alerts/rules#" (alert.rule) } { (Untrusted(&alert.rule)) } }))
+                (detail_entry("Rule", &html! {
+                    a href={ "/alerts/rules#" (alert.rule) } { (Untrusted(&alert.rule)) }
+                }))
             }
         }
-        // An alert must be readable while the lake is down.
-        (render_records(&alert, &user).await.unwrap_or_else(|error| error.render_notice()))
-        (render_response(&alert, &user).await)
+
+        (records)
+        (response)
     };
     Ok(Page::new(format!("Alert {number}"), content))
 }
@@ -243,42 +312,72 @@ fn render_record(row: &LakeRow) -> Markup {
 
 /// Renders the ways to respond to an open alert, or the end of a closed one.
 async fn render_response(alert: &v1::Alert, user: &SignedInUser) -> Markup {
-    if !alert.closed_by.is_empty() {
-        return html! { section.card {
-            h2 { "Closed" }
-            p { (PrincipalName(&alert.closed_by)) ", " (time::render_time(alert.closed_at_micros)) ": " (Untrusted(&alert.close_reason)) }
-        } };
+    let is_closed = !alert.closed_by.is_empty();
+    if is_closed {
+        return html! {
+            section.card {
+                h2 { "Closed" }
+                p {
+                    (PrincipalName(&alert.closed_by)) ", "
+                    (time::render_time(alert.closed_at_micros)) ": "
+                    (Untrusted(&alert.close_reason))
+                }
+            }
+        };
     }
 
+    // The live sessions are needed only for an administrator's buttons, and may be unavailable.
     let is_admin = user.is_in_any_group(ADMINS);
-    let edges = if is_admin && !alert.sessions.is_empty() {
-        super::access::load_edge_sessions(user).await.unwrap_or_default()
-    } else {
-        Vec::new()
-    };
-    let sessions = edges
+    let mut edges = Vec::new();
+    if is_admin && !alert.sessions.is_empty() {
+        edges = super::access::load_edge_sessions(user).await.unwrap_or_default();
+    }
+
+    // Administrators are not offered actions against their own account.
+    let is_about_someone_else = !alert.subject.is_empty() && alert.subject != user.principal.id;
+    let may_close = alert.why_caller_cannot_close.is_empty();
+
+    html! {
+        section.card {
+            h2 { "Respond" }
+            @if is_admin && is_about_someone_else {
+                (render_admin_actions(alert, &edges))
+            }
+            @if may_close {
+                form.stack method="post" action={ "/alerts/" (alert.number) } {
+                    (user.csrf_field())
+                    .field {
+                        label for="reason" { "What did you find, and what was done?" }
+                        input #reason name="reason" required maxlength="1000";
+                    }
+                    .buttons { button.primary { "Close alert" } }
+                }
+            } @else {
+                p.notice.info { (Message(&alert.why_caller_cannot_close)) "." }
+            }
+        }
+    }
+}
+
+/// Renders the buttons that end the alert's live sessions on `edges`, and disable its subject.
+fn render_admin_actions(alert: &v1::Alert, edges: &[v1::EdgeSessions]) -> Markup {
+    let number = alert.number.to_string();
+    let dialog_url = |path: &str, id: &str| query_url(path, &[("id", id), ("alert", &number)]);
+    let live_sessions = edges
         .iter()
         .flat_map(|edge| &edge.sessions)
         .filter(|session| alert.sessions.contains(&session.session));
 
     html! {
-        section.card {
-            h2 { "Respond" }
-            @if is_admin && !alert.subject.is_empty() && alert.subject != user.principal.id {
-                p.buttons {
-                    @for it in sessions {
-                        a.button href=(query_url("/access/end-session", &[("id", &it.session), ("alert", &alert.number.to_string())])) { "End the session on " (Untrusted(&it.database)) "…" }
-                    }
-                    a.button href=(query_url("/access/disable", &[("id", &alert.subject), ("alert", &alert.number.to_string())])) { "Disable " (Untrusted(&alert.subject)) "…" }
+        p.buttons {
+            @for session in live_sessions {
+                a.button href=(dialog_url("/access/end-session", &session.session)) {
+                    "End the session on " (Untrusted(&session.database)) "…"
                 }
             }
-            @if alert.why_caller_cannot_close.is_empty() {
-                form.stack method="post" action={ "/alerts/" (alert.number) } {
-                    (user.csrf_field())
-                    .field { label for="reason" { "What did you find, and what was done?" } input #reason name="reason" required maxlength="1000"; }
-                    .buttons { button.primary { "Close alert" } }
-                }
-            } @else { p.notice.info { (Message(&alert.why_caller_cannot_close)) "." } }
+            a.button href=(dialog_url("/access/disable", &alert.subject)) {
+                "Disable " (Untrusted(&alert.subject)) "…"
+            }
         }
     }
 }

@@ -56,31 +56,33 @@ pub(crate) struct ComplianceQuery {
 }
 
 impl ComplianceQuery {
+    /// Validates the form's values, and returns the framework and the options of its export. `now`
+    /// is in microseconds since the Unix epoch.
     fn pack_options(&self, now: i64) -> PageResult<(Framework, PackOptions)> {
+        // An empty name selects the first framework.
         let chosen_framework = FRAMEWORKS
             .into_iter()
             .find(|(name, _)| self.framework.is_empty() || *name == self.framework);
-        let (name, framework) = chosen_framework.ok_or_else(|| {
-            PageError::invalid("the framework must be soc2, fedramp or nist-800-53")
-        })?;
-
-        let from = if self.from.is_empty() {
-            Moment::from_micros(now - DEFAULT_PERIOD).start_of_day()
-        } else {
-            Moment::from_micros(parse_time(&self.from)?).start_of_day()
+        let Some((name, framework)) = chosen_framework else {
+            return Err(PageError::invalid("the framework must be soc2, fedramp or nist-800-53"));
         };
 
-        // The form names the last day of the period, which may not be over.
+        let first_day_micros =
+            if self.from.is_empty() { now - DEFAULT_PERIOD } else { parse_time(&self.from)? };
+        let from = Moment::from_micros(first_day_micros).start_of_day();
+
+        // The form names the last day of the period. If that day is not over, the end stays open.
         let mut to = None;
         if !self.to.is_empty() {
             let last_day = Moment::from_micros(parse_time(&self.to)?).start_of_day();
-            let end = last_day.plus_micros(time::DAY);
-            if end.micros() <= now {
-                to = Some(end);
+            let end_of_last_day = last_day.plus_micros(time::DAY);
+            if end_of_last_day.micros() <= now {
+                to = Some(end_of_last_day);
             }
         }
 
-        if from.micros() >= to.map_or(now, Moment::micros) {
+        let end_micros = to.map_or(now, Moment::micros);
+        if from.micros() >= end_micros {
             return Err(PageError::invalid(
                 "The first day must not be in the future or after the last day.",
             ));
@@ -127,12 +129,16 @@ async fn current_export(user: &SignedInUser) -> PageResult<Option<Arc<EvidenceEx
     Ok(user.session.export.lock().clone())
 }
 
+/// Shows the test results for a framework's controls. They come from an evidence export, which is
+/// started unless the session already has one with the same options.
 pub(crate) async fn show_compliance(
     Extension(user): CurrentUser,
     Query(query): Query<ComplianceQuery>,
 ) -> PageResult {
-    let (framework, options) = query.pack_options(user.now())?;
+    const REFRESH_SECONDS: u32 = 1;
+
     // An export with other options is dropped here, so that starting the next one stops it.
+    let (framework, options) = query.pack_options(user.now())?;
     let reusable_export = current_export(&user).await?.filter(|export| export.options == options);
     let export = match reusable_export {
         Some(export) => export,
@@ -143,45 +149,79 @@ pub(crate) async fn show_compliance(
     let mut outcome_receiver = export.outcome.clone();
     let _ = tokio::time::timeout(EXPORT_WAIT, outcome_receiver.wait_for(Option::is_some)).await;
     let outcome = outcome_receiver.borrow().clone();
+    let refresh_seconds = if outcome.is_none() { Some(REFRESH_SECONDS) } else { None };
 
-    let again = html! { form method="post" action=(page_url(&options, options.framework)) { (user.csrf_field()) button { "Run again" } } };
+    let rerun_form = html! {
+        form method="post" action=(page_url(&options, options.framework)) {
+            (user.csrf_field())
+            button { "Run again" }
+        }
+    };
     let results = match &outcome {
-        None => {
-            html! { .card.empty { p { strong { "Testing the controls…" } } progress aria-label="Testing the controls" {} p.muted { "Writ reads and verifies every audit record of the period." } } }
-        }
-        Some(Err(problem)) => html! {
-            .card.stack {
-                p.notice.bad role="alert" { strong { "The tests could not run. " } (Message(problem)) }
-                p.hint { "For a long period, run " code { "writ evidence export" } " on a machine of your own." }
-                (again)
-            }
+        None => render_progress(),
+        Some(Err(problem)) => render_export_failure(problem, &rerun_form),
+        Some(Ok(pack)) => html! {
+            (render_conclusion(&user.csrf_field(), &export, pack, &rerun_form))
+            (render_controls(framework, pack))
         },
-        Some(Ok(pack)) => {
-            html! { (render_conclusion(&user.csrf_field(), &export, pack, &again)) (render_controls(framework, pack)) }
-        }
     };
 
     let tabs = FRAMEWORKS.map(|(name, tab_framework)| {
         let title = tab_framework.controls().title.clone();
-        (title, page_url(&options, name), tab_framework == framework)
+        let is_current = tab_framework == framework;
+        (title, page_url(&options, name), is_current)
     });
+    let subtitle = "Your controls, tested against the audit log. \
+                    This is evidence for an audit, not an auditor's opinion.";
     let content = html! {
-        (view::heading("Compliance", "Your controls, tested against the audit log. This is evidence for an audit, not an auditor's opinion."))
+        (view::heading("Compliance", subtitle))
         (view::tabs("Frameworks", &tabs))
+        (render_options_form(&options))
+        (live_region("results", &results))
+    };
+    Ok(Page::new("Compliance", content).with_refresh(refresh_seconds))
+}
+
+/// Renders the form that changes the period and the thresholds of the tests.
+fn render_options_form(options: &PackOptions) -> Markup {
+    let number_input =
+        |label: &str, name: &str, value: u32| input(label, "number", name, &value.to_string());
+    html! {
         form.filters action="/compliance" {
             input type="hidden" name="framework" value=(options.framework);
             (input("First day (UTC)", "date", "from", &options.from.short()))
-            (input("Last day (UTC, optional)", "date", "to", &format_period_last_day(&options)))
-            (input("Dormant after (days)", "number", "dormant_days", &options.dormant_days.to_string()))
-            (input("Disable leavers within (hours)", "number", "leaver_hours", &options.leaver_hours.to_string()))
-            (input("Access review every (days)", "number", "review_days", &options.review_days.to_string()))
-            (input("Close alerts within (days)", "number", "alert_days", &options.alert_days.to_string()))
+            (input("Last day (UTC, optional)", "date", "to", &format_period_last_day(options)))
+            (number_input("Dormant after (days)", "dormant_days", options.dormant_days))
+            (number_input("Disable leavers within (hours)", "leaver_hours", options.leaver_hours))
+            (number_input("Access review every (days)", "review_days", options.review_days))
+            (number_input("Close alerts within (days)", "alert_days", options.alert_days))
             button { "Apply" }
         }
-        (live_region("results", &results))
-    };
-    let refresh_seconds = if outcome.is_none() { Some(1) } else { None };
-    Ok(Page::new("Compliance", content).with_refresh(refresh_seconds))
+    }
+}
+
+/// Renders the placeholder for the results of an export that is still running.
+fn render_progress() -> Markup {
+    html! {
+        .card.empty {
+            p { strong { "Testing the controls…" } }
+            progress aria-label="Testing the controls" {}
+            p.muted { "Writ reads and verifies every audit record of the period." }
+        }
+    }
+}
+
+fn render_export_failure(problem: &str, rerun_form: &Markup) -> Markup {
+    html! {
+        .card.stack {
+            p.notice.bad role="alert" { strong { "The tests could not run. " } (Message(problem)) }
+            p.hint {
+                "For a long period, run " code { "writ evidence export" }
+                " on a machine of your own."
+            }
+            (rerun_form)
+        }
+    }
 }
 
 pub(crate) async fn restart_export(
@@ -193,21 +233,26 @@ pub(crate) async fn restart_export(
     Ok(redirect(&user.console, &page_url(&options, options.framework)))
 }
 
+/// Renders the overall result of `pack`, the doubts about its records, and the download button.
 fn render_conclusion(
     csrf_field: &Markup,
     export: &EvidenceExport,
     pack: &EvidencePack,
-    again: &Markup,
+    rerun_form: &Markup,
 ) -> Markup {
-    let (verdict, reason) =
-        pack.summary.conclusion.split_once(". ").unwrap_or((&pack.summary.conclusion, ""));
+    // The first sentence of the conclusion is its verdict.
+    let conclusion = pack.summary.conclusion.as_str();
+    let (verdict, reason) = conclusion.split_once(". ").unwrap_or((conclusion, ""));
 
     html! {
         section.card {
             .toolbar {
-                div { h2 { (verdict) } p { (reason) } }
+                div {
+                    h2 { (verdict) }
+                    p { (reason) }
+                }
                 .buttons {
-                    (again)
+                    (rerun_form)
                     form method="post" action="/compliance/pack" data-download {
                         (csrf_field)
                         input type="hidden" name="export" value=(export.id);
@@ -215,13 +260,25 @@ fn render_conclusion(
                     }
                 }
             }
-            @for doubt in &pack.results.mismatches { p.notice.bad { strong { "Do not rely on these results. " } (Message(doubt)) } }
-            @if !pack.results.incomplete.is_empty() {
-                .notice.warning { strong { "Completeness" } ul { @for gap in &pack.results.incomplete { li { (Message(gap)) } } } }
+
+            // A mismatch means that the records differ from the signed checkpoints.
+            @for mismatch in &pack.results.mismatches {
+                p.notice.bad { strong { "Do not rely on these results. " } (Message(mismatch)) }
             }
+            @if !pack.results.incomplete.is_empty() {
+                .notice.warning {
+                    strong { "Completeness" }
+                    ul {
+                        @for gap in &pack.results.incomplete { li { (Message(gap)) } }
+                    }
+                }
+            }
+
             p.hint {
-                "Tested " (time::render_time(export.started_at.micros())) " on " (pluralize(pack.summary.records, "audit record"))
-                ", for the period from " (export.options.from.short()) " to " (export.end.short()) " UTC."
+                "Tested " (time::render_time(export.started_at.micros()))
+                " on " (pluralize(pack.summary.records, "audit record"))
+                ", for the period from " (export.options.from.short())
+                " to " (export.end.short()) " UTC."
             }
         }
     }
@@ -277,38 +334,66 @@ fn render_control(control: &Control, pack: &EvidencePack) -> Markup {
     }
 }
 
+/// Renders the table row of the test `id`. `outcome` is `None` if the pack has no result for it.
 fn render_test_result_row(id: &str, outcome: Option<&TestOutcome>) -> Markup {
     let check = CHECKS.iter().find(|check| check.id == id);
     let title = check.map_or(id, |check| check.title);
     let Some(test) = outcome else {
         let advice =
             "This test needs a termination list. Run `writ evidence export` with `--leavers`.";
-        return html! { tr { td.wide { (title) small { (Message(advice)) } } td {} td { (badge(Tone::Neutral, "Not tested")) } } };
+        return html! {
+            tr {
+                td.wide { (title) small { (Message(advice)) } }
+                td {}
+                td { (badge(Tone::Neutral, "Not tested")) }
+            }
+        };
     };
 
+    let has_findings = !test.items.is_empty();
     let tone = match test.status {
         TestStatus::NoExceptions => Tone::Good,
         TestStatus::ExceptionsNoted => Tone::Bad,
         TestStatus::Inconclusive => Tone::Warning,
-        TestStatus::ManualReview if !test.items.is_empty() => Tone::Warning,
+        // A manual review needs attention only if there is something to review.
+        TestStatus::ManualReview if has_findings => Tone::Warning,
         TestStatus::ManualReview | TestStatus::NotTested => Tone::Neutral,
     };
+    let status_label = test.status.describe(test.kind, test.items.len());
 
-    let more = test.items.len().saturating_sub(test.details.len());
     html! {
         tr {
             td.wide {
                 (title)
-                @if !test.items.is_empty() {
-                    @if let Some(finding) = check.and_then(|it| it.description().finding) { small { (finding) ":" } }
-                    ul.items {
-                        @for it in &test.details { li { (PrincipalName(&it.user)) ": " (Excerpt(&it.object, 120)) ", " (time::render_time(it.time.micros())) } }
-                        @if more > 0 { li { "The evidence pack lists " (format_thousands(more as u64)) " more." } }
+                @if has_findings {
+                    @if let Some(finding) = check.and_then(|check| check.description().finding) {
+                        small { (finding) ":" }
                     }
+                    (render_findings(test))
                 }
             }
             td.number { (format_thousands(test.cases)) }
-            td { (badge(tone, &test.status.describe(test.kind, test.items.len()))) }
+            td { (badge(tone, &status_label)) }
+        }
+    }
+}
+
+/// Renders the first items that `test` has found, and the number of further ones.
+fn render_findings(test: &TestOutcome) -> Markup {
+    const OBJECT_CHARS_MAX: usize = 120;
+
+    let omitted = test.items.len().saturating_sub(test.details.len());
+    html! {
+        ul.items {
+            @for item in &test.details {
+                li {
+                    (PrincipalName(&item.user)) ": " (Excerpt(&item.object, OBJECT_CHARS_MAX))
+                    ", " (time::render_time(item.time.micros()))
+                }
+            }
+            @if omitted > 0 {
+                li { "The evidence pack lists " (format_thousands(omitted as u64)) " more." }
+            }
         }
     }
 }
@@ -318,6 +403,7 @@ pub(crate) async fn download_pack(
     Extension(user): CurrentUser,
     Form(form): Form<ComplianceQuery>,
 ) -> PageResult<Response> {
+    // The session's export may have expired, or have been replaced since the page was shown.
     let export = current_export(&user).await?.filter(|export| export.id == form.export);
     let outcome = export.and_then(|export| export.outcome.borrow().clone());
     let Some(Ok(pack)) = outcome else {
@@ -330,18 +416,33 @@ pub(crate) async fn download_pack(
         (header::CONTENT_TYPE, "application/x-tar".to_owned()),
         (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{}.tar\"", pack.name)),
     ];
-    let chunks = futures::stream::try_unfold((pack, 0), async |(pack, offset)| {
-        let read = move || {
-            let mut chunk = vec![0; CHUNK_BYTES];
-            let length = pack.archive.read_at(&mut chunk, offset)?;
-            chunk.truncate(length);
-            if length == 0 {
-                return Ok(None);
-            }
-            let next_offset = offset + length as u64;
-            Ok::<_, std::io::Error>(Some((chunk, (pack, next_offset))))
-        };
-        tokio::task::spawn_blocking(read).await?
-    });
+    let reader = ArchiveReader { pack, offset: 0 };
+    let chunks = futures::stream::try_unfold(reader, ArchiveReader::next_chunk);
     Ok((headers, Body::from_stream(chunks)).into_response())
+}
+
+/// The position of one download in the archive of a pack.
+struct ArchiveReader {
+    pack: Arc<EvidencePack>,
+    offset: u64,
+}
+
+impl ArchiveReader {
+    /// Returns the next chunk and the reader for the rest, or `None` at the end of the archive.
+    async fn next_chunk(self) -> std::io::Result<Option<(Vec<u8>, Self)>> {
+        tokio::task::spawn_blocking(move || self.read_chunk()).await?
+    }
+
+    /// Does the blocking work of [`Self::next_chunk`].
+    fn read_chunk(mut self) -> std::io::Result<Option<(Vec<u8>, Self)>> {
+        let mut chunk = vec![0; CHUNK_BYTES];
+        let length = self.pack.archive.read_at(&mut chunk, self.offset)?;
+        if length == 0 {
+            return Ok(None);
+        }
+
+        chunk.truncate(length);
+        self.offset += length as u64;
+        Ok(Some((chunk, self)))
+    }
 }

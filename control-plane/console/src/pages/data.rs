@@ -107,28 +107,29 @@ fn list_of(column: &v1::ColumnClassification) -> &'static str {
     }
 }
 
+/// Shows the classified columns of one database that match the search. The sensitive, the
+/// unclassified and the harmless ones each have a list, which `query.list` selects.
 pub(crate) async fn show_columns(
     Extension(user): CurrentUser,
     Query(mut query): Query<DataQuery>,
 ) -> PageResult {
-    let databases = user.environments().await?.databases;
-    let Some(first) = databases.first() else { return no_databases_page(&user) };
-
-    let reference = |database: &v1::Database| {
-        database_reference::qualified_name(&database.environment, &database.name)
-    };
-    let references: Vec<String> = databases.iter().map(reference).collect();
+    let mut references = Vec::new();
+    for database in user.environments().await?.databases {
+        references.push(database_reference::qualified_name(&database.environment, &database.name));
+    }
+    let Some(default_database) = references.first() else { return no_databases_page(&user) };
     if query.database.is_empty() {
-        query.database = reference(first);
+        query.database = default_database.clone();
     }
 
     let request = v1::ShowClassificationRequest { database: query.database.clone() };
     let reply = user.control_plane_client().show_classification(request).await?;
     let all_columns = reply.into_inner().columns;
 
+    // The search applies to a column's qualified name and to its tag.
     let search = query.search.trim().to_lowercase();
     let mut matching_columns = Vec::new();
-    let mut untrusted = Vec::new();
+    let mut untrusted_names = Vec::new();
     for column in &all_columns {
         let text =
             format!("{}.{}.{} {}", column.schema, column.relation, column.column, column.tag);
@@ -137,48 +138,91 @@ pub(crate) async fn show_columns(
         }
         matching_columns.push(column);
         if column.untrusted {
-            untrusted.push(format!("{}.{}", column.relation, column.column));
+            untrusted_names.push(format!("{}.{}", column.relation, column.column));
         }
     }
 
-    let url = |list: &str, page: &str| query.url(list, page);
+    // Each tab shows how many of the matching columns are in its list.
     let tabs = LISTS.map(|(list, label)| {
         let count = matching_columns.iter().filter(|column| list_of(column) == list).count();
-        (format!("{label} ({count})"), url(list, ""), list == query.list)
+        let is_current = list == query.list;
+        (format!("{label} ({count})"), query.url(list, ""), is_current)
     });
 
-    let columns: Vec<_> =
-        matching_columns.into_iter().filter(|column| list_of(column) == query.list).collect();
-    let (shown, pages) = view::paginate(&columns, query.page, |page| url(&query.list, page));
+    matching_columns.retain(|column| list_of(column) == query.list);
+    let column_form = render_column_form(&user, &query, &matching_columns, &all_columns).await?;
 
-    let may_tag = user.is_in_any_group(&["admins", "dba"]);
+    let is_sensitive_list = query.list.is_empty();
+    let database_choices = references.iter().map(|name| (name.as_str(), name.as_str()));
     let content = html! {
         (heading())
         form.filters action="/data" role="search" data-submit-on-change {
             input type="hidden" name="list" value=(query.list);
-            (view::select("Database", "database", &query.database, references.iter().map(|it| (it.as_str(), it.as_str()))))
+            (view::select("Database", "database", &query.database, database_choices))
             (view::input("Table, column or tag", "search", "search", &query.search))
             button { "Search" }
         }
         (view::tabs("Columns", &tabs))
-        form.card method="post" action="/data" {
-            (user.csrf_field())
-            input type="hidden" name="database" value=(query.database);
-            input type="hidden" name="next" value=(url(&query.list, &query.page.to_string()));
-            @match query.list.as_str() {
-                "" => {}
-                UNCLASSIFIED => p.muted { "Writ could not judge these columns, so it masks them. Tag them, or mark them as harmless." },
-                _ => p.muted { "Writ does not mask these columns. Tag any that hold sensitive data." },
-            }
-            @if all_columns.is_empty() { (view::empty_state("This database is not classified yet", "An edge classifies it after it has connected. The System page shows whether an edge can reach it.")) }
-            @else if shown.is_empty() { (view::empty_state("No column matches", "Look in the other lists, or change the search.")) }
-            @else { (render_column_table(&user, &query, shown, may_tag).await?) (pages) @if may_tag { (render_tag_controls(&all_columns)) } }
+        (column_form)
+        @if is_sensitive_list && !untrusted_names.is_empty() {
+            (render_untrusted_columns(&untrusted_names))
         }
-        @if !untrusted.is_empty() && query.list.is_empty() { (render_untrusted_columns(&untrusted)) }
     };
     Ok(Page::new("Data", content))
 }
 
+/// Renders one page of `listed_columns` in the form that changes their tags. `all_columns` are the
+/// classified columns of the whole database.
+async fn render_column_form(
+    user: &SignedInUser,
+    query: &DataQuery,
+    listed_columns: &[&v1::ColumnClassification],
+    all_columns: &[v1::ColumnClassification],
+) -> PageResult<Markup> {
+    let (shown_columns, page_links) =
+        view::paginate(listed_columns, query.page, |page| query.url(&query.list, page));
+    let current_url = query.url(&query.list, &query.page.to_string());
+    let may_tag = user.is_in_any_group(&["admins", "dba"]);
+
+    Ok(html! {
+        form.card method="post" action="/data" {
+            (user.csrf_field())
+            input type="hidden" name="database" value=(query.database);
+            input type="hidden" name="next" value=(current_url);
+
+            @match query.list.as_str() {
+                // The list of sensitive columns has no name, and needs no explanation.
+                "" => {}
+                UNCLASSIFIED => p.muted {
+                    "Writ could not judge these columns, so it masks them. "
+                    "Tag them, or mark them as harmless."
+                },
+                _ => p.muted {
+                    "Writ does not mask these columns. Tag any that hold sensitive data."
+                },
+            }
+
+            @if all_columns.is_empty() {
+                (view::empty_state(
+                    "This database is not classified yet",
+                    "An edge classifies it after it has connected. \
+                     The System page shows whether an edge can reach it.",
+                ))
+            } @else if shown_columns.is_empty() {
+                (view::empty_state(
+                    "No column matches",
+                    "Look in the other lists, or change the search.",
+                ))
+            } @else {
+                (render_column_table(user, query, shown_columns, may_tag).await?)
+                (page_links)
+                @if may_tag { (render_tag_controls(all_columns)) }
+            }
+        }
+    })
+}
+
+/// Renders the table of `columns`. If `may_tag` is true, its rows can be selected.
 async fn render_column_table(
     user: &SignedInUser,
     query: &DataQuery,
@@ -186,34 +230,53 @@ async fn render_column_table(
     may_tag: bool,
 ) -> PageResult<Markup> {
     let filter = database_filter(&query.database, period_start(user.now()));
-    let has_reads = query.list != "harmless";
-    let mut reads = Vec::new();
-    let mut notice = html! {};
+    let mut headings = vec!["Column", "Holds", "Classified"];
+    let mut read_counts = Vec::new();
+    let mut scope_notice = html! {};
 
-    if has_reads {
+    // Only reads of tagged columns are counted, so the list of harmless ones has no counts.
+    let shows_reads = query.list != "harmless";
+    if shows_reads {
         let mut lake = user.lake_session().await?;
+        let conditions = filter.common_conditions()?;
         let sql = format!(
-            "SELECT schema_name, relation_name, column_name, count(DISTINCT actor_user) AS readers, {READ_COUNTS_SQL} \
-             FROM access WHERE {} AND {SENSITIVE_READ_CONDITION} GROUP BY 1, 2, 3",
-            filter.common_conditions()?
+            "SELECT schema_name, relation_name, column_name, \
+             count(DISTINCT actor_user) AS readers, {READ_COUNTS_SQL} \
+             FROM access WHERE {conditions} AND {SENSITIVE_READ_CONDITION} GROUP BY 1, 2, 3"
         );
-        reads = lake.query_rows(sql).await?;
-        notice = view::render_record_scope_notice(lake.readable_record_scope());
+        read_counts = lake.query_rows(sql).await?;
+        scope_notice = view::render_record_scope_notice(lake.readable_record_scope());
+        headings.extend(["#Readers", "#Masked reads", "#Unmasked reads"]);
     }
 
     let rows = html! {
         @for column in columns {
-            @let names = [column.schema.as_str(), &column.relation, &column.column];
-            @let row = reads.iter().find(|row| ["schema_name", "relation_name", "column_name"].map(|it| row.text(it)) == names);
-            (render_column_row(column, has_reads.then_some(row), &filter, may_tag))
+            @let reads = find_read_counts(&read_counts, column);
+            (render_column_row(column, shows_reads.then_some(reads), &filter, may_tag))
         }
     };
 
-    let titles = ["Column", "Holds", "Classified", "#Readers", "#Masked reads", "#Unmasked reads"];
     Ok(html! {
-        (notice)
-        @if may_tag { label.choice-inline { input.select-all type="checkbox" hidden; " Select all on this page" } }
-        (view::table("Columns", &titles[..if has_reads { 6 } else { 3 }], &rows))
+        (scope_notice)
+        @if may_tag {
+            label.choice-inline {
+                input.select-all type="checkbox" hidden;
+                " Select all on this page"
+            }
+        }
+        (view::table("Columns", &headings, &rows))
+    })
+}
+
+/// Returns the one of `rows` that is about `column`, or `None` if nobody has read the column.
+fn find_read_counts<'r>(
+    rows: &'r [LakeRow],
+    column: &v1::ColumnClassification,
+) -> Option<&'r LakeRow> {
+    rows.iter().find(|row| {
+        row.text("schema_name") == column.schema
+            && row.text("relation_name") == column.relation
+            && row.text("column_name") == column.column
     })
 }
 
@@ -237,50 +300,25 @@ pub(crate) async fn tag_columns(
     Extension(user): CurrentUser,
     Form(fields): Form<FormFields>,
 ) -> PageResult<Response> {
-    let [database, action, tag, reason] =
-        ["database", "action", "tag", "reason"].map(|name| field_value(&fields, name).trim());
+    let action = field_value(&fields, "action").trim();
+    let tag = field_value(&fields, "tag").trim();
     let is_confirmed = !field_value(&fields, "confirmed").is_empty();
 
     let mut changes = Vec::new();
-    for text in field_values(&fields, "column") {
-        let (schema, relation, column): (String, String, String) = serde_json::from_str(text)
-            .map_err(|_| PageError::invalid("Select columns from the list."))?;
-        let label = format!("{relation}.{column}");
-        let database = database.to_owned();
-        let command = match (action, tag) {
-            ("reset", _) => Command::ResetClassification(v1::ResetClassification {
-                database,
-                schema,
-                relation,
-                column,
-            }),
-            ("tag", "") => return Err(PageError::invalid("Enter a tag, such as `pii.name`.")),
-            ("tag" | "harmless", _) => {
-                let tag = if action == "tag" { tag.to_owned() } else { String::new() };
-                let reason = reason.to_owned();
-                Command::OverrideClassification(v1::OverrideClassification {
-                    database,
-                    schema,
-                    relation,
-                    column,
-                    tag,
-                    reason,
-                    allow_missing_column: false,
-                    allow_unknown_tag: is_confirmed,
-                })
-            }
-            _ => return Err(PageError::invalid("Choose an action.")),
-        };
-        changes.push((label, command));
+    for column_key in field_values(&fields, "column") {
+        changes.push(column_change(&fields, column_key, is_confirmed)?);
     }
     if changes.is_empty() {
         return Err(PageError::invalid("Select at least one column."));
     }
 
-    if action == "harmless" && !is_confirmed && user.is_in_any_group(&["admins", "dba"]) {
+    // Harmless columns lose their masks, so a user who may make that change must confirm it.
+    let needs_confirmation = action == "harmless" && !is_confirmed;
+    if needs_confirmation && user.is_in_any_group(&["admins", "dba"]) {
         return Ok(render_unmask_confirmation(&fields, &changes).into_response());
     }
 
+    // The control plane refuses a new tag that resembles a known one, and suggests the latter.
     let result = submit_tag_changes(&user, changes).await;
     if let Err(error) = &result
         && let Some(suggestion) = error.suggested_tag.as_deref()
@@ -288,6 +326,46 @@ pub(crate) async fn tag_columns(
         return Ok(render_tag_suggestion(&fields, tag, suggestion).into_response());
     }
     redirect_after_change(&user.console, result, field_value(&fields, "next"))
+}
+
+/// Returns a label for one selected column, and the command that applies the form's action to it.
+/// `column_key` is a JSON array with the names of the schema, the table and the column.
+fn column_change(
+    fields: &FormFields,
+    column_key: &str,
+    is_confirmed: bool,
+) -> PageResult<(String, Command)> {
+    let (schema, relation, column): (String, String, String) = serde_json::from_str(column_key)
+        .map_err(|_| PageError::invalid("Select columns from the list."))?;
+    let label = format!("{relation}.{column}");
+    let database = field_value(fields, "database").trim().to_owned();
+    let entered_tag = field_value(fields, "tag").trim();
+
+    let tag = match field_value(fields, "action").trim() {
+        "reset" => {
+            let reset = v1::ResetClassification { database, schema, relation, column };
+            return Ok((label, Command::ResetClassification(reset)));
+        }
+        "tag" if entered_tag.is_empty() => {
+            return Err(PageError::invalid("Enter a tag, such as `pii.name`."));
+        }
+        "tag" => entered_tag,
+        // An override without a tag marks the column as harmless.
+        "harmless" => "",
+        _ => return Err(PageError::invalid("Choose an action.")),
+    };
+
+    let command = Command::OverrideClassification(v1::OverrideClassification {
+        database,
+        schema,
+        relation,
+        column,
+        tag: tag.to_owned(),
+        reason: field_value(fields, "reason").trim().to_owned(),
+        allow_missing_column: false,
+        allow_unknown_tag: is_confirmed,
+    });
+    Ok((label, command))
 }
 
 /// Asks whether a tag is misspelled. The form repeats the other `fields`, which include the CSRF token.
@@ -324,35 +402,34 @@ fn render_unmask_confirmation(fields: &FormFields, changes: &[(String, Command)]
     view::dialog(&format!("Mark {columns} as harmless?"), &content)
 }
 
-/// An administrator's changes are one batch, which needs at most one approval. A DBA can only send single commands.
+/// Submits `changes`, each of which is the label of a column and the command for it.
 async fn submit_tag_changes(
     user: &SignedInUser,
     changes: Vec<(String, Command)>,
 ) -> PageResult<()> {
+    // An administrator's changes are one batch, which needs at most one approval.
     if user.is_in_any_group(ADMINS) {
-        let change = |(label, command)| v1::Change {
-            label,
-            change: Some(v1::change::Change::Command(v1::Command { command: Some(command) })),
-        };
-        let request =
-            v1::ApplyRequest { changes: changes.into_iter().map(change).collect(), dry_run: false };
+        let mut batch = Vec::new();
+        for (label, command) in changes {
+            let change = v1::change::Change::Command(v1::Command { command: Some(command) });
+            batch.push(v1::Change { label, change: Some(change) });
+        }
+        let request = v1::ApplyRequest { changes: batch, dry_run: false };
         user.control_plane_client().apply(request).await?;
         return Ok(());
     }
 
+    // A DBA can only send single commands, so a failure leaves the earlier ones in effect.
     let total = changes.len();
     for (done, (label, command)) in changes.into_iter().enumerate() {
         if let Err(error) = user.submit_command(command).await {
-            let message = format!(
-                "Changed {done} of {}, and stopped at `{label}`: {}",
-                pluralize(total as u64, "column"),
-                error.message
-            );
-            return Err(PageError {
-                message,
-                request: if total == 1 { error.request } else { None },
-                ..error
-            });
+            let columns = pluralize(total as u64, "column");
+            let message =
+                format!("Changed {done} of {columns}, and stopped at `{label}`: {}", error.message);
+
+            // An approval request covers one column, so it is passed on only if that is all.
+            let request = if total == 1 { error.request } else { None };
+            return Err(PageError { message, request, ..error });
         }
     }
     Ok(())
@@ -368,31 +445,59 @@ fn render_untrusted_columns(untrusted: &[String]) -> Markup {
     }
 }
 
-/// `reads` is `None` in a list without read counts.
+/// Renders the table row of a classified column, with a check box if `may_tag` is true.
+///
+/// `reads` is `None` in a list without read counts, and `Some(None)` if nobody read the column.
 fn render_column_row(
     column: &v1::ColumnClassification,
     reads: Option<Option<&LakeRow>>,
     filter: &AuditFilter,
     may_tag: bool,
 ) -> Markup {
-    let schema = column.schema.clone();
-    let table = column.relation.clone();
-    let filter = AuditFilter { schema, table, column: column.column.clone(), ..filter.clone() };
-    let readers = filter.url("/data/readers");
-    let name = render_qualified_column(&filter);
-    let key = serde_json::json!([column.schema, column.relation, column.column]);
+    const REASON_CHARS_MAX: usize = 100;
+
+    let column_filter = AuditFilter {
+        schema: column.schema.clone(),
+        table: column.relation.clone(),
+        column: column.column.clone(),
+        ..filter.clone()
+    };
+    let readers_url = column_filter.url("/data/readers");
+    let name = render_qualified_column(&column_filter);
+
+    // Names can contain dots, so the form identifies a column by a JSON array.
+    let column_key = serde_json::json!([column.schema, column.relation, column.column]);
+    let tag_badge = if column.tag.is_empty() {
+        badge(Tone::Neutral, "harmless")
+    } else {
+        badge(Tone::Info, &column.tag)
+    };
 
     html! {
         tr {
-            th.wide scope="row" { @if may_tag { label.choice-inline { input type="checkbox" name="column" value=(key); " " (name) } } @else { (name) } }
-            td { @if column.tag.is_empty() { (badge(Tone::Neutral, "harmless")) } @else { (badge(Tone::Info, &column.tag)) } }
-            td.wide {
-                @if column.source() == v1::ClassificationSource::Override { "By hand" } @else { (column.confidence_percent) "% confidence" }
-                small { (Excerpt(&column.reason, 100)) }
+            th.wide scope="row" {
+                @if may_tag {
+                    label.choice-inline {
+                        input type="checkbox" name="column" value=(column_key);
+                        " " (name)
+                    }
+                } @else {
+                    (name)
+                }
             }
-            @if let Some(reads) = reads {
-                td.number { (view::count_link(reads.map_or(0, |row| row.number("readers")), &readers)) }
-                (render_read_count_cells(reads, &filter))
+            td { (tag_badge) }
+            td.wide {
+                @if column.source() == v1::ClassificationSource::Override {
+                    "By hand"
+                } @else {
+                    (column.confidence_percent) "% confidence"
+                }
+                small { (Excerpt(&column.reason, REASON_CHARS_MAX)) }
+            }
+            @if let Some(counts) = reads {
+                @let reader_count = counts.map_or(0, |row| row.number("readers"));
+                td.number { (view::count_link(reader_count, &readers_url)) }
+                (render_read_count_cells(counts, &column_filter))
             }
         }
     }
@@ -402,61 +507,83 @@ fn render_qualified_column(filter: &AuditFilter) -> Markup {
     html! { code { @if filter.schema != "public" { (Untrusted(&filter.schema)) "." } (Untrusted(&filter.table)) "." (Untrusted(&filter.column)) } }
 }
 
+/// Lists the principals that have read one sensitive column in the last 30 days.
 pub(crate) async fn show_column_readers(
     Extension(user): CurrentUser,
     Query(query): Query<AuditFilter>,
 ) -> PageResult {
+    // Only the parameters that identify the column are used. The environment is optional.
     let AuditFilter { environment, database, schema, table, column, .. } = query;
-    if [&database, &schema, &table, &column].iter().any(|name| name.is_empty()) {
+    if database.is_empty() || schema.is_empty() || table.is_empty() || column.is_empty() {
         return Err(PageError::invalid("Choose a column on the Data page."));
     }
-
+    let from = period_start(user.now());
     let filter = AuditFilter {
         environment,
         database,
         schema,
         table,
         column,
-        from: period_start(user.now()),
+        from,
         ..AuditFilter::default()
     };
 
+    // The query asks for one row more than is listed, which shows whether there are more readers.
     let mut lake = user.lake_session().await?;
-    let query = format!(
-        "SELECT actor_user, max(time) AS last, {READ_COUNTS_SQL} FROM access WHERE {} AND {} AND {SENSITIVE_READ_CONDITION} \
-         GROUP BY 1 ORDER BY unmasked_reads DESC, masked_reads DESC, 1 LIMIT {}",
-        filter.common_conditions()?,
-        filter.access_conditions()?.join(" AND "),
-        READERS_MAX + 1
+    let common_conditions = filter.common_conditions()?;
+    let access_conditions = filter.access_conditions()?.join(" AND ");
+    let limit = READERS_MAX + 1;
+    let sql = format!(
+        "SELECT actor_user, max(time) AS last, {READ_COUNTS_SQL} FROM access \
+         WHERE {common_conditions} AND {access_conditions} AND {SENSITIVE_READ_CONDITION} \
+         GROUP BY 1 ORDER BY unmasked_reads DESC, masked_reads DESC, 1 LIMIT {limit}"
     );
-    let readers = lake.query_rows(query).await?;
+    let readers = lake.query_rows(sql).await?;
 
+    let headings = ["Reader", "Last read", "#Masked reads", "#Unmasked reads"];
     let rows = html! {
-        @for row in readers.iter().take(READERS_MAX) {
-            tr {
-                th.name scope="row" { (PrincipalName(row.text("actor_user"))) }
-                td { (time::render_optional_time(row.time("last"))) }
-                (render_read_count_cells(Some(row), &AuditFilter { actor: row.text("actor_user").to_owned(), ..filter.clone() }))
-            }
-        }
+        @for reader in readers.iter().take(READERS_MAX) { (render_reader_row(reader, &filter)) }
     };
 
     let reference = match filter.environment.as_str() {
         "" => filter.database.clone(),
         environment => database_reference::qualified_name(environment, &filter.database),
     };
+    let data_page_url = query_url("/data", &[("database", &reference)]);
+
     let content = html! {
         header.heading {
-            p.muted { a href=(query_url("/data", &[("database", &reference)])) { "Data" } " / " (Untrusted(&filter.database)) }
+            p.muted { a href=(data_page_url) { "Data" } " / " (Untrusted(&filter.database)) }
             h1 { "Who read " (render_qualified_column(&filter)) }
         }
         (view::render_record_scope_notice(lake.readable_record_scope()))
         section.card {
             h2 { "Last 30 days" }
-            @if readers.is_empty() { (view::empty_state("Nobody read this column", "Only reads since the column was classified as sensitive are counted.")) }
-            @else { (view::table("Readers", &["Reader", "Last read", "#Masked reads", "#Unmasked reads"], &rows)) }
-            @if readers.len() > READERS_MAX { p.hint { "Only the first " (READERS_MAX) " readers are shown." } }
+            @if readers.is_empty() {
+                (view::empty_state(
+                    "Nobody read this column",
+                    "Only reads since the column was classified as sensitive are counted.",
+                ))
+            } @else {
+                (view::table("Readers", &headings, &rows))
+            }
+            @if readers.len() > READERS_MAX {
+                p.hint { "Only the first " (READERS_MAX) " readers are shown." }
+            }
         }
     };
     Ok(Page::new("Readers", content))
+}
+
+/// Renders how often one principal has read the column in `filter`.
+fn render_reader_row(reader: &LakeRow, filter: &AuditFilter) -> Markup {
+    let actor = reader.text("actor_user");
+    let reader_filter = AuditFilter { actor: actor.to_owned(), ..filter.clone() };
+    html! {
+        tr {
+            th.name scope="row" { (PrincipalName(actor)) }
+            td { (time::render_optional_time(reader.time("last"))) }
+            (render_read_count_cells(Some(reader), &reader_filter))
+        }
+    }
 }

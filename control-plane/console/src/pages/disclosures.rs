@@ -113,7 +113,9 @@ async fn start_search(
     Ok((reply, SearchRange { period, limit: LISTED_STATEMENTS_MAX }))
 }
 
+/// Finds and renders the statements that certainly or possibly returned one of the form's values.
 async fn render_disclosed(form: &SearchForm, user: &SignedInUser) -> PageResult<Markup> {
+    // The control plane records the search, and returns the digests of the values.
     let lines = form.values.lines().map(str::trim);
     let values = lines.filter(|line| !line.is_empty()).map(str::to_owned).collect();
     let request = v1::DisclosureSearchRequest { values, ..Default::default() };
@@ -121,6 +123,7 @@ async fn render_disclosed(form: &SearchForm, user: &SignedInUser) -> PageResult<
     let digests =
         reply.environments.into_iter().map(|entry| (entry.environment, entry.digests)).collect();
 
+    // The lake is searched by digest. The empty list of tags means that every tag counts.
     let mut lake = user.lake_session().await?;
     let report = lake
         .with_reader(|reader| {
@@ -132,42 +135,60 @@ async fn render_disclosed(form: &SearchForm, user: &SignedInUser) -> PageResult<
         (view::render_record_scope_notice(lake.readable_record_scope()))
         section.card #certain {
             h2 { "Certain: " (pluralize(report.certain.total, "statement")) }
-            @if report.certain.total == 0 { p.muted { "No indexed result had one of these values." } }
+            @if report.certain.total == 0 {
+                p.muted { "No indexed result had one of these values." }
+            }
             (render_statements("Certain disclosures", &report.certain))
         }
         section.card #possible {
             h2 { "Possible: " (pluralize(report.possible.total, "statement")) }
-            p.muted { "Writ could not tell which values these statements returned. Each may have returned any row." }
+            p.muted {
+                "Writ could not tell which values these statements returned. "
+                "Each may have returned any row."
+            }
             (render_statements("Possible disclosures", &report.possible))
         }
         (render_caveats(&report.caveats, reply.settings))
     })
 }
 
+/// Finds and renders the sensitive data that the form's principal has seen unmasked.
 async fn render_exposure(form: &SearchForm, user: &SignedInUser) -> PageResult<Markup> {
+    // A name without a prefix, such as `agent:`, is the name of a user.
     let principal = match form.principal.trim() {
         "" => return Err(PageError::invalid("Enter a name, such as `dana` or `agent:copilot`.")),
         name if name.contains(':') => name.to_owned(),
         name => format!("user:{name}"),
     };
 
+    // The control plane records the search before the lake runs it.
     let request =
         v1::DisclosureSearchRequest { principal: principal.clone(), ..Default::default() };
     let (reply, range) = start_search(form, user, request).await?;
 
     let mut lake = user.lake_session().await?;
     let report = lake
-        .with_reader(|it| Box::pin(async move { it.find_exposure(&principal, &range).await }))
+        .with_reader(|reader| {
+            Box::pin(async move { reader.find_exposure(&principal, &range).await })
+        })
         .await?;
 
+    let titles = ["Data", "Environment", "#People", "#Statements", "Possibly all rows"];
     let rows = html! {
-        @for it in &report.tags {
+        @for exposure in &report.tags {
             tr {
-                td { (view::chips([&it.tag])) }
-                td { (Untrusted(&it.environment)) }
-                td.number { (format_thousands(it.distinct_values)) }
-                td.number { (format_thousands(it.statements)) }
-                td { @if it.possible_statements == 0 { "No" } @else { (badge(Tone::Warning, "Yes")) " in " (pluralize(it.possible_statements, "statement")) } }
+                td { (view::chips([&exposure.tag])) }
+                td { (Untrusted(&exposure.environment)) }
+                td.number { (format_thousands(exposure.distinct_values)) }
+                td.number { (format_thousands(exposure.statements)) }
+                td {
+                    @if exposure.possible_statements == 0 {
+                        "No"
+                    } @else {
+                        (badge(Tone::Warning, "Yes"))
+                        " in " (pluralize(exposure.possible_statements, "statement"))
+                    }
+                }
             }
         }
     };
@@ -176,13 +197,24 @@ async fn render_exposure(form: &SearchForm, user: &SignedInUser) -> PageResult<M
         (view::render_record_scope_notice(lake.readable_record_scope()))
         section.card #exposure {
             h2 { "People whose data was seen" }
-            @if report.tags.is_empty() { p.muted { "The index has no value that this account, or an agent acting for it, saw unmasked." } } @else {
-                (view::table("Exposure by tag", &["Data", "Environment", "#People", "#Statements", "Possibly all rows"], &rows))
-                p.hint { "People are counted as different values. Agents that acted for the account are included." }
+            @if report.tags.is_empty() {
+                p.muted {
+                    "The index has no value that this account, or an agent acting for it, "
+                    "saw unmasked."
+                }
+            } @else {
+                (view::table("Exposure by tag", &titles, &rows))
+                p.hint {
+                    "People are counted as different values. "
+                    "Agents that acted for the account are included."
+                }
             }
         }
         @if !report.tags.is_empty() {
-            section.card { h2 { (pluralize(report.statements.total, "statement")) } (render_statements("Statements", &report.statements)) }
+            section.card {
+                h2 { (pluralize(report.statements.total, "statement")) }
+                (render_statements("Statements", &report.statements))
+            }
         }
         (render_caveats(&report.caveats, reply.settings))
     })

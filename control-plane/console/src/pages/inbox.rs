@@ -18,6 +18,9 @@ use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{Excerpt, PrincipalName, Untrusted};
 use crate::view::{self, Page, icons, live_region, query_url, time};
 
+/// The longest excerpts in a row, of the request and of the reason for the deciding vote.
+const PREVIEW_LENGTH_MAX: usize = 120;
+const VOTE_REASON_LENGTH_MAX: usize = 80;
 /// The number of ended requests that the lists draw from, and the most rows in a history.
 const ENDED_REQUESTS_MAX: u32 = 200;
 const ROWS_MAX: usize = 100;
@@ -263,32 +266,48 @@ pub(super) async fn render_page(
         .iter()
         .filter(|approval| view.contains(approval, user) && query.matches(approval))
         .collect();
+
     // A queue grows at its end, so a new request moves no other. A history starts with the newest.
     let is_queue = matches!(view, InboxView::Waiting | InboxView::Others);
     if !is_queue {
         rows.reverse();
     }
     // A queue is never cut, or one requester could push everybody else's requests out of it.
-    let shown = if is_queue { rows.len() } else { ROWS_MAX };
+    let shown_max = if is_queue { rows.len() } else { ROWS_MAX };
+
+    // A note below the list explains why it is empty or incomplete.
+    let list_note = html! {
+        @if rows.is_empty() && query.is_filtering() {
+            @let advice = "The filters may hide requests that wait for you.";
+            (view::empty_state("No request matches", advice))
+        } @else if rows.is_empty() {
+            (view.render_empty_state())
+        }
+        @if rows.len() > shown_max {
+            p.hint.padded { "This list shows " (shown_max) " of " (rows.len()) " requests." }
+        }
+    };
 
     let reviews = OpenReviews::load(user).await;
     let open_id = open.as_ref().map(|(id, _)| *id);
+    let (_, list_label) = view.slug_and_label();
     let content = html! {
         .stack.inbox-top.has-request[open.is_some()] {
             (render_heading(query, user, approvals, &reviews, Some(view)))
-            @if open.is_none() && view == InboxView::Waiting { (reviews.render_notice()) }
-            @if open.is_none() { (query.render_form(view, approvals)) }
+            @if open.is_none() {
+                @if view == InboxView::Waiting { (reviews.render_notice()) }
+                (query.render_form(view, approvals))
+            }
         }
         .inbox.split[open.is_some()] {
-            section.card.list aria-label=(view.slug_and_label().1) {
+            section.card.list aria-label=(list_label) {
                 ul #requests.requests data-queue[is_queue] {
-                    @for approval in rows.iter().take(shown) { (render_approval_row(approval, &query.url(&format!("/approvals/{}", approval.id), view), open_id, user.now())) }
+                    @for approval in rows.iter().take(shown_max) {
+                        @let url = query.url(&format!("/approvals/{}", approval.id), view);
+                        (render_approval_row(approval, &url, open_id, user.now()))
+                    }
                 }
-                (live_region("inbox-empty", &html! {
-                    @if rows.is_empty() && query.is_filtering() { (view::empty_state("No request matches", "The filters may hide requests that wait for you.")) }
-                    @else if rows.is_empty() { (view.render_empty_state()) }
-                    @if rows.len() > shown { p.hint.padded { "This list shows " (shown) " of " (rows.len()) " requests." } }
-                }))
+                (live_region("inbox-empty", &list_note))
             }
             @if let Some((_, details)) = &open { (details) }
         }
@@ -311,35 +330,56 @@ fn without_leading_comment(sql: &str) -> &str {
         .map_or(sql, |(_, rest)| rest)
 }
 
+/// Renders one request in a list, as a link to `url`. `open` is the id of the request that is shown
+/// beside the list.
 fn render_approval_row(approval: &v1::Approval, url: &str, open: Option<&str>, now: i64) -> Markup {
     let request = approval.request.clone().unwrap_or_default();
+    let is_open = open == Some(approval.id.as_str());
+    let is_pending = approval.status() == v1::ApprovalStatus::Pending;
+    let deciding_vote = if is_pending { None } else { approval.votes.last() };
+
+    // The preview shows the SQL, or the requester's reason if there is no statement.
+    let statement = writ_model::approval::settings_last(&request.statement_text);
+    let preview =
+        if request.has_statement() { without_leading_comment(&statement) } else { &request.reason };
+
     let content = html! {
-        a href=(url) aria-current=[(open == Some(&approval.id)).then_some("true")] {
+        a href=(url) aria-current=[is_open.then_some("true")] {
             (render_kind_icon(approval))
             span.summary { (Untrusted(&approval.summary)) }
-            @let statement = writ_model::approval::settings_last(&request.statement_text);
-            @let preview = if request.has_statement() { without_leading_comment(&statement) } else { &request.reason };
-            @if request.config.is_none() { code { (Excerpt(preview, 120)) } }
+            @if request.config.is_none() { code { (Excerpt(preview, PREVIEW_LENGTH_MAX)) } }
+
             span.meta {
                 span.state {
-                    @if approval.awaits_review() { span.badge.bad { "Needs review" } }
-                    @else if approval.status() == v1::ApprovalStatus::Pending {
+                    @if approval.awaits_review() {
+                        span.badge.bad { "Needs review" }
+                    } @else if is_pending {
                         span.badge.warning { (time::countdown(approval.expires_at_micros, now)) }
-                    } @else { (status_badge(approval)) }
+                    } @else {
+                        (status_badge(approval))
+                    }
                 }
-                @if request.has_statement() { span { (Untrusted(&request.environment)) "/" (Untrusted(&request.database)) } }
+                @if request.has_statement() {
+                    span { (Untrusted(&request.environment)) "/" (Untrusted(&request.database)) }
+                }
                 (time::render_time(approval.requested_at_micros))
             }
-            @let deciding_vote = if approval.status() == v1::ApprovalStatus::Pending { None } else { approval.votes.last() };
+
             @if let Some(vote) = deciding_vote {
-                span.meta { span {
-                    @if vote.approve { "Approved by " } @else { "Denied by " } (PrincipalName(&vote.approver))
-                    @if !vote.reason.is_empty() { ": " q { (Excerpt(&vote.reason, 80)) } }
-                } }
+                span.meta {
+                    span {
+                        @if vote.approve { "Approved by " } @else { "Denied by " }
+                        (PrincipalName(&vote.approver))
+                        @if !vote.reason.is_empty() {
+                            ": " q { (Excerpt(&vote.reason, VOTE_REASON_LENGTH_MAX)) }
+                        }
+                    }
+                }
             }
         }
     };
 
+    // The version tells the script whether the row has changed.
     html! { li id=(approval.id) data-version=(view::markup_digest(&content)) { (content) } }
 }
 

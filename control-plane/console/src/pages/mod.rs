@@ -29,6 +29,7 @@ use crate::login::redirect;
 /// Returns the routes that need a signed-in user.
 pub(crate) fn routes() -> Router<Arc<Console>> {
     Router::new()
+        // The start page, and the pages that it links to.
         .route("/", get(home::show_home))
         .route("/connect", get(home::connect::show_settings).post(home::connect::issue_token))
         .route("/slack", get(home::slack::show_link).post(home::slack::issue_code))
@@ -38,12 +39,14 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
             "/request-access",
             get(home::request_access::show_form).post(home::request_access::submit_form),
         )
+        // The query editor and its runs.
         .route("/query", get(query::show_editor).post(query::run_statement))
         .route("/query/template", post(query::run_template))
         .route("/query/runs/{id}", get(query::show_run))
         .route("/query/runs/{id}/cancel", post(query::cancel_run))
         .route("/query/runs/{id}/export", post(query::export_run))
         .route("/query/runs/{id}/csv", get(query::download_csv))
+        // Approval requests and access reviews.
         .route("/inbox", get(inbox::show_inbox))
         .route("/inbox/changes", get(inbox::stream_changes))
         .route(reviews::PATH, get(reviews::show_reviews).post(reviews::submit_decisions))
@@ -51,6 +54,7 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
         .route("/approvals/{id}", get(request::show_request).post(request::submit_vote))
         .route("/approvals/{id}/run", post(query::run_script))
         .route("/approvals/{id}/end", post(request::end_request))
+        // The audit log, alerts and disclosure searches.
         .route("/dashboard", get(dashboard::show_dashboard))
         .route("/audit", get(audit::show_statements))
         .route("/audit/csv", get(audit::download_statements))
@@ -68,11 +72,13 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
             "/disclosures/exposure",
             get(disclosures::show_principal_form).post(disclosures::search_principal),
         )
+        // Agents, policy rules and sensitive columns.
         .route("/agents", get(agents::show_agents))
         .route("/agents/stop", post(agents::stop_delegation))
         .route("/rules", get(rules::show_rules))
         .route("/data", get(data::show_columns).post(data::tag_columns))
         .route("/data/readers", get(data::show_column_readers))
+        // Principals and their sessions.
         .route("/access", get(access::show_sessions))
         .route("/access/principals", get(access::show_principals))
         .route("/access/principal", get(access::principal::show_principal))
@@ -84,6 +90,7 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
             get(access::show_end_session_dialog).post(access::end_session),
         )
         .route("/access/disable", get(access::show_disable_dialog).post(access::disable_principal))
+        // Compliance evidence, and the health of Writ itself.
         .route("/compliance", get(compliance::show_compliance).post(compliance::restart_export))
         .route("/compliance/pack", post(compliance::download_pack))
         .route("/system", get(system::show_system))

@@ -70,45 +70,67 @@ fn format_date(micros: i64) -> String {
     time::format_iso(micros).chars().take(10).collect()
 }
 
+/// Shows the memberships under review: first those that wait for the user, then all others.
 pub(crate) async fn show_reviews(
     Extension(user): CurrentUser,
     Query(query): Query<ReviewsQuery>,
 ) -> PageResult {
     let request = v1::ListReviewsRequest { all: true, with_usage: true };
     let reply = user.console.monitoring_client(&user).list_reviews(request).await?.into_inner();
+
+    // The page is a tab of the inbox, whose heading counts the entries of every tab.
     let approvals = inbox::load_approvals(&user).await?;
     let open_reviews = OpenReviews::load(&user).await;
+    let heading =
+        inbox::render_heading(&InboxQuery::default(), &user, &approvals, &open_reviews, None);
 
-    let (mut own_items, mut other_items): (Vec<_>, Vec<_>) =
+    let (mut waiting_items, mut other_items): (Vec<_>, Vec<_>) =
         reply.items.iter().partition(|item| item.is_in_callers_inbox);
-    // The memberships that may be unnecessary come first.
-    own_items.sort_by_key(|item| match item.need.as_str() {
+
+    // In the user's queue, the memberships that may be unnecessary come first.
+    waiting_items.sort_by_key(|item| match item.need.as_str() {
         "unused" => 0,
         "redundant" => 1,
         "unknown" => 2,
         _ => 3,
     });
+    let waiting_count = waiting_items.len();
+    waiting_items.truncate(QUEUE_ROWS_MAX);
+
+    // Among the others, the open ones come first.
     other_items.sort_by_key(|item| !item.is_open());
-    let (others_shown, pages) =
+    let (others_shown, page_links) =
         view::paginate(&other_items, query.page, |page| query_url(PATH, &[("page", page)]));
 
     let page = ReviewsPage { user: &user };
     let content = html! {
         .stack {
-            (inbox::render_heading(&InboxQuery::default(), &user, &approvals, &open_reviews, None))
+            (heading)
             @if !reply.usage_problem.is_empty() {
-                p.notice.warning { "The last use is not known, because " (Message(&reply.usage_problem)) "." }
+                p.notice.warning {
+                    "The last use is not known, because " (Message(&reply.usage_problem)) "."
+                }
             }
             section.card {
-                @if own_items.is_empty() { (view::empty_state("No membership is waiting for you", "A review lists the members of each guarded group, and when they last needed it.")) }
-                @else {
-                    h2 { (pluralize(own_items.len() as u64, "membership")) " to keep or remove" }
-                    (page.render_items("Waiting for you", &own_items[..own_items.len().min(QUEUE_ROWS_MAX)]))
-                    @if own_items.len() > QUEUE_ROWS_MAX { p.hint { "The next ones appear as you decide these." } }
+                @if waiting_items.is_empty() {
+                    (view::empty_state(
+                        "No membership is waiting for you",
+                        "A review lists the members of each guarded group, and when they last needed it.",
+                    ))
+                } @else {
+                    h2 { (pluralize(waiting_count as u64, "membership")) " to keep or remove" }
+                    (page.render_items("Waiting for you", &waiting_items))
+                    @if waiting_count > QUEUE_ROWS_MAX {
+                        p.hint { "The next ones appear as you decide these." }
+                    }
                 }
             }
             @if !other_items.is_empty() {
-                section.card { h2 { "Other memberships" } (page.render_items("Other memberships", others_shown)) (pages) }
+                section.card {
+                    h2 { "Other memberships" }
+                    (page.render_items("Other memberships", others_shown))
+                    (page_links)
+                }
             }
             (page.render_schedule(&reply))
         }
@@ -139,39 +161,59 @@ impl ReviewsPage<'_> {
 
     /// Renders a table, and a form around it if the user can decide on any row.
     fn render_items(&self, name: &str, items: &[&v1::ReviewItem]) -> Markup {
-        let may_decide =
-            |it: &v1::ReviewItem| it.is_open() && it.why_caller_cannot_decide.is_empty();
-        let rows = html! {
-            @for it in items {
-                @let member = html! { (PrincipalName(&it.principal)) };
-                tr {
-                    th scope="row" {
-                        @if may_decide(it) { label.choice-inline { input type="checkbox" name="membership" value={ (it.group) " " (it.principal) }; " " (member) span.hidden { " in " (Untrusted(&it.group)) } } }
-                        @else { (member) }
-                    }
-                    td { (view::chips([&it.group])) @if !it.provider.is_empty() { small { "from " (Untrusted(&it.provider)) } } }
-                    td.wide { (render_need(it)) @if !it.need_reason.is_empty() { small { (Untrusted(&it.need_reason)) } } }
-                    td { (self.render_status(it)) }
+        let rows = html! { @for item in items { (self.render_row(item)) } };
+        let table = view::table(name, &["Member", "Group", "Last needed", "State"], &rows);
+        if !items.iter().any(|item| Self::may_decide(item)) {
+            return table;
+        }
+
+        html! {
+            form.stack method="post" action=(PATH) {
+                (self.user.csrf_field())
+                (table)
+                label.choice-inline { input.select-all type="checkbox" hidden; " Select all" }
+                .filters {
+                    label.field { "Note (optional)" input name="note" maxlength="1000"; }
+                    // Enter in the note presses the first button, and must not decide anything.
+                    button type="submit" disabled hidden {}
+                    button name="decision" value="keep" { "Keep selected" }
+                    button.danger name="decision" value="remove" { "Remove selected" }
                 }
             }
-        };
+        }
+    }
 
-        let table = view::table(name, &["Member", "Group", "Last needed", "State"], &rows);
+    /// Returns true if the user can keep or remove the membership now.
+    fn may_decide(item: &v1::ReviewItem) -> bool {
+        item.is_open() && item.why_caller_cannot_decide.is_empty()
+    }
+
+    /// Renders one membership, with a check box if the user can decide on it.
+    fn render_row(&self, item: &v1::ReviewItem) -> Markup {
         html! {
-            @if items.iter().any(|it| may_decide(it)) {
-                form.stack method="post" action=(PATH) {
-                    (self.user.csrf_field())
-                    (table)
-                    label.choice-inline { input.select-all type="checkbox" hidden; " Select all" }
-                    .filters {
-                        label.field { "Note (optional)" input name="note" maxlength="1000"; }
-                        // Enter in the note presses the first button, and must not decide anything.
-                        button type="submit" disabled hidden {}
-                        button name="decision" value="keep" { "Keep selected" }
-                        button.danger name="decision" value="remove" { "Remove selected" }
+            tr {
+                th scope="row" {
+                    @if Self::may_decide(item) {
+                        label.choice-inline {
+                            input type="checkbox" name="membership"
+                                value={ (item.group) " " (item.principal) };
+                            " " (PrincipalName(&item.principal))
+                            span.hidden { " in " (Untrusted(&item.group)) }
+                        }
+                    } @else {
+                        (PrincipalName(&item.principal))
                     }
                 }
-            } @else { (table) }
+                td {
+                    (view::chips([&item.group]))
+                    @if !item.provider.is_empty() { small { "from " (Untrusted(&item.provider)) } }
+                }
+                td.wide {
+                    (render_need(item))
+                    @if !item.need_reason.is_empty() { small { (Untrusted(&item.need_reason)) } }
+                }
+                td { (self.render_status(item)) }
+            }
         }
     }
 
@@ -220,12 +262,14 @@ pub(crate) async fn submit_decisions(
         "remove" => true,
         _ => return Err(PageError::invalid("Choose whether to keep or remove the memberships.")),
     };
-
-    let mut client = user.console.monitoring_client(&user);
     let note = field_value(&fields, "note");
+    let mut client = user.console.monitoring_client(&user);
+
+    // The outcome selects the next page. It keeps this error only if nothing is selected.
     let mut outcome = Err(PageError::invalid("Select at least one membership."));
     let mut has_approval_request = false;
     for membership in field_values(&fields, "membership") {
+        // The value of each check box is the group, a space and the principal.
         let Some((group, principal)) = membership.split_once(' ') else { continue };
         let request = v1::DecideMembershipRequest {
             principal: principal.to_owned(),
@@ -236,11 +280,12 @@ pub(crate) async fn submit_decisions(
 
         let result = client.decide_membership(request).await.map_err(PageError::from);
         match result {
-            Err(error) if error.request.is_none() => return Err(error),
-            Err(error) => {
+            // An error that names an approval request is not a failure, so the loop continues.
+            Err(error) if error.request.is_some() => {
                 has_approval_request = true;
                 outcome = Err(error);
             }
+            Err(error) => return Err(error),
             // A later success must not hide that a removal became a request.
             Ok(_) if has_approval_request => {}
             Ok(reply) => outcome = Ok(reply),

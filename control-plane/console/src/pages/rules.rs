@@ -16,6 +16,10 @@ use crate::user::CurrentUser;
 use crate::view::text::{Message, Untrusted, code_block, sql_block};
 use crate::view::{self, Page, Tone, badge, pluralize, query_url, time};
 
+/// The lowest row limit that a suggested template gets.
+const SUGGESTED_ROWS_MIN: u64 = 100;
+/// The number of bytes of a digest in the name of a suggested template.
+const NAME_DIGEST_BYTES: usize = 3;
 const PERIOD_DAYS: i64 = 30;
 
 /// The most recent requests that the page draws from.
@@ -65,9 +69,11 @@ impl RuleUsage {
     }
 }
 
+/// Shows the rules in force with their recent use, the templates, and suggestions for new ones.
 pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
     let mut rules = user.control_plane_client().list_rules(v1::Empty {}).await?.into_inner().rules;
 
+    // The lake's statements and approval requests name the rules that decided them.
     let since = sql_timestamp(user.now() - PERIOD_DAYS * time::DAY);
     let mut lake = user.lake_session().await?;
     let hits_query = format!(
@@ -79,94 +85,161 @@ pub(crate) async fn show_rules(Extension(user): CurrentUser) -> PageResult {
     );
     let hits = lake.query_rows(hits_query).await?;
     let requests = lake.query_rows(requests_query).await?;
+    let usage = usage_by_rule(&rules, &hits, &requests);
 
-    let mut usage: BTreeMap<&str, RuleUsage> = BTreeMap::new();
-    for row in &hits {
-        for rule in row.text("rules").split(',') {
-            usage.entry(rule).or_default().hits += row.number("n");
-        }
-    }
-
-    let hold_rules: BTreeSet<String> =
-        rules.iter().filter(|rule| rule.effect == "hold").map(|rule| rule.id.clone()).collect();
-    for request in &requests {
-        // A request for access has no statement that would count as a hit.
-        let is_for_access = request.text("session_id") == "all";
-        for rule in request.text("rules").split(',') {
-            if is_for_access || hold_rules.contains(rule) {
-                let rule_usage = usage.entry(rule).or_default();
-                rule_usage.hits += u64::from(is_for_access);
-                rule_usage.add_request(request);
-            }
-        }
-    }
-
-    // The lake hides other people's SQL from approvers, but the control plane shows them their requests.
+    // The lake hides other people's SQL from approvers, but the control plane shows them their
+    // requests.
     let request = v1::ListApprovalsRequest { all: true, recent: 0 };
     let approvals =
         user.control_plane_client().list_approvals(request).await?.into_inner().approvals;
     let databases = user.environments().await?.databases;
 
-    let is_complete = lake.readable_record_scope().is_none();
-    let from = time::format_iso(user.now() - PERIOD_DAYS * time::DAY);
+    // Hold rules come first, then the other rules that are counted, each with the most hits first.
     let unused = RuleUsage::default();
     let usage_of = |rule: &v1::Rule| usage.get(rule.id.as_str()).unwrap_or(&unused);
     rules.sort_by_key(|rule| {
         (rule.effect != "hold", !rule.is_recorded, std::cmp::Reverse(usage_of(rule).hits))
     });
 
-    let rows = html! { @for rule in &rules { (render_rule_row(rule, usage_of(rule), &from, is_complete)) } };
+    let reads_all_records = lake.readable_record_scope().is_none();
+    let since_iso = time::format_iso(user.now() - PERIOD_DAYS * time::DAY);
+    let titles = ["Rule", "Effect", "#Hits", "#Approved", "#Median wait", "Finding"];
+    let rows = html! {
+        @for rule in &rules {
+            (render_rule_row(rule, usage_of(rule), &since_iso, reads_all_records))
+        }
+    };
+
+    let description = format!(
+        "The policy in force, and how often each rule decided in the last {PERIOD_DAYS} days."
+    );
     let content = html! {
-        (view::heading("Rules", &format!("The policy in force, and how often each rule decided in the last {PERIOD_DAYS} days.")))
+        (view::heading("Rules", &description))
         (view::render_record_scope_notice(lake.readable_record_scope()))
         @for (runs, template) in suggest_templates(&approvals, &databases) {
-            section.card.suggestion {
-                h2 { "This statement was approved " (pluralize(runs as u64, "time")) " and never denied" }
-                p.muted { "Save this template, check its name, limits and groups, and run " code { "writ templates propose FILE" } ". Once approved, it runs without a hold." }
-                (code_block(&template))
-            }
+            (render_suggestion(runs, &template))
         }
         (render_templates(&approvals))
         section.card {
             h2 { (pluralize(rules.len() as u64, "rule")) }
-            (view::table("Rules", &["Rule", "Effect", "#Hits", "#Approved", "#Median wait", "Finding"], &rows))
-            @if requests.len() == REQUESTS_MAX { p.hint { "Approval figures cover the newest " (format_thousands(REQUESTS_MAX as u64)) " requests." } }
+            (view::table("Rules", &titles, &rows))
+            @if requests.len() == REQUESTS_MAX {
+                p.hint {
+                    "Approval figures cover the newest "
+                    (format_thousands(REQUESTS_MAX as u64)) " requests."
+                }
+            }
         }
     };
     Ok(Page::new("Rules", content))
 }
 
-/// `is_complete` is false if the user may read only some records, so that a rule may have hits elsewhere.
+/// Adds up the use of each rule, by its id. `hits` has the number of statements for each list of
+/// rules, and `requests` has one row for each approval request.
+fn usage_by_rule<'r>(
+    rules: &[v1::Rule],
+    hits: &'r [LakeRow],
+    requests: &'r [LakeRow],
+) -> BTreeMap<&'r str, RuleUsage> {
+    let mut usage: BTreeMap<&str, RuleUsage> = BTreeMap::new();
+    for row in hits {
+        for rule in row.text("rules").split(',') {
+            usage.entry(rule).or_default().hits += row.number("n");
+        }
+    }
+
+    // A request for a statement counts only for the rules that hold statements.
+    let hold_rules: BTreeSet<&str> =
+        rules.iter().filter(|rule| rule.effect == "hold").map(|rule| rule.id.as_str()).collect();
+    for request in requests {
+        let is_for_access = request.text("session_id") == "all";
+        for rule in request.text("rules").split(',') {
+            if is_for_access || hold_rules.contains(rule) {
+                let rule_usage = usage.entry(rule).or_default();
+                rule_usage.add_request(request);
+                // A request for access has no statement that would count as a hit.
+                if is_for_access {
+                    rule_usage.hits += 1;
+                }
+            }
+        }
+    }
+    usage
+}
+
+/// Renders the file of a suggested template, for a statement that was approved `runs` times.
+fn render_suggestion(runs: usize, template: &str) -> Markup {
+    html! {
+        section.card.suggestion {
+            h2 {
+                "This statement was approved " (pluralize(runs as u64, "time")) " and never denied"
+            }
+            p.muted {
+                "Save this template, check its name, limits and groups, and run "
+                code { "writ templates propose FILE" } ". Once approved, it runs without a hold."
+            }
+            (code_block(template))
+        }
+    }
+}
+
+/// Renders a rule with its use since the time `since`. `is_complete` is false if the user may read
+/// only some records, so that a rule may have hits elsewhere.
 fn render_rule_row(rule: &v1::Rule, usage: &RuleUsage, since: &str, is_complete: bool) -> Markup {
+    let effect = match rule.effect.as_str() {
+        "hold" => "Holds",
+        "forbid" => "Forbids",
+        _ => "Permits",
+    };
+    let hits_url = query_url("/audit", &[("rule", &rule.id), ("from", since)]);
     let decided = usage.approved + usage.denied;
-    let wait = usage.median_wait();
+    let median_wait = usage.median_wait();
+
+    // Only the first finding that applies is shown.
+    let is_decided_hastily = median_wait.is_none_or(|wait| wait < PLAUSIBLE_REVIEW_TIME_MIN);
+    let finding = html! {
+        @if !rule.is_recorded {
+            span.muted title="Audit records do not name this kind of rule." { "Not counted" }
+        } @else if usage.waiting > 0 {
+            (badge(Tone::Warning, &format!("{} waiting", usage.waiting)))
+        } @else if usage.is_always_approved() && is_decided_hastily {
+            (badge(Tone::Warning, "Always approved within seconds"))
+        } @else if usage.is_always_approved() {
+            (badge(Tone::Info, "Always approved"))
+        } @else if usage.hits == 0 && decided == 0 {
+            @let label = if is_complete { "Never matched" } else { "No match in your records" };
+            (badge(Tone::Neutral, label))
+        }
+    };
 
     html! {
         tr {
             td.rule {
                 details {
-                    summary { code { (Untrusted(&rule.id)) } @if !rule.description.is_empty() { small { (Message(&rule.description)) } } }
+                    summary {
+                        code { (Untrusted(&rule.id)) }
+                        @if !rule.description.is_empty() { small { (Message(&rule.description)) } }
+                    }
                     (code_block(&rule.text))
                     p.hint { "In " (Untrusted(&rule.file)) }
                 }
             }
-            td { @match rule.effect.as_str() { "hold" => "Holds", "forbid" => "Forbids", _ => "Permits" } }
-            td.number { @if rule.is_recorded { (view::count_link(usage.hits, &query_url("/audit", &[("rule", &rule.id), ("from", since)]))) } }
-            td.number { @if decided > 0 { (usage.approved * 100 / decided) "% of " (format_thousands(decided as u64)) } }
-            td.number { @if let Some(wait) = wait { (time::format_duration(wait)) } }
-            td {
-                @if !rule.is_recorded { span.muted title="Audit records do not name this kind of rule." { "Not counted" } }
-                @else if usage.waiting > 0 { (badge(Tone::Warning, &format!("{} waiting", usage.waiting))) }
-                @else if usage.is_always_approved() && wait < Some(PLAUSIBLE_REVIEW_TIME_MIN) { (badge(Tone::Warning, "Always approved within seconds")) }
-                @else if usage.is_always_approved() { (badge(Tone::Info, "Always approved")) }
-                @else if usage.hits == 0 && decided == 0 { (badge(Tone::Neutral, if is_complete { "Never matched" } else { "No match in your records" })) }
+            td { (effect) }
+            td.number { @if rule.is_recorded { (view::count_link(usage.hits, &hits_url)) } }
+            td.number {
+                @if decided > 0 {
+                    (usage.approved * 100 / decided) "% of " (format_thousands(decided as u64))
+                }
             }
+            td.number { @if let Some(wait) = median_wait { (time::format_duration(wait)) } }
+            td { (finding) }
         }
     }
 }
 
 /// Renders the approved templates that have not ended.
 fn render_templates(approvals: &[v1::Approval]) -> Markup {
+    // A template is in force for as long as its approval request is granted.
     let mut templates = Vec::new();
     for approval in approvals {
         if approval.status() == ApprovalStatus::Granted
@@ -177,17 +250,26 @@ fn render_templates(approvals: &[v1::Approval]) -> Markup {
         }
     }
 
+    let titles = ["Template", "Database", "May use it", "Limits", "Ends"];
     let rows = html! {
         @for (approval, request, template) in &templates {
             tr {
-                td.rule { details {
-                    summary { code { (Untrusted(&template.name)) } small { (Untrusted(&template.description)) } }
-                    (sql_block(&request.statement_text))
-                    p.hint { a href={ "/approvals/" (approval.id) } { "Approval request" } }
-                } }
+                td.rule {
+                    details {
+                        summary {
+                            code { (Untrusted(&template.name)) }
+                            small { (Untrusted(&template.description)) }
+                        }
+                        (sql_block(&request.statement_text))
+                        p.hint { a href={ "/approvals/" (approval.id) } { "Approval request" } }
+                    }
+                }
                 td { (Untrusted(&request.database)) small { (Untrusted(&request.environment)) } }
                 td.name { (view::chips(template.groups.iter().chain(&template.principals))) }
-                td { (pluralize(template.rows_max, "row")) small { (pluralize(template.runs_per_hour.into(), "run")) " per hour" } }
+                td {
+                    (pluralize(template.rows_max, "row"))
+                    small { (pluralize(template.runs_per_hour.into(), "run")) " per hour" }
+                }
                 td { (time::render_time(approval.expires_at_micros)) }
             }
         }
@@ -196,20 +278,27 @@ fn render_templates(approvals: &[v1::Approval]) -> Markup {
     html! {
         section.card {
             h2 { (pluralize(templates.len() as u64, "template")) }
-            @if templates.is_empty() { p.muted { "A template is a statement that was approved once, and then runs without a hold. Propose one with " code { "writ templates propose" } "." } }
-            @else { (view::table("Templates", &["Template", "Database", "May use it", "Limits", "Ends"], &rows)) }
+            @if templates.is_empty() {
+                p.muted {
+                    "A template is a statement that was approved once, and then runs without "
+                    "a hold. Propose one with " code { "writ templates propose" } "."
+                }
+            } @else {
+                (view::table("Templates", &titles, &rows))
+            }
         }
     }
 }
 
-/// Returns template files for the statements that keep being approved and have no template, each with
-/// its number of runs.
+/// Returns template files for the statements that keep being approved and have no template, each
+/// with its number of runs.
 fn suggest_templates(
     approvals: &[v1::Approval],
     databases: &[v1::Database],
 ) -> Vec<(usize, String)> {
-    let mut runs = BTreeMap::<_, Vec<&v1::ApprovalRequest>>::new();
-    let mut excluded = BTreeSet::new();
+    // The statements that one template could cover have the same key.
+    let mut runs_by_key = BTreeMap::<_, Vec<&v1::ApprovalRequest>>::new();
+    let mut excluded_keys = BTreeSet::new();
     for approval in approvals {
         let Some(request) = &approval.request else { continue };
         // A listing cuts long statements off.
@@ -217,28 +306,35 @@ fn suggest_templates(
             continue;
         }
         let Some(syntax) = template_syntax(request, databases) else { continue };
-        let Some(key) = syntax.key(&request.statement_text) else { continue };
-        let key = (&request.environment, &request.database, key);
+        let Some(statement_key) = syntax.key(&request.statement_text) else { continue };
+        let key = (&request.environment, &request.database, statement_key);
+
         let is_template = request.template.is_some();
         match approval.status() {
-            ApprovalStatus::Used if !is_template => runs.entry(key).or_default().push(request),
-            ApprovalStatus::Denied => {
-                excluded.insert(key);
+            ApprovalStatus::Used if !is_template => {
+                runs_by_key.entry(key).or_default().push(request);
             }
+            // A statement that was denied even once is not routine.
+            ApprovalStatus::Denied => {
+                excluded_keys.insert(key);
+            }
+            // A template for the statement is already proposed or in force.
             ApprovalStatus::Pending | ApprovalStatus::Granted if is_template => {
-                excluded.insert(key);
+                excluded_keys.insert(key);
             }
             _ => {}
         }
     }
 
-    runs.retain(|key, requests| requests.len() >= ROUTINE_APPROVALS_MIN && !excluded.contains(key));
     let mut suggestions = Vec::new();
-    for requests in runs.values() {
-        if let Some(file) = generate_template_file(requests, databases) {
+    for (key, requests) in &runs_by_key {
+        let is_routine = requests.len() >= ROUTINE_APPROVALS_MIN && !excluded_keys.contains(key);
+        if is_routine && let Some(file) = generate_template_file(requests, databases) {
             suggestions.push((requests.len(), file));
         }
     }
+
+    // Only the statements with the most runs are suggested.
     suggestions.sort_by_key(|(runs, _)| std::cmp::Reverse(*runs));
     suggestions.truncate(SUGGESTIONS_MAX);
     suggestions
@@ -255,34 +351,38 @@ fn template_syntax(
     writ_engines::support_for(engine_of(database).ok()?).template_syntax()
 }
 
-/// Returns the file of a template that covers all of `requests`.
+/// Returns the YAML file of a template that covers all of `requests`, or `None` if there is none.
 fn generate_template_file(
     requests: &[&v1::ApprovalRequest],
     databases: &[v1::Database],
 ) -> Option<String> {
-    let texts: Vec<&str> = requests.iter().map(|request| request.statement_text.as_str()).collect();
     let first = requests.first()?;
     let syntax = template_syntax(first, databases)?;
-    let (sql, parameters) = syntax.suggest(&texts)?;
-    let database = serde_json::json!(format!("{}/{}", first.environment, first.database));
+    let texts: Vec<&str> = requests.iter().map(|request| request.statement_text.as_str()).collect();
+    let (template_sql, parameter_names) = syntax.suggest(&texts)?;
 
     // A template replaces the one with its name, so each suggestion needs a name of its own.
-    let digest =
-        DigestBuilder::new("writ template name v1").field(&first.database).field(&sql).finish();
+    let digest = DigestBuilder::new("writ template name v1")
+        .field(&first.database)
+        .field(&template_sql)
+        .finish();
     let kind = first.kinds.first()?;
-    let name = format!("{kind}_{}", hex::encode(&digest[..3]));
+    let name = format!("{kind}_{}", hex::encode(&digest[..NAME_DIGEST_BYTES]));
 
-    let sql = sql.trim().replace(['\n', '\r'], "\n  ");
-    let parameters = parameters.join(", ");
+    // The row limit is twice the largest count so far. A measured count overrides an estimate.
     let row_counts = requests.iter().filter_map(|request| {
         let estimate = request.rows_estimate.map(|rows| rows as u64);
         request.measured_rows().or(estimate)
     });
-    let most_rows = row_counts.max();
-    let rows_max = most_rows.unwrap_or(0).saturating_mul(2).max(100);
+    let most_rows = row_counts.max().unwrap_or(0);
+    let rows_max = most_rows.saturating_mul(2).max(SUGGESTED_ROWS_MIN);
     let limits =
         format!("max_rows: {rows_max}\nruns_per_hour: 10\nexpires_in: 30d\ngroups: [developers]");
 
+    // YAML accepts a JSON string as a quoted value. Each line of the SQL block must be indented.
+    let database = serde_json::json!(format!("{}/{}", first.environment, first.database));
+    let sql = template_sql.trim().replace(['\n', '\r'], "\n  ");
+    let parameters = parameter_names.join(", ");
     Some(format!(
         "name: {name}\ndatabase: {database}\nsql: |\n  {sql}\nparameters: [{parameters}]\n{limits}"
     ))

@@ -15,6 +15,13 @@ use crate::user::{ADMINS, CurrentUser, READERS, SignedInUser};
 use crate::view::text::{Excerpt, Message, PrincipalName, Untrusted};
 use crate::view::{self, Page, Tone, badge, live_region, pluralize, time};
 
+/// The interval at which the page updates, and the same while the checks are running.
+const REFRESH_SECONDS: u32 = 10;
+const REFRESH_SECONDS_WHILE_CHECKING: u32 = 2;
+/// The longest excerpts of a problem, a software version and a destination, in characters.
+const PROBLEM_CHARS_MAX: usize = 200;
+const VERSION_CHARS_MAX: usize = 40;
+const DESTINATION_CHARS_MAX: usize = 100;
 /// The kinds of event that change the configuration, with their labels and the JSON pointer to
 /// their subject.
 const CONFIG_EVENT_KINDS: [(&str, &str, &str); 20] = [
@@ -40,23 +47,38 @@ const CONFIG_EVENT_KINDS: [(&str, &str, &str); 20] = [
     ("keys_rotated", "Keys rotated", ""),
 ];
 
+/// Shows the health of Writ's own components, as far as the user may see them.
 pub(crate) async fn show_system(Extension(user): CurrentUser) -> PageResult {
     let fleet = user.control_plane_client().list_edges(v1::Empty {}).await?.into_inner();
-    let or_notice = |part: PageResult<Markup>| part.unwrap_or_else(|error| error.render_notice());
+
+    // Only administrators see the checks of `writ doctor`, which run in the background.
     let doctor = if user.is_in_any_group(ADMINS) { Some(DoctorRun::current(&user)) } else { None };
     let is_checking = doctor.as_ref().is_some_and(|run| run.findings.get().is_none());
 
     let sections = html! {
         @if let Some(run) = &doctor { (render_checks(&user.csrf_field(), run)) }
-        section.card { h2 { "Databases" } (render_databases(&user.environments().await?, &fleet)) }
-        section.card { h2 { "Edges " span.muted { "configuration epoch " (fleet.epoch) } } (render_nodes(&fleet, v1::NodeKind::Edge)) }
-        section.card { h2 { "Lake" } (render_nodes(&fleet, v1::NodeKind::Lake)) }
+        section.card {
+            h2 { "Databases" }
+            (render_databases(&user.environments().await?, &fleet))
+        }
+        section.card {
+            h2 { "Edges " span.muted { "configuration epoch " (fleet.epoch) } }
+            (render_nodes(&fleet, v1::NodeKind::Edge))
+        }
+        section.card {
+            h2 { "Lake" }
+            (render_nodes(&fleet, v1::NodeKind::Lake))
+        }
+
         @if user.is_in_any_group(READERS) {
-            section.card { h2 { "Control plane" } (or_notice(render_cluster(&user).await)) }
-            section.card { h2 { "Notification channels" } (or_notice(render_channels(&user).await)) }
-            section.card { h2 { "Recent configuration changes" } (or_notice(render_config_changes(&user).await)) }
+            (render_section("Control plane", render_cluster(&user).await))
+            (render_section("Notification channels", render_channels(&user).await))
+            (render_section("Recent configuration changes", render_config_changes(&user).await))
         } @else {
-            p.hint { "Auditors and administrators also see the control plane, the channels and recent changes." }
+            p.hint {
+                "Auditors and administrators also see the control plane, "
+                "the channels and recent changes."
+            }
         }
     };
 
@@ -64,8 +86,15 @@ pub(crate) async fn show_system(Extension(user): CurrentUser) -> PageResult {
         (view::heading("System", "The health of Writ itself."))
         (live_region("system", &sections))
     };
-    let refresh_seconds = if is_checking { 2 } else { 10 };
+    let refresh_seconds =
+        if is_checking { REFRESH_SECONDS_WHILE_CHECKING } else { REFRESH_SECONDS };
     Ok(Page::new("System", content).with_refresh(Some(refresh_seconds)))
+}
+
+/// Renders a section. If its content could not be loaded, the section shows the error instead.
+fn render_section(title: &str, content: PageResult<Markup>) -> Markup {
+    let content = content.unwrap_or_else(|error| error.render_notice());
+    html! { section.card { h2 { (title) } (content) } }
 }
 
 pub(crate) async fn restart_checks(Extension(user): CurrentUser) -> Response {
@@ -75,29 +104,58 @@ pub(crate) async fn restart_checks(Extension(user): CurrentUser) -> Response {
 
 /// Renders the results of `writ doctor`, with the problems first.
 fn render_checks(csrf_field: &Markup, run: &DoctorRun) -> Markup {
-    let rows = |findings: &[Finding], status: &str, (tone, label): (Tone, &str)| {
-        html! {
-            @for it in findings.iter().filter(|it| it.status == status) {
-                li { span { (badge(tone, label)) } div { strong { (Untrusted(&it.check)) ": " } (Message(&it.message)) @if !it.fix.is_empty() { small { (Message(&it.fix)) } } } }
-            }
-        }
+    let results = match run.findings.get() {
+        None => html! { p { span.spinner {} "Checking…" } },
+        Some(Err(error)) => html! {
+            p.notice.bad { strong { "The checks did not run. " } (Message(error)) }
+        },
+        Some(Ok(findings)) => render_findings(findings),
     };
 
     html! {
         section.card {
             .result-head {
-                h2 { "Checks " span.muted { code { "writ doctor" } " on " (time::render_time(run.started_at)) } }
-                form method="post" action="/system/checks" { (csrf_field) button.small { "Check again" } }
+                h2 {
+                    "Checks "
+                    span.muted { code { "writ doctor" } " on " (time::render_time(run.started_at)) }
+                }
+                form method="post" action="/system/checks" {
+                    (csrf_field)
+                    button.small { "Check again" }
+                }
             }
-            @match run.findings.get() {
-                None => p { span.spinner {} "Checking…" },
-                Some(Err(error)) => p.notice.bad { strong { "The checks did not run. " } (Message(error)) },
-                Some(Ok(findings)) => {
-                    ul.rows.attention { (rows(findings, "fail", (Tone::Bad, "Failure"))) (rows(findings, "warn", (Tone::Warning, "Warning"))) }
-                    details #passed {
-                        summary { (pluralize(findings.iter().filter(|it| it.status == "ok").count() as u64, "check")) " passed" }
-                        ul.rows.attention { (rows(findings, "ok", (Tone::Good, "Passed"))) }
-                    }
+            (results)
+        }
+    }
+}
+
+/// Renders the failures, then the warnings, and then a folded list of the checks that passed.
+fn render_findings(findings: &[Finding]) -> Markup {
+    let passed_count = findings.iter().filter(|finding| finding.status == "ok").count();
+    html! {
+        ul.rows.attention {
+            (render_finding_rows(findings, "fail", &badge(Tone::Bad, "Failure")))
+            (render_finding_rows(findings, "warn", &badge(Tone::Warning, "Warning")))
+        }
+        details #passed {
+            summary { (pluralize(passed_count as u64, "check")) " passed" }
+            ul.rows.attention {
+                (render_finding_rows(findings, "ok", &badge(Tone::Good, "Passed")))
+            }
+        }
+    }
+}
+
+/// Renders the findings that have `status`, each with `status_badge`.
+fn render_finding_rows(findings: &[Finding], status: &str, status_badge: &Markup) -> Markup {
+    html! {
+        @for finding in findings.iter().filter(|finding| finding.status == status) {
+            li {
+                span { (status_badge) }
+                div {
+                    strong { (Untrusted(&finding.check)) ": " }
+                    (Message(&finding.message))
+                    @if !finding.fix.is_empty() { small { (Message(&finding.fix)) } }
                 }
             }
         }
@@ -137,42 +195,53 @@ pub(super) fn node_health(node: &v1::EdgeStatus, epoch: u64) -> (Tone, &'static 
     }
 }
 
+/// Renders the table of the edges or of the lakes, depending on `kind`.
 fn render_nodes(fleet: &v1::ListEdgesReply, kind: v1::NodeKind) -> Markup {
+    // The list of edges also contains the lakes.
     let nodes: Vec<_> = fleet.edges.iter().filter(|node| node.kind() == kind).collect();
+    if nodes.is_empty() {
+        return view::empty_state("None is enrolled", "Get a join token with `writ join-token`.");
+    }
+
+    // Only an edge has sessions and held statements.
     let is_edge = kind == v1::NodeKind::Edge;
+    let mut titles = vec!["Name", "State", "Last report", "Certificate expires", "Version"];
+    if is_edge {
+        titles.extend(["#Sessions", "#Held"]);
+    }
 
     let rows = html! {
         @for node in &nodes {
             @let (tone, state, details) = node_health(node, fleet.epoch);
             tr {
-                th.name scope="row" { (Untrusted(&node.id)) small { (Untrusted(&node.environment)) } }
-                td.name { (badge(tone, state)) small { (Excerpt(&details, 200)) } }
+                th.name scope="row" {
+                    (Untrusted(&node.id))
+                    small { (Untrusted(&node.environment)) }
+                }
+                td.name { (badge(tone, state)) small { (Excerpt(&details, PROBLEM_CHARS_MAX)) } }
                 td { (time::render_optional_time(Some(node.last_seen_micros))) }
                 td { (time::render_time(node.certificate_expires_at_micros)) }
-                td { (Excerpt(&node.software_version, 40)) }
-                // The last report of a disconnected edge is not its current state.
+                td { (Excerpt(&node.software_version, VERSION_CHARS_MAX)) }
                 @if is_edge {
                     @for count in [node.sessions, node.held_statements] {
-                        td.number { @if node.connected { (format_thousands(count)) } @else { "Unknown" } }
+                        // The last report of a disconnected edge is not its current state.
+                        td.number {
+                            @if node.connected { (format_thousands(count)) } @else { "Unknown" }
+                        }
                     }
                 }
             }
         }
     };
 
-    let titles =
-        ["Name", "State", "Last report", "Certificate expires", "Version", "#Sessions", "#Held"];
-    if nodes.is_empty() {
-        view::empty_state("None is enrolled", "Get a join token with `writ join-token`.")
-    } else if is_edge {
-        view::table("Edges", &titles, &rows)
-    } else {
-        view::table("Lakes", &titles[..5], &rows)
-    }
+    let name = if is_edge { "Edges" } else { "Lakes" };
+    view::table(name, &titles, &rows)
 }
 
+/// Renders the control plane's nodes, the two-administrator rule and the state of the event log.
 async fn render_cluster(user: &SignedInUser) -> PageResult<Markup> {
     let status = user.control_plane_client().cluster_status(v1::Empty {}).await?.into_inner();
+
     let open_groups = status.rule_options.and_then(|options| options.open_groups);
     let mut open_group_names =
         open_groups.map(|groups| groups.names.join(", ")).unwrap_or_default();
@@ -184,54 +253,84 @@ async fn render_cluster(user: &SignedInUser) -> PageResult<Markup> {
         @for member in &status.members {
             tr {
                 th scope="row" { "Node " (member.id) }
-                td { @match (member.unresponsive, member.entries_behind) {
-                    (true, _) => (badge(Tone::Bad, "Not answering")),
-                    (_, 0) => (badge(Tone::Good, "Up to date")),
-                    (_, behind) => (badge(Tone::Warning, &format!("Behind by {}", format_thousands(behind)))),
-                } }
-                td { @if member.id == status.leader { "Leader" } @else if member.voter { "Voter" } @else { "Learner" } }
+                td {
+                    @if member.unresponsive {
+                        (badge(Tone::Bad, "Not answering"))
+                    } @else if member.entries_behind == 0 {
+                        (badge(Tone::Good, "Up to date"))
+                    } @else {
+                        @let entries = format_thousands(member.entries_behind);
+                        (badge(Tone::Warning, &format!("Behind by {entries}")))
+                    }
+                }
+                td {
+                    @if member.id == status.leader { "Leader" }
+                    @else if member.voter { "Voter" }
+                    @else { "Learner" }
+                }
                 td.wide { (Untrusted(&member.address)) }
             }
         }
     };
 
     Ok(html! {
-        @for problem in [&status.lake_problem, &status.diverged].into_iter().filter(|it| !it.is_empty()) {
-            p.notice.warning { strong { "The lake's copy of the event log is not current: " } (Untrusted(problem)) }
+        // The lake may lack newer events, or have events from a diverged copy of the log.
+        @for problem in [&status.lake_problem, &status.diverged] {
+            @if !problem.is_empty() {
+                p.notice.warning {
+                    strong { "The lake's copy of the event log is not current: " }
+                    (Untrusted(problem))
+                }
+            }
         }
         (view::table("Control plane nodes", &["Name", "State", "Role", "Address"], &rows))
         p {
             "Two-administrator rule: "
-            @if status.two_administrators { (badge(Tone::Good, "On")) " Open groups: " (open_group_names) "." }
-            @else { (badge(Tone::Warning, "Off")) " One administrator can change any control." }
+            @if status.two_administrators {
+                (badge(Tone::Good, "On")) " Open groups: " (open_group_names) "."
+            } @else {
+                (badge(Tone::Warning, "Off")) " One administrator can change any control."
+            }
         }
-        p.hint { "The event log has " (pluralize(status.last_event, "event")) ". The lake has recorded " (format_thousands(status.last_event_in_lake)) "." }
+        p.hint {
+            "The event log has " (pluralize(status.last_event, "event"))
+            ". The lake has recorded " (format_thousands(status.last_event_in_lake)) "."
+        }
     })
 }
 
+/// Renders the notification channels, and whether each is failing.
 async fn render_channels(user: &SignedInUser) -> PageResult<Markup> {
     let channels =
         user.control_plane_client().list_channels(v1::Empty {}).await?.into_inner().channels;
-
-    let rows = html! {
-        @for channel in &channels {
-            tr {
-                th.name scope="row" { (Untrusted(&channel.name)) small { (Untrusted(&channel.kind)) } }
-                td.name {
-                    @if channel.problem.is_empty() { (badge(Tone::Good, "No failures")) } @else { (badge(Tone::Bad, "Failing")) small { (Excerpt(&channel.problem, 200)) } }
-                }
-                td.name { (Excerpt(&channel.destination, 100)) }
-                td.wide { (Untrusted(&channel.filter.clone().unwrap_or_default().describe())) }
-            }
-        }
-    };
-
     if channels.is_empty() {
         return Ok(view::empty_state(
             "No channels yet",
             "To tell approvers by Slack, e-mail or webhook, run `writ channels add`.",
         ));
     }
+
+    let rows = html! {
+        @for channel in &channels {
+            @let filter = channel.filter.clone().unwrap_or_default();
+            tr {
+                th.name scope="row" {
+                    (Untrusted(&channel.name))
+                    small { (Untrusted(&channel.kind)) }
+                }
+                td.name {
+                    @if channel.problem.is_empty() {
+                        (badge(Tone::Good, "No failures"))
+                    } @else {
+                        (badge(Tone::Bad, "Failing"))
+                        small { (Excerpt(&channel.problem, PROBLEM_CHARS_MAX)) }
+                    }
+                }
+                td.name { (Excerpt(&channel.destination, DESTINATION_CHARS_MAX)) }
+                td.wide { (Untrusted(&filter.describe())) }
+            }
+        }
+    };
     Ok(view::table("Channels", &["Name", "State", "Destination", "Receives"], &rows))
 }
 
@@ -280,16 +379,30 @@ fn render_database_row(
     config: &v1::ListEnvironmentsReply,
     fleet: &v1::ListEdgesReply,
 ) -> Markup {
-    let environment = config.environments.iter().find(|entry| entry.name == database.environment);
-    let environment = environment.cloned().unwrap_or_default();
+    // Only the reports of connected edges are current.
     let edges: Vec<_> = fleet
         .edges
         .iter()
         .filter(|edge| edge.connected && edge.environment == database.environment)
         .collect();
-    let failing: Vec<_> =
+    let failing_edges: Vec<_> =
         edges.iter().filter(|edge| edge.unreachable_databases.contains(&database.name)).collect();
+    let first_error =
+        failing_edges.iter().find_map(|edge| edge.database_errors.get(&database.name));
 
+    let reachability = if edges.is_empty() {
+        badge(Tone::Bad, "No edge")
+    } else if failing_edges.is_empty() {
+        badge(Tone::Good, "Reachable")
+    } else {
+        let all_edges = pluralize(edges.len() as u64, "edge");
+        badge(Tone::Bad, &format!("Unreachable from {} of {all_edges}", failing_edges.len()))
+    };
+
+    // The environment decides which pages of the console are on. Connect is on by default.
+    let configured = config.environments.iter().find(|entry| entry.name == database.environment);
+    let environment = configured.cloned().unwrap_or_default();
+    let is_protected = environment.protected == Some(true);
     let mut features = Vec::new();
     if environment.console_connect.unwrap_or(true) {
         features.push("Connect");
@@ -300,14 +413,15 @@ fn render_database_row(
 
     html! {
         tr {
-            th.name scope="row" { a href=(DatabaseRef::from(database).url("/data")) { (Untrusted(&database.name)) } small { (engine_label(&database.engine)) } }
-            td.name {
-                @if edges.is_empty() { (badge(Tone::Bad, "No edge")) }
-                @else if failing.is_empty() { (badge(Tone::Good, "Reachable")) }
-                @else { (badge(Tone::Bad, &format!("Unreachable from {} of {}", failing.len(), pluralize(edges.len() as u64, "edge")))) }
-                @if let Some(error) = failing.iter().find_map(|edge| edge.database_errors.get(&database.name)) { small { (Excerpt(error, 200)) } }
+            th.name scope="row" {
+                a href=(DatabaseRef::from(database).url("/data")) { (Untrusted(&database.name)) }
+                small { (engine_label(&database.engine)) }
             }
-            td { (view::environment_badge(&database.environment, environment.protected == Some(true))) }
+            td.name {
+                (reachability)
+                @if let Some(error) = first_error { small { (Excerpt(error, PROBLEM_CHARS_MAX)) } }
+            }
+            td { (view::environment_badge(&database.environment, is_protected)) }
             td { (Untrusted(&database.owner)) }
             td { @if features.is_empty() { "Off" } @else { (features.join(", ")) } }
         }

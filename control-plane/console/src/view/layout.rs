@@ -81,7 +81,8 @@ pub(crate) fn render_signed_out(page: &Page, now: Timestamp) -> Markup {
 
 /// Renders a page with the navigation. `path` selects the current entry.
 pub(crate) async fn render_signed_in(page: &Page, user: &SignedInUser, path: &str) -> Markup {
-    // The count is a convenience. The inbox itself reports a failure.
+    // The sidebar and the title show how many requests and reviews wait for the user. The count is
+    // a convenience, so a failure is ignored here. The inbox itself reports it.
     let pending =
         user.control_plane_client().list_approvals(v1::ListApprovalsRequest::default()).await;
     let waiting_requests = match pending {
@@ -93,18 +94,15 @@ pub(crate) async fn render_signed_in(page: &Page, user: &SignedInUser, path: &st
     let reviews = OpenReviews::load(user).await;
     let waiting = waiting_requests + reviews.waiting;
 
-    let count = html! { @if waiting > 0 { span.pill { (waiting) span.hidden { " waiting" } } } };
     let navigation = html! {
         header.sidebar {
             a.skip href="#main" { "Skip to content" }
             (render_brand())
             nav aria-label="Main" {
-                @for entry in NAVIGATION.iter().filter(|it| it.groups.is_empty() || user.is_in_any_group(it.groups)) {
-                    @let is_current = entry.paths.iter().any(|it| path.strip_prefix(it).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')));
-                    a href=(entry.paths[0]) aria-current=[is_current.then_some("page")] {
-                        (icons::icon(entry.icon))
-                        (entry.label)
-                        @if entry.label == "Inbox" { (live_region("inbox-count", &count)) }
+                @for entry in &NAVIGATION {
+                    // An entry without groups is visible to everyone.
+                    @if entry.groups.is_empty() || user.is_in_any_group(entry.groups) {
+                        (render_navigation_entry(entry, path, waiting))
                     }
                 }
             }
@@ -123,4 +121,20 @@ pub(crate) async fn render_signed_in(page: &Page, user: &SignedInUser, path: &st
     let title =
         if waiting > 0 { format!("({waiting}) {}", page.title) } else { page.title.clone() };
     render_document(page, &title, user.console.now(), &navigation)
+}
+
+/// Renders one link of the navigation, on the page at `path`. The inbox's link shows `waiting`.
+fn render_navigation_entry(entry: &NavigationEntry, path: &str, waiting: usize) -> Markup {
+    // An entry is current on each of its paths, and on the paths below them.
+    let mut suffixes = entry.paths.iter().filter_map(|prefix| path.strip_prefix(*prefix));
+    let is_current = suffixes.any(|suffix| suffix.is_empty() || suffix.starts_with('/'));
+
+    let count = html! { @if waiting > 0 { span.pill { (waiting) span.hidden { " waiting" } } } };
+    html! {
+        a href=(entry.paths[0]) aria-current=[is_current.then_some("page")] {
+            (icons::icon(entry.icon))
+            (entry.label)
+            @if entry.label == "Inbox" { (live_region("inbox-count", &count)) }
+        }
+    }
 }

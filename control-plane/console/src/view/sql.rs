@@ -32,56 +32,71 @@ pub(super) fn colored_parts(sql: &str) -> Vec<(Option<&'static str>, &str)> {
     parts
 }
 
-/// Returns the class and the length of the token at the start of `text`, or `None` if the scanner must stop.
+/// Returns the CSS class and the length of the token at the start of `text`. Returns `None` if the
+/// scanner must stop, because the text has ended or servers could read the token differently.
 fn next_token(text: &str) -> Option<(Option<&'static str>, usize)> {
-    let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_' || !c.is_ascii();
     let first = text.chars().next()?;
 
-    if let Some(rest) = text.strip_prefix("--") {
-        let length = rest.find(['\n', '\r']).unwrap_or(rest.len());
-        let is_certain =
-            (length == 0 || rest.starts_with([' ', '\t'])) && !rest[length..].starts_with('\r');
-        if !is_certain {
+    if let Some(after_dashes) = text.strip_prefix("--") {
+        let length = after_dashes.find(['\n', '\r']).unwrap_or(after_dashes.len());
+        // MySQL needs white space after the dashes. Only PostgreSQL ends the comment at a `\r`.
+        let is_comment_everywhere = length == 0 || after_dashes.starts_with([' ', '\t']);
+        let ends_at_carriage_return = after_dashes[length..].starts_with('\r');
+        if !is_comment_everywhere || ends_at_carriage_return {
             return None;
         }
-        return Some((Some("comment"), length + 2));
+        return Some((Some("comment"), length + "--".len()));
     }
 
-    if let Some(rest) = text.strip_prefix("/*") {
-        let inner = rest.split_once("*/")?.0;
-        let is_certain =
-            !inner.starts_with(['!', '+', 'M']) && !inner.contains("/*") && !inner.ends_with('/');
-        if !is_certain {
+    if let Some(after_opening) = text.strip_prefix("/*") {
+        let (body, _) = after_opening.split_once("*/")?;
+        // MySQL and MariaDB interpret some comments. Only PostgreSQL lets comments nest.
+        let may_be_interpreted = body.starts_with(['!', '+', 'M']);
+        let may_nest = body.contains("/*") || body.ends_with('/');
+        if may_be_interpreted || may_nest {
             return None;
         }
-        return Some((Some("comment"), inner.len() + 4));
+        return Some((Some("comment"), body.len() + "/**/".len()));
     }
 
     match first {
         '\'' | '"' | '`' => {
-            let inner = text[1..].split_once(first)?.0;
-            let is_certain = !inner.contains('\\')
-                && (first != '`' || inner.chars().all(|c| is_word(c) || c == ' '));
-            if !is_certain {
+            let (body, _) = text[1..].split_once(first)?;
+            // Whether a backslash escapes a quote depends on the server and its settings.
+            if body.contains('\\') {
+                return None;
+            }
+            // Only MySQL treats a backtick as a quote, so the name must have no special characters.
+            if first == '`' && !body.chars().all(|c| is_word_character(c) || c == ' ') {
                 return None;
             }
             let class = if first == '\'' { Some("string") } else { None };
-            Some((class, inner.len() + 2))
+            Some((class, body.len() + "''".len()))
         }
+        // A parameter such as `$1` has no color.
         '$' if text[1..].starts_with(|c: char| c.is_ascii_digit()) => Some((None, 1)),
+        // These can start a dollar-quoted string, a MySQL comment or an escape.
         '$' | '#' | '\\' => None,
-        _ if is_word(first) => {
-            let length = text.find(|c| !is_word(c)).unwrap_or(text.len());
-            let word = &text[..length];
-            let class = if KEYWORDS.split(' ').any(|keyword| keyword.eq_ignore_ascii_case(word)) {
-                Some("keyword")
-            } else if word.bytes().all(|byte| byte.is_ascii_digit()) {
-                Some("literal")
-            } else {
-                None
-            };
-            Some((class, length))
+        _ if is_word_character(first) => {
+            let length = text.find(|c: char| !is_word_character(c)).unwrap_or(text.len());
+            Some((word_class(&text[..length]), length))
         }
         _ => Some((None, 1)),
+    }
+}
+
+/// Returns true if `c` can be part of a keyword, a number or an unquoted name.
+fn is_word_character(c: char) -> bool {
+    c.is_ascii_alphanumeric() || c == '_' || !c.is_ascii()
+}
+
+/// Returns the CSS class of a keyword or a number, and `None` for a name.
+fn word_class(word: &str) -> Option<&'static str> {
+    if KEYWORDS.split(' ').any(|keyword| keyword.eq_ignore_ascii_case(word)) {
+        Some("keyword")
+    } else if word.bytes().all(|byte| byte.is_ascii_digit()) {
+        Some("literal")
+    } else {
+        None
     }
 }

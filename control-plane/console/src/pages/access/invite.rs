@@ -36,9 +36,9 @@ struct InviteForm {
 }
 
 impl InviteForm {
+    /// Renders the form that invites a new person, or the owner of an existing account.
     async fn render(self, user: &SignedInUser) -> PageResult {
-        let fields = &self.fields;
-        let refusal = self.refusal;
+        let Self { fields, refusal } = self;
         if !user.is_in_any_group(ADMINS) {
             return Err(PageError::forbidden("Members of `admins` can invite people."));
         }
@@ -47,43 +47,54 @@ impl InviteForm {
         let identities = client.list_identities(v1::Empty {}).await?.into_inner();
         let providers = client.list_providers(v1::Empty {}).await?.into_inner().names;
 
-        let name = field_value(fields, "name");
-        // A name that is taken must not turn the form into an invitation for that account.
-        let may_be_existing_account =
-            refusal.is_none() || !field_value(fields, "exists").is_empty();
-        let is_listed = identities
+        // If a new account was refused because its name is taken, the form must not turn into an
+        // invitation for the existing account.
+        let name = field_value(&fields, "name");
+        let is_refused_new_account = refusal.is_some() && field_value(&fields, "exists").is_empty();
+        let is_name_taken = identities
             .principals
             .iter()
             .any(|principal| principal.id.strip_prefix("user:") == Some(name));
-        let exists = may_be_existing_account && is_listed;
-        let groups: Vec<String> = chosen_groups(fields).into_iter().collect();
+        let is_for_existing_account = is_name_taken && !is_refused_new_account;
 
         let content = html! {
             @if let Some(error) = &refusal { (error.render_notice()) }
             @if !providers.is_empty() {
-                p.notice.info { "People with an account at " (Untrusted(&providers.join(" or "))) " need no invitation. Send them the address " code { (user.console.settings.url) } "." }
+                p.notice.info {
+                    "People with an account at " (Untrusted(&providers.join(" or ")))
+                    " need no invitation. Send them the address "
+                    code { (user.console.settings.url) } "."
+                }
             }
+
             form.stack method="post" action="/access/invite" {
                 (user.csrf_field())
-                @if exists {
+                @if is_for_existing_account {
                     input type="hidden" name="name" value=(name);
                     input type="hidden" name="exists" value="true";
-                    p { "The person who uses the invitation logs in as " strong { (Untrusted(name)) } "." }
+                    p {
+                        "The person who uses the invitation logs in as "
+                        strong { (Untrusted(name)) } "."
+                    }
                 } @else {
-                    .field { label for="name" { "User name" } input #name name="name" value=(name) required autocomplete="off" placeholder="dana"; small.muted { "The name that they use in database clients, without spaces." } }
-                    .field { label for="full-name" { "Full name" } input #full-name name="display_name" value=(field_value(fields, "display_name")) autocomplete="off"; }
-                    (render_group_choices(&identities.groups, &groups))
+                    (render_new_account_fields(&fields, &identities.groups))
                 }
-                .buttons { button.primary { "Create the invitation" } a.button href="/access/principals" { "Cancel" } }
+                .buttons {
+                    button.primary { "Create the invitation" }
+                    a.button href="/access/principals" { "Cancel" }
+                }
             }
         };
 
-        let page = view::dialog("Invite a person", &content);
-        let status = refusal.map_or(page.status, |error| error.status);
-        Ok(Page { status, ..page })
+        let mut page = view::dialog("Invite a person", &content);
+        if let Some(error) = refusal {
+            page.status = error.status;
+        }
+        Ok(page)
     }
 }
 
+/// Issues an invitation for the person in the form, and shows it once.
 pub(crate) async fn submit_form(
     Extension(user): CurrentUser,
     Form(fields): Form<FormFields>,
@@ -92,26 +103,36 @@ pub(crate) async fn submit_form(
     let id = format!("user:{name}");
     let reply = match add_and_invite(&user, &id, &fields).await {
         Ok(reply) => reply,
+        // A second administrator must approve the change first.
         Err(PageError { request: Some(request), .. }) => return Ok(render_waiting(name, &request)),
+        // After any other error, the form is shown again with its values.
         Err(error) => return InviteForm { fields, refusal: Some(error) }.render(&user).await,
     };
 
+    // The invitation has two forms: a link for browsers, and a token for `writ join`. The token
+    // also says where the cluster is, and how to recognize its CA.
+    let link = browser_login::invitation_url(&user.console, &reply.invitation);
     let cluster = reply.cluster.map(|address| v1::ClusterAddress {
         urls: address.urls,
         ca_sha256: address.ca_sha256,
         ..Default::default()
     });
     let details = v1::TokenDetails { cluster, ..Default::default() };
-    let invitation = cluster_token::encode(&reply.invitation, &details);
+    let token = cluster_token::encode(&reply.invitation, &details);
 
     let content = html! {
-        p { "Send this link only to " (PrincipalName(&id)) ". It works once, until " (time::render_time(reply.expires_at_micros)) ", and is not shown again." }
-        (copyable("link", &browser_login::invitation_url(&user.console, &reply.invitation)))
+        p {
+            "Send this link only to " (PrincipalName(&id)) ". It works once, until "
+            (time::render_time(reply.expires_at_micros)) ", and is not shown again."
+        }
+        (copyable("link", &link))
         details {
             summary { "If they use the " code { "writ" } " command" }
             .stack {
-                p { "Send this instead of the link. They run " code { "writ join" } " and paste it." }
-                (copyable("invitation", &invitation))
+                p {
+                    "Send this instead of the link. They run " code { "writ join" } " and paste it."
+                }
+                (copyable("invitation", &token))
             }
         }
         p { a.button href=(principal::url(&id)) { "Done" } }
@@ -119,6 +140,27 @@ pub(crate) async fn submit_form(
     Ok(view::dialog("The invitation is ready", &content))
 }
 
+/// Renders the inputs that describe a new account, filled with the values in `fields`.
+fn render_new_account_fields(fields: &FormFields, known_groups: &[String]) -> maud::Markup {
+    let name = field_value(fields, "name");
+    let display_name = field_value(fields, "display_name");
+    let groups: Vec<String> = chosen_groups(fields).into_iter().collect();
+    html! {
+        .field {
+            label for="name" { "User name" }
+            input #name name="name" value=(name) required autocomplete="off" placeholder="dana";
+            small.muted { "The name that they use in database clients, without spaces." }
+        }
+        .field {
+            label for="full-name" { "Full name" }
+            input #full-name name="display_name" value=(display_name) autocomplete="off";
+        }
+        (render_group_choices(known_groups, &groups))
+    }
+}
+
+/// Issues an invitation for the account `id`. The account is added first, unless the form is for an
+/// existing one.
 async fn add_and_invite(
     user: &SignedInUser,
     id: &str,
@@ -130,28 +172,32 @@ async fn add_and_invite(
         ));
     }
 
-    if field_value(fields, "exists").is_empty() {
+    let is_new_account = field_value(fields, "exists").is_empty();
+    if is_new_account {
         // Adding an identical account succeeds, and the invitation would give it to another person.
-        let identities =
-            user.control_plane_client().list_identities(v1::Empty {}).await?.into_inner();
-        if identities.principals.iter().any(|principal| principal.id.eq_ignore_ascii_case(id)) {
+        let principals = super::load_principals(user).await?;
+        if principals.iter().any(|principal| principal.id.eq_ignore_ascii_case(id)) {
             return Err(PageError::invalid(format!(
                 "`{id}` already exists. Choose another name, or invite that person from their own page."
             )));
         }
 
-        let entered_name = field_value(fields, "display_name").trim();
-        let display_name =
-            if entered_name.is_empty() { id.to_owned() } else { entered_name.to_owned() };
-        let groups = chosen_groups(fields).into_iter().collect();
-        let principal =
-            v1::Principal { id: id.to_owned(), display_name, groups, ..Default::default() };
+        let full_name = field_value(fields, "display_name").trim();
+        let display_name = if full_name.is_empty() { id } else { full_name };
+        let principal = v1::Principal {
+            id: id.to_owned(),
+            display_name: display_name.to_owned(),
+            groups: chosen_groups(fields).into_iter().collect(),
+            ..Default::default()
+        };
         let command = Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) });
         user.submit_command(command).await?;
     }
 
+    // A `valid_ms` of zero selects the default lifetime.
     let request = v1::InviteRequest { principal: id.to_owned(), valid_ms: 0 };
-    Ok(user.control_plane_client().invite(request).await?.into_inner())
+    let reply = user.control_plane_client().invite(request).await?;
+    Ok(reply.into_inner())
 }
 
 fn render_waiting(name: &str, request: &str) -> Page {

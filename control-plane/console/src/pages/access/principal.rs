@@ -39,15 +39,18 @@ pub(super) fn url(id: &str) -> String {
     query_url("/access/principal", &[("id", id)])
 }
 
+/// Shows the account `id`, its groups, and what policy lets it see. `skip` is the number of
+/// databases on earlier pages.
 pub(crate) async fn show_principal(
     Extension(user): CurrentUser,
     Query(PrincipalQuery { id, skip }): Query<PrincipalQuery>,
 ) -> PageResult {
     let identities = user.control_plane_client().list_identities(v1::Empty {}).await?.into_inner();
-    let principal = identities.principals.iter().find(|it| it.id == id);
-    let principal = principal
-        .ok_or_else(|| PageError::not_found("There is no such person, agent or service."))?;
+    let Some(principal) = identities.principals.iter().find(|principal| principal.id == id) else {
+        return Err(PageError::not_found("There is no such person, agent or service."));
+    };
 
+    // If this request fails, the rest of the page is still shown.
     let request = v1::DescribeAccessRequest {
         principal: id.clone(),
         skip,
@@ -55,45 +58,73 @@ pub(crate) async fn show_principal(
         search: String::new(),
     };
     let access = home::describe_access(&user, request).await;
+    let account_card = render_account(&user, principal).await;
+
+    // An id starts with the principal's kind, as in `user:dana`.
+    let kind = id.split(':').next().unwrap_or_default();
+    let list_url = query_url("/access/principals", &[("kind", kind)]);
 
     let content = html! {
         header.heading {
-            p.muted { a href=(query_url("/access/principals", &[("kind", id.split(':').next().unwrap_or_default())])) { "Access" } " / " (Untrusted(&id)) }
+            p.muted { a href=(list_url) { "Access" } " / " (Untrusted(&id)) }
             h1 { (text::render_actor(&id, &principal.on_behalf_of)) }
         }
         .columns.even {
-            (render_account(&user, principal).await)
+            (account_card)
             section.card {
                 h2 { "Groups" }
-                @if user.is_in_any_group(ADMINS) { (render_groups_form(&user.csrf_field(), principal, &identities.groups)) }
-                @else { p { @if principal.groups.is_empty() { "None" } @else { (view::chips(&principal.groups)) } } }
+                @if user.is_in_any_group(ADMINS) {
+                    (render_groups_form(&user.csrf_field(), principal, &identities.groups))
+                } @else if principal.groups.is_empty() {
+                    p { "None" }
+                } @else {
+                    p { (view::chips(&principal.groups)) }
+                }
             }
         }
+
         h2 { "What can " (PrincipalName(&id)) " see?" }
         @match &access {
-            Ok(access) => {
-                @if access.databases.is_empty() { .card { (view::empty_state("No database", "Policy lets this account connect to none.")) } }
-                @for database in &access.databases { section.card { (home::render_database_title(database)) (home::render_permissions(database)) (render_columns(database)) } }
-                (home::render_page_links(access, skip, |skip| query_url("/access/principal", &[("id", &id), ("skip", skip)])))
-                p.hint { "These answers are for the present moment. Rules about the client's address or the login method can give others." }
+            Ok(access) => (render_database_access(&id, access, skip)),
+            Err(_) if principal.disabled => {
+                .card { (view::empty_state("Nothing", "The account is disabled.")) }
             }
-            Err(_) if principal.disabled => .card { (view::empty_state("Nothing", "The account is disabled.")) },
             Err(error) => (error.render_notice()),
         }
     };
     Ok(Page::new("Access", content))
 }
 
+/// Renders one page of the databases that the account `id` may use, starting after `skip` of them.
+fn render_database_access(id: &str, access: &v1::DescribeAccessReply, skip: u32) -> Markup {
+    let page_url = |skip: &str| query_url("/access/principal", &[("id", id), ("skip", skip)]);
+    html! {
+        @if access.databases.is_empty() {
+            .card {
+                (view::empty_state("No database", "Policy lets this account connect to none."))
+            }
+        }
+        @for database in &access.databases {
+            section.card {
+                (home::render_database_title(database))
+                (home::render_permissions(database))
+                (render_columns(database))
+            }
+        }
+
+        (home::render_page_links(access, skip, page_url))
+        p.hint {
+            "These answers are for the present moment. "
+            "Rules about the client's address or the login method can give others."
+        }
+    }
+}
+
+/// Renders the card with the status of `principal`, and the actions that `user` may take on it.
 async fn render_account(user: &SignedInUser, principal: &v1::Principal) -> Markup {
     let id = principal.id.as_str();
-    let query =
-        format!("SELECT max(time) AS last FROM sessions WHERE actor_user = {}", sql_literal(id));
-    let last_session = match user.lake_session().await {
-        Ok(mut lake) => lake.query_row(query).await,
-        Err(error) => Err(error),
-    };
-    let last_connection = match last_session {
-        Ok(row) => time::render_optional_time(row.and_then(|row| row.time("last"))),
+    let last_connection = match load_last_connection_time(user, id).await {
+        Ok(micros) => time::render_optional_time(micros),
         Err(_) => html! { "Unknown" },
     };
 
@@ -101,22 +132,53 @@ async fn render_account(user: &SignedInUser, principal: &v1::Principal) -> Marku
         section.card {
             h2 { "Account" }
             dl.facts {
-                @if !id.ends_with(&principal.display_name) { (text_detail_entry("Name", &principal.display_name)) }
-                (detail_entry("Status", &if principal.disabled { badge(Tone::Bad, "Disabled") } else { badge(Tone::Good, "Enabled") }))
+                // A display name that only repeats the id is omitted.
+                @if !id.ends_with(&principal.display_name) {
+                    (text_detail_entry("Name", &principal.display_name))
+                }
+                (detail_entry("Status", &super::render_status_badge(principal)))
                 (detail_entry("Last connection", &last_connection))
-                @for it in principal.temporary.iter().filter(|it| user.now() < it.until_micros) {
-                    (detail_entry("Temporary access", &html! { a href={ "/approvals/" (it.request) } { (Untrusted(&it.group)) } " until " (time::render_time(it.until_micros)) }))
+
+                @for grant in &principal.temporary {
+                    @if user.now() < grant.until_micros {
+                        (detail_entry("Temporary access", &html! {
+                            a href={ "/approvals/" (grant.request) } { (Untrusted(&grant.group)) }
+                            " until " (time::render_time(grant.until_micros))
+                        }))
+                    }
                 }
             }
             .buttons {
                 a.button href=(query_url("/audit", &[("person", id)])) { "Activity" }
-                @if user.is_in_any_group(ADMINS) && principal.disabled {
-                    form method="post" action="/access/enable" { (user.csrf_field()) button name="id" value=(id) { "Enable" } }
-                } @else if user.is_in_any_group(ADMINS) {
-                    @if let Some(name) = id.strip_prefix("user:") { a.button href=(query_url("/access/invite", &[("name", name)])) { "Invite…" } }
-                    a.button href=(query_url("/access/disable", &[("id", id)])) { "Disable…" }
-                }
+                @if user.is_in_any_group(ADMINS) { (render_admin_actions(user, principal)) }
             }
+        }
+    }
+}
+
+/// Returns the time of the latest session of the principal `id` in the lake, in microseconds.
+async fn load_last_connection_time(user: &SignedInUser, id: &str) -> PageResult<Option<i64>> {
+    let query =
+        format!("SELECT max(time) AS last FROM sessions WHERE actor_user = {}", sql_literal(id));
+    let row = user.lake_session().await?.query_row(query).await?;
+    Ok(row.and_then(|row| row.time("last")))
+}
+
+/// Renders the buttons with which an administrator enables, invites or disables `principal`.
+fn render_admin_actions(user: &SignedInUser, principal: &v1::Principal) -> Markup {
+    let id = principal.id.as_str();
+    html! {
+        @if principal.disabled {
+            form method="post" action="/access/enable" {
+                (user.csrf_field())
+                button name="id" value=(id) { "Enable" }
+            }
+        } @else {
+            // Only people can be invited.
+            @if let Some(name) = id.strip_prefix("user:") {
+                a.button href=(query_url("/access/invite", &[("name", name)])) { "Invite…" }
+            }
+            a.button href=(query_url("/access/disable", &[("id", id)])) { "Disable…" }
         }
     }
 }

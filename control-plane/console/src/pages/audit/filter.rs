@@ -161,18 +161,21 @@ impl AuditFilter {
         Ok(conditions.join(" AND "))
     }
 
-    /// Returns the conditions on `access`, beyond [`Self::common_conditions`].
+    /// Returns the SQL conditions on the table `access`, beyond [`Self::common_conditions`].
     pub(in crate::pages) fn access_conditions(&self) -> PageResult<Vec<String>> {
-        let mut conditions: Vec<String> =
-            equality_conditions(&[("schema_name", &self.schema)]).collect();
-        conditions.extend(qualified_name_condition(&self.table, &["relation_name", "schema_name"]));
-        conditions.extend(qualified_name_condition(
-            &self.column,
-            &["column_name", "relation_name", "schema_name"],
-        ));
+        let mut conditions = Vec::new();
+        conditions.extend(equality_conditions(&[("schema_name", &self.schema)]));
 
-        if !self.tag.trim().is_empty() {
-            let prefix = format!("{}.", self.tag.trim().trim_end_matches(['*', '.']));
+        // A table or a column may be given with or without its qualifiers.
+        let table_name_parts = ["relation_name", "schema_name"];
+        let column_name_parts = ["column_name", "relation_name", "schema_name"];
+        conditions.extend(qualified_name_condition(&self.table, &table_name_parts));
+        conditions.extend(qualified_name_condition(&self.column, &column_name_parts));
+
+        // A tag also matches the tags below it, so `pii` and `pii.*` both match `pii.name`.
+        let tag = self.tag.trim();
+        if !tag.is_empty() {
+            let prefix = format!("{}.", tag.trim_end_matches(['*', '.']));
             conditions.push(format!("strpos(tag || '.', {}) = 1", sql_literal(&prefix)));
         }
 
@@ -181,9 +184,8 @@ impl AuditFilter {
             "masked" => conditions.push(format!("{SENSITIVE_READ_CONDITION} AND masked")),
             "unmasked" => conditions.push(format!("{SENSITIVE_READ_CONDITION} AND NOT masked")),
             _ => {
-                return Err(PageError::invalid(
-                    "the filter `sensitive` must be `masked` or `unmasked`",
-                ));
+                let message = "the filter `sensitive` must be `masked` or `unmasked`";
+                return Err(PageError::invalid(message));
             }
         }
 
@@ -206,10 +208,11 @@ impl AuditFilter {
     /// Returns the table and the WHERE clause for the matching statements.
     pub(in crate::pages) fn statements_from_where_sql(&self) -> PageResult<String> {
         let common = self.common_conditions()?;
-        let access = self.access_conditions()?;
-        let exact = [("actor_kind", &self.kind), ("delegation_id", &self.delegation)];
+        let access_conditions = self.access_conditions()?;
+
+        let exact_values = [("actor_kind", &self.kind), ("delegation_id", &self.delegation)];
         let mut conditions = vec![common.clone()];
-        conditions.extend(equality_conditions(&exact));
+        conditions.extend(equality_conditions(&exact_values));
         conditions.extend(self.text_conditions("statement_text"));
 
         // A dry run is a second record of a held statement, so it is listed only on request.
@@ -220,11 +223,14 @@ impl AuditFilter {
             conditions.extend(equality_conditions(&[("decision", &self.decision)]));
         }
 
+        // Only a statement that reached the database can have read sensitive data.
         if !self.sensitive.is_empty() {
             conditions.push("effect = 'forwarded'".to_owned());
         }
-        if !access.is_empty() {
-            let access = access.join(" AND ");
+
+        // The tables and columns that a statement used are in the table `access`.
+        if !access_conditions.is_empty() {
+            let access = access_conditions.join(" AND ");
             conditions.push(format!(
                 "statement_id IN (SELECT statement_id FROM access WHERE {common} AND {access})"
             ));

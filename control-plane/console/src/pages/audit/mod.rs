@@ -149,54 +149,65 @@ pub(super) async fn load_statements_page(
     columns: &str,
     path: &str,
 ) -> PageResult<(u64, Vec<LakeRow>, Option<String>)> {
-    let source = filter.statements_from_where_sql()?;
-    let total = lake.count_rows(&source).await?;
+    let from_where = filter.statements_from_where_sql()?;
+    let total = lake.count_rows(&from_where).await?;
 
-    let before = match filter.after.parse::<u64>() {
+    // The newest statements come first. A later page continues below the previous page's last row.
+    let page_condition = match filter.after.parse::<u64>() {
         Ok(index) => format!(" AND lake_index < {index}"),
         Err(_) => String::new(),
     };
+
+    // The query asks for one row more than a page, which shows whether there is a next page.
+    let limit = PAGE_ROWS + 1;
     let query = format!(
-        "SELECT lake_index, time, actor_user, on_behalf_of, decision, effect, sqlstate, approval_id, {columns}, \
-         left(statement_text, 400) AS sql FROM {source}{before} ORDER BY lake_index DESC LIMIT {}",
-        PAGE_ROWS + 1
+        "SELECT lake_index, time, actor_user, on_behalf_of, decision, effect, sqlstate, \
+         approval_id, {columns}, left(statement_text, 400) AS sql \
+         FROM {from_where}{page_condition} ORDER BY lake_index DESC LIMIT {limit}"
     );
     let mut rows = lake.query_rows(query).await?;
 
-    // The query asks for one row more than a page, which shows whether there is a next page.
-    let older = if rows.len() > PAGE_ROWS {
-        let after = rows[PAGE_ROWS - 1].text("lake_index").to_owned();
-        Some(AuditFilter { after, ..filter.clone() }.url(path))
-    } else {
-        None
-    };
-    rows.truncate(PAGE_ROWS);
+    let mut next_page_url = None;
+    if rows.len() > PAGE_ROWS {
+        rows.truncate(PAGE_ROWS);
+        let last_index = rows[PAGE_ROWS - 1].text("lake_index");
+        let next_page = AuditFilter { after: last_index.to_owned(), ..filter.clone() };
+        next_page_url = Some(next_page.url(path));
+    }
 
     add_decided_sql(lake, &mut rows).await?;
-    Ok((total, rows, older))
+    Ok((total, rows, next_page_url))
 }
 
-/// Fills in the `sql` of held statements that the reader sees only as their approver.
+/// Fills in the `sql` of held statements that the reader sees only as their approver. Their text
+/// is empty in `rows`, but the reader can read it in their approval requests.
 pub(super) async fn add_decided_sql(
     lake: &mut LakeSession,
     rows: &mut [LakeRow],
 ) -> PageResult<()> {
-    let is_hidden =
-        |row: &&mut LakeRow| row.text("sql").is_empty() && !row.text("approval_id").is_empty();
-    let hidden: Vec<_> = rows.iter_mut().filter(is_hidden).collect();
-    if hidden.is_empty() {
+    let mut hidden_rows = Vec::new();
+    let mut approval_ids = Vec::new();
+    for row in rows {
+        let has_approval = !row.text("approval_id").is_empty();
+        if has_approval && row.text("sql").is_empty() {
+            approval_ids.push(sql_literal(row.text("approval_id")));
+            hidden_rows.push(row);
+        }
+    }
+    if hidden_rows.is_empty() {
         return Ok(());
     }
 
-    let ids: Vec<String> = hidden.iter().map(|row| sql_literal(row.text("approval_id"))).collect();
-    // The approval of a template or a deployment has other SQL than the statements that use it.
+    // Only requests for a single statement qualify. The approval of a template or a deployment has
+    // other SQL than the statements that use it.
     let query = format!(
-        "SELECT approval_id, left(statement_text, 400) AS sql FROM approvals WHERE statement_id <> '' AND approval_id IN ({})",
-        ids.join(", ")
+        "SELECT approval_id, left(statement_text, 400) AS sql FROM approvals \
+         WHERE statement_id <> '' AND approval_id IN ({})",
+        approval_ids.join(", ")
     );
     let requests = lake.query_rows(query).await?;
 
-    for row in hidden {
+    for row in hidden_rows {
         let approval_id = row.text("approval_id");
         let request = requests.iter().find(|request| request.text("approval_id") == approval_id);
         if let Some(request) = request {
@@ -206,19 +217,22 @@ pub(super) async fn add_decided_sql(
     Ok(())
 }
 
+/// Shows one page of the statements that match `filter`, below the search form.
 pub(crate) async fn show_statements(
     Extension(user): CurrentUser,
     Query(filter): Query<AuditFilter>,
 ) -> PageResult {
     let filter = with_default_period(user.now(), filter);
     let mut lake = user.lake_session().await?;
-    let (total, rows, older) =
-        load_statements_page(&mut lake, &filter, "environment, database, rows", "/audit").await?;
+    let extra_columns = "environment, database, rows";
+    let (total, rows, older_page_url) =
+        load_statements_page(&mut lake, &filter, extra_columns, "/audit").await?;
 
     let list = if rows.is_empty() {
         view::empty_state(
             "No statement matches",
-            "A misspelt name also gives this result. Write names as `dana`, `customers` and `customers.ssn`, in the same case as the database, and check the period.",
+            "A misspelt name also gives this result. Write names as `dana`, `customers` and \
+             `customers.ssn`, in the same case as the database, and check the period.",
         )
     } else {
         let body = html! { @for row in &rows { (render_statement_row(row)) } };
@@ -226,50 +240,79 @@ pub(crate) async fn show_statements(
         view::table("Statements", &headings, &body)
     };
 
-    let decisions = [("", "All")]
-        .into_iter()
-        .chain(DECISIONS.map(|(name, label, _)| (name, label)))
-        .chain([("dry_run", "Dry runs")]);
-    let fields = html! {
+    // The export covers all matching statements, whichever page is shown.
+    let export_url = AuditFilter { after: String::new(), ..filter.clone() }.url("/audit/csv");
+    let export_button = html! {
+        @if total > 0 { a.button.small href=(export_url) { "Export CSV" } }
+    };
+
+    let search_fields = render_statement_search_fields(&user, &filter).await?;
+    let title = pluralize(total, "statement");
+    let results = render_results(&lake, &title, &export_button, &list, older_page_url);
+    Ok(render_page("/audit", &filter, &search_fields, &results))
+}
+
+/// Renders the inputs of the search for statements, filled with the values of `filter`.
+async fn render_statement_search_fields(
+    user: &SignedInUser,
+    filter: &AuditFilter,
+) -> PageResult<Markup> {
+    let environment_filter = render_environment_filter(user, &filter.environment).await?;
+    let database_filter = render_database_filter(user, &filter.database).await?;
+
+    let sensitive_choices = [("", "Any"), ("masked", "Read masked"), ("unmasked", "Read unmasked")];
+    let mut decision_choices = vec![("", "All")];
+    decision_choices.extend(DECISIONS.map(|(name, label, _)| (name, label)));
+    decision_choices.push(("dry_run", "Dry runs"));
+
+    // These inputs appear only if the URL gives them a value.
+    let optional_inputs = [
+        ("Schema", "schema", &filter.schema),
+        ("Principal", "actor", &filter.actor),
+        ("Kind", "kind", &filter.kind),
+        ("Delegation", "delegation", &filter.delegation),
+    ];
+
+    Ok(html! {
         (input("SQL contains", "search", "sql", &filter.sql))
         (input("Person", "text", "person", &filter.person))
-        (render_environment_filter(&user, &filter.environment).await?)
-        (render_database_filter(&user, &filter.database).await?)
+        (environment_filter)
+        (database_filter)
         (input("Table", "text", "table", &filter.table))
         (input("Column", "text", "column", &filter.column))
         (input("Tag", "text", "tag", &filter.tag))
         (input("Rule", "text", "rule", &filter.rule))
-        (select("Sensitive data", "sensitive", &filter.sensitive, [("", "Any"), ("masked", "Read masked"), ("unmasked", "Read unmasked")]))
-        (select("Decision", "decision", &filter.decision, decisions))
-        @for (label, name, value) in [("Schema", "schema", &filter.schema), ("Principal", "actor", &filter.actor), ("Kind", "kind", &filter.kind), ("Delegation", "delegation", &filter.delegation)] {
+        (select("Sensitive data", "sensitive", &filter.sensitive, sensitive_choices))
+        (select("Decision", "decision", &filter.decision, decision_choices))
+        @for (label, name, value) in optional_inputs {
             @if !value.is_empty() { (input(label, "text", name, value)) }
         }
-    };
-
-    let export = html! { @if total > 0 { a.button.small href=(AuditFilter { after: String::new(), ..filter.clone() }.url("/audit/csv")) { "Export CSV" } } };
-    let results = render_results(&lake, &pluralize(total, "statement"), &export, &list, older);
-    Ok(render_page("/audit", &filter, &fields, &results))
+    })
 }
 
-/// Returns all matching statements as a file, or refuses if there are too many.
+/// Returns all matching statements as a CSV file, or refuses if there are too many.
 pub(crate) async fn download_statements(
     Extension(user): CurrentUser,
     Query(filter): Query<AuditFilter>,
 ) -> PageResult<Response> {
-    let source = with_default_period(user.now(), filter).statements_from_where_sql()?;
+    let filter = with_default_period(user.now(), filter);
+    let from_where = filter.statements_from_where_sql()?;
     let mut lake = user.lake_session().await?;
 
-    let shortened = format!(
-        "CASE WHEN length(statement_text) > {CSV_STATEMENT_CHARS_MAX} THEN left(statement_text, {CSV_STATEMENT_CHARS_MAX}) || ' [truncated]' ELSE statement_text END AS statement_text"
+    // Long statements are shortened by the lake. All other columns are exported as they are.
+    let shortened_text = format!(
+        "CASE WHEN length(statement_text) > {CSV_STATEMENT_CHARS_MAX} \
+         THEN left(statement_text, {CSV_STATEMENT_CHARS_MAX}) || ' [truncated]' \
+         ELSE statement_text END AS statement_text"
     );
-    let columns = CSV_COLUMNS
-        .map(|column| if column == "statement_text" { &shortened } else { column })
+    let select_list = CSV_COLUMNS
+        .map(|column| if column == "statement_text" { &shortened_text } else { column })
         .join(", ");
-    // One row more than the limit shows that there are too many.
-    let query =
-        format!("SELECT {columns} FROM {source} ORDER BY lake_index LIMIT {}", CSV_ROWS_MAX + 1);
-    let rows = lake.query_rows(query).await?;
 
+    // One row more than the maximum shows that there are too many.
+    let limit = CSV_ROWS_MAX + 1;
+    let query = format!("SELECT {select_list} FROM {from_where} ORDER BY lake_index LIMIT {limit}");
+    let rows = lake.query_rows(query).await?;
     if rows.len() as u64 > CSV_ROWS_MAX {
         return Err(PageError::invalid(format!(
             "More than {} statements match. Choose a shorter period, or export them with `writ audit sql`.",
@@ -279,6 +322,7 @@ pub(crate) async fn download_statements(
 
     let mut file = CsvFile::new(CSV_COLUMNS);
     for row in &rows {
+        // NULL reads as empty text, so an empty cell is written as NULL.
         let cells = CSV_COLUMNS.map(|column| row.text(column));
         file.add_row(cells.map(|cell| if cell.is_empty() { None } else { Some(cell) }));
     }
@@ -324,62 +368,90 @@ pub(super) fn sql_excerpt(sql: &str) -> Markup {
     html! { @if sql.trim().is_empty() { "SQL not shown" } @else { code { (Excerpt(sql, 110)) } } }
 }
 
+/// Shows one page of the approval requests that match `filter`, below the search form.
 pub(crate) async fn show_approvals(
     Extension(user): CurrentUser,
     Query(filter): Query<AuditFilter>,
 ) -> PageResult {
     let filter = with_default_period(user.now(), filter);
-    let source = filter.approvals_from_where_sql()?;
-    let skipped = parse_page_cursor(&filter)?.unwrap_or(0);
+    let from_where = filter.approvals_from_where_sql()?;
+    let offset = parse_page_cursor(&filter)?.unwrap_or(0);
 
     let mut lake = user.lake_session().await?;
-    let total = lake.count_rows(&source).await?;
+    let total = lake.count_rows(&from_where).await?;
     let query = format!(
-        "SELECT approval_id, time, status, actor_user, on_behalf_of, environment, database, session_id, reason, confirmed_by, approved_by, denied_by, ticket, \
-         left(statement_text, 400) AS sql FROM {source} ORDER BY time DESC, approval_id LIMIT {PAGE_ROWS} OFFSET {skipped}"
+        "SELECT approval_id, time, status, actor_user, on_behalf_of, environment, database, \
+         session_id, reason, confirmed_by, approved_by, denied_by, ticket, \
+         left(statement_text, 400) AS sql FROM {from_where} \
+         ORDER BY time DESC, approval_id LIMIT {PAGE_ROWS} OFFSET {offset}"
     );
     let rows = lake.query_rows(query).await?;
 
-    let shown = u64::from(skipped) + PAGE_ROWS as u64;
-    let older = (shown < total).then(|| {
-        AuditFilter { after: shown.to_string(), ..filter.clone() }.url("/audit/approvals")
-    });
+    let next_offset = u64::from(offset) + PAGE_ROWS as u64;
+    let mut older_page_url = None;
+    if next_offset < total {
+        let older_page = AuditFilter { after: next_offset.to_string(), ..filter.clone() };
+        older_page_url = Some(older_page.url("/audit/approvals"));
+    }
 
+    // The control plane has summaries of the requests that it still keeps.
     let request = writ_proto::v1::ListApprovalsRequest { all: true, recent: 0 };
-    let approvals =
-        user.control_plane_client().list_approvals(request).await?.into_inner().approvals;
-    let body = html! {
-        @for row in &rows {
-            tr {
-                td { (time::render_optional_time(row.time("time"))) }
-                td.name { (text::render_actor(row.text("actor_user"), row.text("on_behalf_of"))) }
-                td.wide { a href={ "/approvals/" (row.text("approval_id")) } { (describe_request(row, &approvals)) } @if !row.text("ticket").is_empty() { small { "Ticket " (Untrusted(row.text("ticket"))) } } }
-                td { @if row.text("database") != "all" || row.text("session_id") != "all" { (Untrusted(row.text("database"))) small { (Untrusted(row.text("environment"))) } } }
-                td { (view::status_badge(row.text("status"))) }
-                td { (render_voters(row)) }
-            }
-        }
-    };
+    let reply = user.control_plane_client().list_approvals(request).await?;
+    let approvals = reply.into_inner().approvals;
 
     let list = if rows.is_empty() {
         view::empty_state("No approval request matches", "Try a longer period or fewer filters.")
     } else {
+        let body = html! { @for row in &rows { (render_approval_row(row, &approvals)) } };
         let headings = ["Time", "Requester", "Statement", "Database", "Status", "Voters"];
         view::table("Approvals", &headings, &body)
     };
 
-    let statuses = [("", "All")].into_iter().chain(STATUSES.map(|(name, label, _)| (name, label)));
-    let fields = html! {
+    let mut status_choices = vec![("", "All")];
+    status_choices.extend(STATUSES.map(|(name, label, _)| (name, label)));
+    let search_fields = html! {
         (input("Person", "text", "person", &filter.person))
         (input("SQL or ticket", "search", "sql", &filter.sql))
         (input("Rule", "text", "rule", &filter.rule))
-        (select("Status", "status", &filter.status, statuses))
+        (select("Status", "status", &filter.status, status_choices))
         (render_environment_filter(&user, &filter.environment).await?)
         (render_database_filter(&user, &filter.database).await?)
     };
 
-    let results = render_results(&lake, &pluralize(total, "request"), &html! {}, &list, older);
-    Ok(render_page("/audit/approvals", &filter, &fields, &results))
+    let title = pluralize(total, "request");
+    let no_action = html! {};
+    let results = render_results(&lake, &title, &no_action, &list, older_page_url);
+    Ok(render_page("/audit/approvals", &filter, &search_fields, &results))
+}
+
+/// Renders a row of the lake's `approvals` table. `approvals` are the requests that the control
+/// plane still has.
+fn render_approval_row(row: &LakeRow, approvals: &[writ_proto::v1::Approval]) -> Markup {
+    let ticket = row.text("ticket");
+    // A request without a statement has the session `all`, and may have the database `all` too.
+    let has_statement = row.text("session_id") != "all";
+    let has_database = has_statement || row.text("database") != "all";
+
+    html! {
+        tr {
+            td { (time::render_optional_time(row.time("time"))) }
+            td.name { (text::render_actor(row.text("actor_user"), row.text("on_behalf_of"))) }
+            td.wide {
+                a href={ "/approvals/" (row.text("approval_id")) } {
+                    (describe_request(row, approvals))
+                }
+                @if !ticket.is_empty() { small { "Ticket " (Untrusted(ticket)) } }
+            }
+            td {
+                @if has_database {
+                    (Untrusted(row.text("database")))
+                    small { (Untrusted(row.text("environment"))) }
+                }
+            }
+            td { (view::status_badge(row.text("status"))) }
+            td { (render_voters(row)) }
+        }
+    }
 }
 
 /// Describes a row of the `approvals` table. `known` are the requests that the control plane still has.
@@ -415,6 +487,7 @@ pub(super) fn require_full_audit_access(lake: &LakeSession) -> PageResult<()> {
     }
 }
 
+/// Shows the gaps that edges have reported in the audit log, and its latest signed checkpoints.
 pub(crate) async fn show_completeness(
     Extension(user): CurrentUser,
     Query(filter): Query<AuditFilter>,
@@ -422,49 +495,71 @@ pub(crate) async fn show_completeness(
     let filter = with_default_period(user.now(), filter);
     let mut lake = user.lake_session().await?;
     require_full_audit_access(&lake)?;
+    let in_period = filter.period_condition()?;
 
-    let source = format!("gaps WHERE kind = 'gap' AND {}", filter.period_condition()?);
-    let total = lake.count_rows(&source).await?;
-    let gaps = lake
-        .query_rows(format!(
-            "SELECT time, source, reason FROM {source} ORDER BY time DESC LIMIT {PAGE_ROWS}"
-        ))
-        .await?;
-
-    let query = format!(
-        "SELECT time, number, tree_size, root FROM checkpoints WHERE {} ORDER BY number DESC LIMIT 10",
-        filter.period_condition()?
+    // All gaps of the period are counted, but only the newest are listed.
+    let from_where = format!("gaps WHERE kind = 'gap' AND {in_period}");
+    let gap_count = lake.count_rows(&from_where).await?;
+    let gaps_query = format!(
+        "SELECT time, source, reason FROM {from_where} ORDER BY time DESC LIMIT {PAGE_ROWS}"
     );
-    let checkpoints = lake.query_rows(query).await?;
+    let gaps = lake.query_rows(gaps_query).await?;
+    let gap_rows = html! { @for gap in &gaps { (render_gap_row(gap)) } };
 
-    let gap_rows = html! {
-        @for gap in &gaps {
-            tr { td { (time::render_optional_time(gap.time("time"))) } td { (Untrusted(gap.text("source"))) } td.wide { (Excerpt(gap.text("reason"), 300)) } }
-        }
-    };
+    let checkpoints_query = format!(
+        "SELECT time, number, tree_size, root FROM checkpoints WHERE {in_period} \
+         ORDER BY number DESC LIMIT 10"
+    );
+    let checkpoints = lake.query_rows(checkpoints_query).await?;
+    let checkpoint_headings = ["Signed", "#Number", "#Records covered", "Merkle root"];
     let checkpoint_rows = html! {
-        @for it in &checkpoints {
-            tr {
-                td { (time::render_optional_time(it.time("time"))) }
-                td.number { (format_thousands(it.number("number"))) }
-                td.number { (format_thousands(it.number("tree_size"))) }
-                td.wide { code { (Untrusted(it.text("root").trim_start_matches("\\x"))) } }
-            }
-        }
+        @for checkpoint in &checkpoints { (render_checkpoint_row(checkpoint)) }
     };
 
     let content = html! {
         section.card aria-labelledby="total" {
-            h2 #total { (pluralize(total, "gap")) }
+            h2 #total { (pluralize(gap_count, "gap")) }
             @if gaps.is_empty() {
-                (view::empty_state("No edge has reported lost records", "An edge that is offline may still hold records. The System page shows each edge."))
-            } @else { (view::table("Gaps", &["Time", "Source", "Cause"], &gap_rows)) }
+                (view::empty_state(
+                    "No edge has reported lost records",
+                    "An edge that is offline may still hold records. \
+                     The System page shows each edge.",
+                ))
+            } @else {
+                (view::table("Gaps", &["Time", "Source", "Cause"], &gap_rows))
+            }
         }
         section.card {
             h2 { "Latest signed checkpoints" }
-            p.hint { "A checkpoint makes any later change to the records before it detectable. To check all records, run " code { "writ audit verify" } "." }
-            (view::table("Checkpoints", &["Signed", "#Number", "#Records covered", "Merkle root"], &checkpoint_rows))
+            p.hint {
+                "A checkpoint makes any later change to the records before it detectable. "
+                "To check all records, run " code { "writ audit verify" } "."
+            }
+            (view::table("Checkpoints", &checkpoint_headings, &checkpoint_rows))
         }
     };
-    Ok(render_page("/audit/completeness", &filter, &html! {}, &content))
+    let no_search_fields = html! {};
+    Ok(render_page("/audit/completeness", &filter, &no_search_fields, &content))
+}
+
+fn render_gap_row(gap: &LakeRow) -> Markup {
+    html! {
+        tr {
+            td { (time::render_optional_time(gap.time("time"))) }
+            td { (Untrusted(gap.text("source"))) }
+            td.wide { (Excerpt(gap.text("reason"), 300)) }
+        }
+    }
+}
+
+fn render_checkpoint_row(checkpoint: &LakeRow) -> Markup {
+    let root_hex = checkpoint.text("root").trim_start_matches("\\x");
+    html! {
+        tr {
+            td { (time::render_optional_time(checkpoint.time("time"))) }
+            td.number { (format_thousands(checkpoint.number("number"))) }
+            td.number { (format_thousands(checkpoint.number("tree_size"))) }
+            td.wide { code { (Untrusted(root_hex)) } }
+        }
+    }
 }

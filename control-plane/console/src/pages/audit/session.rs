@@ -23,54 +23,92 @@ pub(crate) struct TimelineQuery {
     from: u64,
 }
 
+/// Shows the session `id` and one page of its statements, starting at the record `from`.
 pub(crate) async fn show_timeline(
     Extension(user): CurrentUser,
     Path(id): Path<String>,
     Query(TimelineQuery { from }): Query<TimelineQuery>,
 ) -> PageResult {
-    let mut lake = user.lake_session().await?;
-    let condition = format!("session_id = {}", sql_literal(&id));
-    let session =
-        lake.query_row(format!("SELECT * FROM sessions WHERE {condition} LIMIT 1")).await?;
+    const REFRESH_SECONDS: u32 = 3;
 
-    let query = format!(
-        "SELECT lake_index, time, decision, effect, reason, sqlstate, command_tag, duration_us, ended_at, approval_id, left(statement_text, 400) AS sql \
-         FROM statements WHERE {condition} AND lake_index >= {from} ORDER BY lake_index LIMIT {}",
-        STATEMENTS_MAX + 1
+    let mut lake = user.lake_session().await?;
+    let is_this_session = format!("session_id = {}", sql_literal(&id));
+    let session_query = format!("SELECT * FROM sessions WHERE {is_this_session} LIMIT 1");
+    let session = lake.query_row(session_query).await?;
+
+    // The query asks for one row more than a page, which shows whether there is a next page.
+    let limit = STATEMENTS_MAX + 1;
+    let statements_query = format!(
+        "SELECT lake_index, time, decision, effect, reason, sqlstate, command_tag, duration_us, \
+         ended_at, approval_id, left(statement_text, 400) AS sql FROM statements \
+         WHERE {is_this_session} AND lake_index >= {from} ORDER BY lake_index LIMIT {limit}"
     );
-    let mut statements = lake.query_rows(query).await?;
+    let mut statements = lake.query_rows(statements_query).await?;
     super::add_decided_sql(&mut lake, &mut statements).await?;
 
-    let next = statements.get(STATEMENTS_MAX);
-    let ended_at = session.as_ref().and_then(|row| row.time("ended_at"));
+    let is_first_page = from == 0;
     let timeline = html! {
         @if let Some(session) = &session {
             .columns {
-                section.card {
-                    h2 { "Timeline" }
-                    ol.timeline {
-                        @if from == 0 { li { small { (time::render_optional_time(session.time("time"))) } p { "Connected" } } }
-                        @for row in statements.iter().take(STATEMENTS_MAX) { (render_statement(row)) }
-                        @let disconnected_at = if next.is_none() { ended_at } else { None };
-                        @if let Some(at) = disconnected_at {
-                            li { small { (time::render_time(at)) } p { "Disconnected. " span.muted { (Message(session.text("end_reason"))) } } }
-                        }
-                    }
-                    @if let Some(next) = next { .pages { a.button href={ "?from=" (next.number("lake_index")) } { "Later" } } }
-                }
+                (render_timeline(session, &statements, is_first_page))
                 (render_session(session))
             }
         } @else {
-            .card { (view::empty_state("No record of this session", "Records arrive within a few seconds. You may not be permitted to read those of this session.")) }
+            .card {
+                (view::empty_state(
+                    "No record of this session",
+                    "Records arrive within a few seconds. \
+                     You may not be permitted to read those of this session.",
+                ))
+            }
         }
     };
-
     let content = html! {
-        header.heading { p.muted { a href="/audit" { "Audit log" } " / Session" } h1 { "Session " code { (text::Untrusted(&id)) } } }
+        header.heading {
+            p.muted { a href="/audit" { "Audit log" } " / Session" }
+            h1 { "Session " code { (text::Untrusted(&id)) } }
+        }
         (live_region("timeline", &timeline))
     };
-    let refresh_seconds = if ended_at.is_none() { Some(3) } else { None };
+
+    // The page updates itself until the end of the session is recorded.
+    let has_ended = session.is_some_and(|session| session.time("ended_at").is_some());
+    let refresh_seconds = if has_ended { None } else { Some(REFRESH_SECONDS) };
     Ok(Page::new("Session", content).with_refresh(refresh_seconds))
+}
+
+/// Renders one page of a session's timeline. If there is a next page, its first statement is the
+/// last of `statements`.
+fn render_timeline(session: &LakeRow, statements: &[LakeRow], is_first_page: bool) -> Markup {
+    let first_of_next_page = statements.get(STATEMENTS_MAX);
+    // The end of the session is shown only on the last page.
+    let ended_at = if first_of_next_page.is_none() { session.time("ended_at") } else { None };
+
+    html! {
+        section.card {
+            h2 { "Timeline" }
+            ol.timeline {
+                @if is_first_page {
+                    li {
+                        small { (time::render_optional_time(session.time("time"))) }
+                        p { "Connected" }
+                    }
+                }
+                @for statement in statements.iter().take(STATEMENTS_MAX) {
+                    (render_statement(statement))
+                }
+                @if let Some(ended_at) = ended_at {
+                    li {
+                        small { (time::render_time(ended_at)) }
+                        p { "Disconnected. " span.muted { (Message(session.text("end_reason"))) } }
+                    }
+                }
+            }
+            @if let Some(statement) = first_of_next_page {
+                .pages { a.button href={ "?from=" (statement.number("lake_index")) } { "Later" } }
+            }
+        }
+    }
 }
 
 fn render_statement(row: &LakeRow) -> Markup {

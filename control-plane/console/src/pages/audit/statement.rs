@@ -55,84 +55,155 @@ fn render_sql(row: &LakeRow, approval: Option<&LakeRow>) -> Markup {
     )
 }
 
+/// Shows the statement at `index` in the lake, with its approval and its inclusion proof.
 pub(crate) async fn show_statement(
     Extension(user): CurrentUser,
     Path(index): Path<u64>,
 ) -> PageResult {
+    const REFRESH_SECONDS: u32 = 2;
+
     let mut lake = user.lake_session().await?;
-    let row =
-        lake.query_row(format!("SELECT * FROM statements WHERE lake_index = {index}")).await?;
-    let row = row.ok_or_else(|| {
-        PageError::not_found("This statement does not exist, or you may not read its record.")
-    })?;
-
-    let query = format!(
-        "SELECT schema_name, relation_name, column_name, operation, tag, masked FROM access \
-         WHERE source = {} AND seq = {} AND time = {} ORDER BY tag IS NULL, 1, 2, 3, 4 LIMIT {}",
-        sql_literal(row.text("source")),
-        row.number("seq"),
-        sql_timestamp(row.time("time").unwrap_or(0)),
-        COLUMNS_MAX + 1,
-    );
-    let columns = lake.query_rows(query).await?;
-
-    let approval_id = row.text("approval_id");
-    let approval = if approval_id.is_empty() {
-        None
-    } else {
-        let query = format!(
-            "SELECT status, confirmed_by, approved_by, denied_by, statement_id, statement_text FROM approvals WHERE approval_id = {}",
-            sql_literal(approval_id)
-        );
-        lake.query_row(query).await?
+    let query = format!("SELECT * FROM statements WHERE lake_index = {index}");
+    let Some(statement) = lake.query_row(query).await? else {
+        let message = "This statement does not exist, or you may not read its record.";
+        return Err(PageError::not_found(message));
     };
+    let columns = load_used_columns(&mut lake, &statement).await?;
+    let approval = load_approval(&mut lake, statement.text("approval_id")).await?;
 
-    let (proof, is_final) = render_proof_section(&user, &mut lake, &row, &columns).await;
+    let actor = text::render_actor(statement.text("actor_user"), statement.text("on_behalf_of"));
+    let (proof, is_proof_final) =
+        render_proof_section(&user, &mut lake, &statement, &columns).await;
+
     let content = html! {
         header.heading {
             p.muted { a href="/audit" { "Audit log" } " / Record " (format_thousands(index)) }
-            h1 { "Statement by " (text::render_actor(row.text("actor_user"), row.text("on_behalf_of"))) }
+            h1 { "Statement by " (actor) }
         }
         .columns {
             section.card {
                 h2 { "Statement" }
-                (render_sql(&row, approval.as_ref()))
-                (render_statement_details(&row, approval.as_ref()))
+                (render_sql(&statement, approval.as_ref()))
+                (render_statement_details(&statement, approval.as_ref()))
             }
             .stack {
-                section.card { h2 { "Inclusion proof" } (live_region("proof", &proof)) }
-                @if !columns.is_empty() { section.card { h2 { "Data used" } (column_table(&columns)) } }
+                section.card {
+                    h2 { "Inclusion proof" }
+                    (live_region("proof", &proof))
+                }
+                @if !columns.is_empty() {
+                    section.card {
+                        h2 { "Data used" }
+                        (column_table(&columns))
+                    }
+                }
             }
         }
     };
-    let refresh_seconds = if is_final { None } else { Some(2) };
+
+    // The page updates itself while the proof is not available yet.
+    let refresh_seconds = if is_proof_final { None } else { Some(REFRESH_SECONDS) };
     Ok(Page::new("Statement", content).with_refresh(refresh_seconds))
 }
 
+/// Returns the rows of `access` that belong to `statement`, with the tagged columns first.
+async fn load_used_columns(
+    lake: &mut LakeSession,
+    statement: &LakeRow,
+) -> PageResult<Vec<LakeRow>> {
+    let query = format!(
+        "SELECT schema_name, relation_name, column_name, operation, tag, masked FROM access \
+         WHERE source = {} AND seq = {} AND time = {} ORDER BY tag IS NULL, 1, 2, 3, 4 LIMIT {}",
+        sql_literal(statement.text("source")),
+        statement.number("seq"),
+        sql_timestamp(statement.time("time").unwrap_or(0)),
+        COLUMNS_MAX + 1,
+    );
+    lake.query_rows(query).await
+}
+
+/// Returns the approval request `id`. A statement that needed none has an empty `id`.
+async fn load_approval(lake: &mut LakeSession, id: &str) -> PageResult<Option<LakeRow>> {
+    if id.is_empty() {
+        return Ok(None);
+    }
+
+    let query = format!(
+        "SELECT status, confirmed_by, approved_by, denied_by, statement_id, statement_text \
+         FROM approvals WHERE approval_id = {}",
+        sql_literal(id)
+    );
+    lake.query_row(query).await
+}
+
+/// Renders the facts about the statement in `row`. `approval` is its row of `approvals`, if any.
 fn render_statement_details(row: &LakeRow, approval: Option<&LakeRow>) -> Markup {
+    const BIND_VALUES_CHARS_MAX: usize = 2_000;
+
+    // These entries say what was decided, and what became of the statement.
+    let decision = html! {
+        (crate::pages::audit::decision_badge(row)) " " (Untrusted(row.text("reason")))
+    };
+    let rules = row.text("rules").split(',').filter(|rule| !rule.is_empty());
+    let outcome = match row.text("effect") {
+        "forwarded" => render_result(row),
+        "dry_run" => html! { "A dry run on a separate connection. It was rolled back." },
+        _ => html! { "Not sent to the database." },
+    };
+    let bind_values = row.text("bind_values");
+    let has_bind_values = !matches!(bind_values, "" | "[]");
+
+    // These entries say where the statement came from.
+    let delegation_id = row.text("delegation_id");
+    let session_id = row.text("session_id");
+    let database = format!("{} in {}", row.text("database"), row.text("environment"));
+    let recorded_by =
+        format!("{}, under configuration epoch {}", row.text("source"), row.text("epoch"));
+
     html! {
         dl.facts {
-            (detail_entry("Decision", &html! { (crate::pages::audit::decision_badge(row)) " " (Untrusted(row.text("reason"))) }))
-            (detail_entry("Rules", &html! { @for rule in row.text("rules").split(',').filter(|it| !it.is_empty()) { code.chip { (Untrusted(rule)) } " " } }))
-            (detail_entry("Approval", &html! {
-                @if row.text("approval_id").is_empty() { "None" } @else {
-                    @if let Some(approval) = approval { (view::status_badge(approval.text("status"))) (render_voters(approval)) }
-                    a href={ "/approvals/" (row.text("approval_id")) } { (Untrusted(row.text("approval_id"))) }
-                }
-            }))
-            (detail_entry("Outcome", &html! { @if row.text("effect") == "forwarded" { (render_result(row)) } @else if row.text("effect") == "dry_run" { "A dry run on a separate connection. It was rolled back." } @else { "Not sent to the database." } }))
-            @if !matches!(row.text("bind_values"), "" | "[]") { (detail_entry("Parameter values", &html! { code { (Excerpt(row.text("bind_values"), 2_000)) } })) }
-            @if !row.text("delegation_id").is_empty() {
-                (detail_entry("Purpose", &html! { a href=(view::query_url("/agents", &[("delegation", row.text("delegation_id"))])) { (Untrusted(row.text("purpose"))) } }))
+            (detail_entry("Decision", &decision))
+            (detail_entry("Rules", &view::chips(rules)))
+            (detail_entry("Approval", &render_approval(row.text("approval_id"), approval)))
+            (detail_entry("Outcome", &outcome))
+            @if has_bind_values {
+                (detail_entry("Parameter values", &html! {
+                    code { (Excerpt(bind_values, BIND_VALUES_CHARS_MAX)) }
+                }))
+            }
+
+            // Only an agent's statement has a delegation, which states its purpose.
+            @if !delegation_id.is_empty() {
+                @let delegation_url = view::query_url("/agents", &[("delegation", delegation_id)]);
+                (detail_entry("Purpose", &html! {
+                    a href=(delegation_url) { (Untrusted(row.text("purpose"))) }
+                }))
             }
             (detail_entry("Time", &time::render_optional_time(row.time("time"))))
-            (text_detail_entry("Database", &format!("{} in {}", row.text("database"), row.text("environment"))))
+            (text_detail_entry("Database", &database))
             (text_detail_entry("Database role", row.text("database_role")))
             (text_detail_entry("Application", row.text("application_name")))
             (text_detail_entry("Client address", row.text("client_address")))
-            (detail_entry("Session", &html! { a href={ "/audit/sessions/" (row.text("session_id")) } { (Untrusted(row.text("session_id"))) } }))
-            (text_detail_entry("Recorded by", &format!("{}, under configuration epoch {}", row.text("source"), row.text("epoch"))))
+            (detail_entry("Session", &html! {
+                a href={ "/audit/sessions/" (session_id) } { (Untrusted(session_id)) }
+            }))
+            (text_detail_entry("Recorded by", &recorded_by))
         }
+    }
+}
+
+/// Renders a link to the approval request `id`, with its status and voters if its row is known.
+fn render_approval(id: &str, approval: Option<&LakeRow>) -> Markup {
+    if id.is_empty() {
+        return html! { "None" };
+    }
+
+    html! {
+        @if let Some(approval) = approval {
+            (view::status_badge(approval.text("status")))
+            (render_voters(approval))
+        }
+        a href={ "/approvals/" (id) } { (Untrusted(id)) }
     }
 }
 
@@ -172,19 +243,21 @@ async fn load_record_proof(
     .await
 }
 
-/// Checks that the proven record says what the page shows. The page reads the lake's derived tables,
-/// which no checkpoint covers.
+/// Checks that the proven record says what the page shows in `row` and `columns`. The page reads
+/// the lake's derived tables, which no checkpoint covers.
 fn check_proof_matches_row(
     proof: &RecordProof,
     row: &LakeRow,
     columns: &[LakeRow],
 ) -> Result<(), LakeError> {
-    let differs = || LakeError("the lake's tables differ from the signed record".to_owned());
-    let Ok(Record { at, body: RecordBody::Intent(intent), .. }) = Record::decode(&proof.record)
+    let mismatch = || LakeError("the lake's tables differ from the signed record".to_owned());
+    let Ok(Record { at: signed_time, body: RecordBody::Intent(intent), .. }) =
+        Record::decode(&proof.record)
     else {
-        return Err(differs());
+        return Err(mismatch());
     };
 
+    // Format the signed values as the lake's tables show them.
     let session = &intent.session;
     let profile = &intent.profile;
     let on_behalf_of: Vec<String> = session.on_behalf_of.iter().map(ToString::to_string).collect();
@@ -193,7 +266,7 @@ fn check_proof_matches_row(
         None => (String::new(), String::new()),
     };
     let approval_id = intent.approval.as_ref().map(ToString::to_string).unwrap_or_default();
-    let fields = [
+    let signed_fields = [
         ("statement_id", intent.statement.to_string()),
         ("actor_user", session.principal.to_string()),
         ("on_behalf_of", on_behalf_of.join(",")),
@@ -206,89 +279,120 @@ fn check_proof_matches_row(
         ("approval_id", approval_id),
     ];
 
-    let has_text = match &profile.text {
+    let fields_match = signed_fields.iter().all(|(column, value)| row.text(column) == value);
+    let time_matches = row.time("time") == Some(signed_time.0);
+    let text_matches = match &profile.text {
         TextValue::Clear(text) => row.text("statement_text") == text,
-        // The lake shows a placeholder such as `(redacted)`.
+        // Without a clear text, the lake shows a placeholder such as `(redacted)`.
         _ => row.text("statement_text").starts_with('('),
     };
+    let columns_match = columns.iter().all(|column| is_recorded_access(column, profile));
 
-    let has_fields = fields.iter().all(|(column, value)| row.text(column) == value);
-    if !has_fields || row.time("time") != Some(at.0) || !has_text {
-        return Err(differs());
+    if fields_match && time_matches && text_matches && columns_match {
+        Ok(())
+    } else {
+        Err(mismatch())
     }
-
-    for shown in columns {
-        let column_name = shown.text("column_name");
-        if column_name.is_empty() {
-            continue;
-        }
-
-        let relations =
-            if shown.text("operation") == "read" { &profile.reads } else { &profile.writes };
-        let same_relations = relations.iter().filter(|access| {
-            access.schema == shown.text("schema_name")
-                && access.relation == shown.text("relation_name")
-        });
-        let is_masked = shown.text("masked") == "t";
-        let is_recorded = same_relations
-            .flat_map(|access| &access.columns)
-            .any(|column| column.name == column_name && column.masked == is_masked);
-        if !is_recorded {
-            return Err(differs());
-        }
-    }
-    Ok(())
 }
 
-/// Returns the proof's markup, and false if a later attempt may show more.
+/// Returns true if `profile` records the column that a row of `access` shows, masked in the same
+/// way. A row that names no column is not checked.
+fn is_recorded_access(row: &LakeRow, profile: &writ_audit::StatementProfile) -> bool {
+    let column_name = row.text("column_name");
+    if column_name.is_empty() {
+        return true;
+    }
+
+    let relations = if row.text("operation") == "read" { &profile.reads } else { &profile.writes };
+    let same_relations = relations.iter().filter(|access| {
+        access.schema == row.text("schema_name") && access.relation == row.text("relation_name")
+    });
+    let is_masked = row.text("masked") == "t";
+    same_relations
+        .flat_map(|access| &access.columns)
+        .any(|column| column.name == column_name && column.masked == is_masked)
+}
+
+/// Loads and verifies the inclusion proof of the statement in `row`. Returns its markup, and false
+/// if a later attempt may show more.
 async fn render_proof_section(
     user: &SignedInUser,
     lake: &mut LakeSession,
     row: &LakeRow,
     columns: &[LakeRow],
 ) -> (Markup, bool) {
-    let index = row.number("lake_index");
-    if lake.readable_record_scope().is_some() {
-        return (
-            html! { p.muted { "Only auditors and administrators can read the checkpoints that prove a record." } },
-            true,
-        );
+    const FINAL: bool = true;
+    const RETRY_LATER: bool = false;
+
+    let reads_all_records = lake.readable_record_scope().is_none();
+    if !reads_all_records {
+        let text = "Only auditors and administrators can read the checkpoints that prove a record.";
+        return (html! { p.muted { (text) } }, FINAL);
     }
 
+    let index = row.number("lake_index");
     let loading = load_record_proof(&user.console, lake, index);
     let Ok(loaded) = tokio::time::timeout(PROOF_WAIT, loading).await else {
-        let notice = html! { p.notice.neutral { "Building the proof. The first proof after a restart reads the hashes of all earlier records." } };
-        return (notice, false);
+        let text = "Building the proof. \
+                    The first proof after a restart reads the hashes of all earlier records.";
+        return (html! { p.notice.neutral { (text) } }, RETRY_LATER);
     };
     let proof = match loaded {
         Ok(Some(proof)) => proof,
         Ok(None) => {
-            let notice = html! { p.notice.neutral { "No checkpoint covers this record yet. The lake signs one every few seconds." } };
-            return (notice, false);
+            let text =
+                "No checkpoint covers this record yet. The lake signs one every few seconds.";
+            return (html! { p.notice.neutral { (text) } }, RETRY_LATER);
         }
-        Err(error) => return (error.render_notice(), true),
+        Err(error) => return (error.render_notice(), FINAL),
     };
 
-    let checkpoint = &proof.checkpoint.content;
+    // The proof must be valid, and its record must be the one that the page shows.
+    let verification = proof.verify().and_then(|()| check_proof_matches_row(&proof, row, columns));
     let markup = html! {
-        @match proof.verify().and_then(|()| check_proof_matches_row(&proof, row, columns)) {
-            Ok(()) => p.notice.good { strong { "Verified. " } "This record is in a checkpoint that the lake signed." },
-            Err(error) => p.notice.bad role="alert" { strong { "Verification failed. " } (Message(&error.0)) " Run " code { "writ audit verify" } "." },
+        @if let Err(error) = &verification {
+            p.notice.bad role="alert" {
+                strong { "Verification failed. " }
+                (Message(&error.0)) " Run " code { "writ audit verify" } "."
+            }
+        } @else {
+            p.notice.good {
+                strong { "Verified. " } "This record is in a checkpoint that the lake signed."
+            }
         }
+        (render_proof_details(&proof))
+        p { a.button href={ "/audit/statements/" (index) "/proof" } { "Download proof" } }
+    };
+    (markup, FINAL)
+}
+
+/// Renders the checkpoint, the signing key and the Merkle path of `proof`.
+fn render_proof_details(proof: &RecordProof) -> Markup {
+    let checkpoint = &proof.checkpoint.content;
+    let checkpoint_summary = format!(
+        "Number {}, over {}",
+        format_thousands(checkpoint.number),
+        pluralize(checkpoint.tree_size, "record")
+    );
+    let public_key = html! {
+        code { (proof.key) } " " span.muted { "(key " (proof.checkpoint.key) ")" }
+    };
+
+    html! {
         dl.facts {
-            (text_detail_entry("Checkpoint", &format!("Number {}, over {}", format_thousands(checkpoint.number), pluralize(checkpoint.tree_size, "record"))))
+            (text_detail_entry("Checkpoint", &checkpoint_summary))
             (detail_entry("Signed", &time::render_time(checkpoint.at.0)))
             (detail_entry("Merkle root", &html! { code { (checkpoint.root) } }))
-            (detail_entry("Public key", &html! { code { (proof.key) } " " span.muted { "(key " (proof.checkpoint.key) ")" } }))
+            (detail_entry("Public key", &public_key))
         }
         details {
             summary { "Path from the record to the root" }
-            ol.hashes { @for hash in &proof.path { li { code { (hash) } } } }
+            ol.hashes {
+                @for hash in &proof.path { li { code { (hash) } } }
+            }
         }
         p.hint { "The key comes from the lake. Compare it with your own copy." }
-        p { a.button href={ "/audit/statements/" (index) "/proof" } { "Download proof" } }
-    };
-    (markup, true)
+    }
 }
 
 pub(crate) async fn download_proof(

@@ -59,96 +59,121 @@ fn review_item(open: &OpenReviews) -> Option<Item> {
     Some(Item { tone, label, text, url: reviews::PATH.to_owned() })
 }
 
+/// Returns the dashboard's items about approval requests: those that the user can decide,
+/// unreviewed emergency access, and services in observe mode.
 async fn request_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
     let request = v1::ListApprovalsRequest { all: true, recent: 0 };
-    let approvals =
-        user.control_plane_client().list_approvals(request).await?.into_inner().approvals;
+    let reply = user.control_plane_client().list_approvals(request).await?;
+    let approvals = reply.into_inner().approvals;
 
+    // Ordinary requests share one item. Emergency access is listed separately below.
     let mut items = Vec::new();
-    let waiting = approvals
+    let waiting_count = approvals
         .iter()
         .filter(|approval| can_vote_now(approval) && !approval.awaits_review())
-        .count() as u64;
-    if waiting > 0 {
-        let text = html! { (pluralize(waiting, "request")) " for you to decide" };
+        .count();
+    if waiting_count > 0 {
+        let text = html! { (pluralize(waiting_count as u64, "request")) " for you to decide" };
         items.push(Item { tone: Tone::Warning, label: "Waiting", text, url: "/inbox".to_owned() });
     }
 
     for approval in &approvals {
         let url = format!("/approvals/{}", approval.id);
-        let is_observed = approval.is_for_observe_mode() && approval.access_ends_at_micros != 0;
+        let grants_access_now = approval.access_ends_at_micros != 0;
+        let is_observing = approval.is_for_observe_mode() && grants_access_now;
+
         if approval.awaits_review() {
             let text = html! { (Untrusted(&approval.summary)) };
             items.push(Item { tone: Tone::Bad, label: "Needs review", text, url });
-        } else if is_observed && let Some(request) = &approval.request {
-            let text = html! { (PrincipalName(&request.principal)) " runs statements that policy would hold, until " (time::render_time(approval.access_ends_at_micros)) };
+        } else if is_observing && let Some(request) = &approval.request {
+            let text = html! {
+                (PrincipalName(&request.principal))
+                " runs statements that policy would hold, until "
+                (time::render_time(approval.access_ends_at_micros))
+            };
             items.push(Item { tone: Tone::Warning, label: "Observe mode", text, url });
         }
     }
     Ok(items)
 }
 
+/// Returns the dashboard's items about unhealthy nodes, open alerts and failing channels, as far
+/// as the user may see them.
 async fn system_items(user: &SignedInUser) -> PageResult<Vec<Item>> {
+    const PROBLEM_CHARS_MAX: usize = 120;
+    const SUMMARY_CHARS_MAX: usize = 160;
+
     let mut items = Vec::new();
     let mut client = user.control_plane_client();
-    let url = || "/system".to_owned();
 
     if user.is_in_any_group(OPERATORS) {
+        // A node is behind for a moment after every change, so no epoch is required of it here.
+        let required_epoch = 0;
         let fleet = client.list_edges(v1::Empty {}).await?.into_inner();
         for node in &fleet.edges {
-            // A node is behind for a moment after every change.
-            let (tone, label, details) = node_health(node, 0);
-            let text = html! { (Untrusted(&node.id)) @if !details.is_empty() { ": " (Excerpt(&details, 120)) } };
-            if tone != Tone::Good {
-                items.push(Item { tone, label, text, url: url() });
+            let (tone, label, details) = node_health(node, required_epoch);
+            if tone == Tone::Good {
+                continue;
             }
+            let text = html! {
+                (Untrusted(&node.id))
+                @if !details.is_empty() { ": " (Excerpt(&details, PROBLEM_CHARS_MAX)) }
+            };
+            items.push(Item { tone, label, text, url: "/system".to_owned() });
         }
     }
 
     if user.is_in_any_group(READERS) {
+        // The default request lists only the open alerts.
         let mut monitoring = user.console.monitoring_client(user);
         let request = v1::ListAlertsRequest::default();
         let alerts = monitoring.list_alerts(request).await?.into_inner().alerts;
         for alert in alerts.iter().filter(|alert| alert.severity != "low").take(ALERTS_MAX) {
-            items.push(Item {
-                tone: crate::pages::alerts::describe_severity(&alert.severity).0,
-                label: "Alert",
-                text: html! { (Excerpt(&alert.summary, 160)) },
-                url: format!("/alerts/{}", alert.number),
-            });
+            let (tone, _) = crate::pages::alerts::describe_severity(&alert.severity);
+            let text = html! { (Excerpt(&alert.summary, SUMMARY_CHARS_MAX)) };
+            let url = format!("/alerts/{}", alert.number);
+            items.push(Item { tone, label: "Alert", text, url });
         }
 
+        // A channel has a problem if its latest delivery failed.
         let channels = client.list_channels(v1::Empty {}).await?.into_inner().channels;
         for channel in channels.iter().filter(|channel| !channel.problem.is_empty()) {
-            let text = html! { (Untrusted(&channel.name)) ": " (Excerpt(&channel.problem, 120)) };
-            items.push(Item { tone: Tone::Warning, label: "Channel failing", text, url: url() });
+            let text = html! {
+                (Untrusted(&channel.name)) ": " (Excerpt(&channel.problem, PROBLEM_CHARS_MAX))
+            };
+            let url = "/system".to_owned();
+            items.push(Item { tone: Tone::Warning, label: "Channel failing", text, url });
         }
     }
 
     Ok(items)
 }
 
+/// Returns the dashboard's items about the audit log of the period in `filter`.
 async fn audit_items(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult<Vec<Item>> {
-    let denied = AuditFilter { decision: "deny".to_owned(), ..filter.clone() };
+    // The principals with the most refused statements get one item each.
+    let denied_filter = AuditFilter { decision: "deny".to_owned(), ..filter.clone() };
+    let denied_statements = denied_filter.statements_from_where_sql()?;
     let query = format!(
-        "SELECT actor_user, count(*) AS n FROM {} GROUP BY 1 HAVING count(*) >= {REFUSALS_MIN} ORDER BY n DESC, 1 LIMIT 3",
-        denied.statements_from_where_sql()?
+        "SELECT actor_user, count(*) AS n FROM {denied_statements} \
+         GROUP BY 1 HAVING count(*) >= {REFUSALS_MIN} ORDER BY n DESC, 1 LIMIT 3"
     );
     let refusals = lake.query_rows(query).await?;
 
     let mut items = Vec::new();
     for row in &refusals {
         let actor = row.text("actor_user");
-        let text =
-            html! { (PrincipalName(actor)) " was refused " (pluralize(row.number("n"), "time")) };
-        let url = denied.statements_url(|filter| actor.clone_into(&mut filter.actor));
+        let times = pluralize(row.number("n"), "time");
+        let text = html! { (PrincipalName(actor)) " was refused " (times) };
+        let url = AuditFilter { actor: actor.to_owned(), ..denied_filter.clone() }.url("/audit");
         items.push(Item { tone: Tone::Warning, label: "Many refusals", text, url });
     }
 
-    let gaps_source = format!("gaps WHERE kind = 'gap' AND {}", filter.period_condition()?);
-    let gaps = lake.count_rows(&gaps_source).await?;
-    if gaps > 0 {
-        let text = html! { "The audit log has " (pluralize(gaps, "gap")) };
+    // Gaps are counted over all environments, so only the period applies to them.
+    let gaps_in_period = format!("gaps WHERE kind = 'gap' AND {}", filter.period_condition()?);
+    let gap_count = lake.count_rows(&gaps_in_period).await?;
+    if gap_count > 0 {
+        let text = html! { "The audit log has " (pluralize(gap_count, "gap")) };
         let period = AuditFilter { from: filter.from.clone(), ..AuditFilter::default() };
         let url = period.url("/audit/completeness");
         items.push(Item { tone: Tone::Bad, label: "Records lost", text, url });

@@ -63,42 +63,57 @@ struct StatementCounts {
 }
 
 impl StatementCounts {
+    /// Counts the statements that match `filter`, in total and for each column of the chart. All
+    /// times are in microseconds.
     async fn load(lake: &mut LakeSession, filter: &AuditFilter, now: i64) -> PageResult<Self> {
-        let source = filter.statements_from_where_sql()?;
-        let query = format!(
-            "SELECT decision, actor_kind, count(*) AS n, min(time) AS first FROM {source} GROUP BY 1, 2"
+        let from_where = filter.statements_from_where_sql()?;
+        let totals_query = format!(
+            "SELECT decision, actor_kind, count(*) AS n, min(time) AS first \
+             FROM {from_where} GROUP BY 1, 2"
         );
-        let groups = lake.query_rows(query).await?;
+        let groups = lake.query_rows(totals_query).await?;
 
-        // The chart starts at the first statement, so that a new installation has more than one column.
-        let first = groups.iter().filter_map(|row| row.time("first")).min().unwrap_or(now).min(now);
+        // The chart starts at the first statement, so that a new installation has several columns.
+        let first_statement_time = groups.iter().filter_map(|row| row.time("first")).min();
+        let start = first_statement_time.unwrap_or(now).min(now);
+
+        // A column covers the shortest interval for which the chart does not get too many columns.
         let interval = INTERVALS
             .into_iter()
-            .find(|interval| now / interval - first / interval < CHART_COLUMNS_MAX)
+            .find(|interval| now / interval - start / interval < CHART_COLUMNS_MAX)
             .unwrap_or(2 * DAY);
 
-        let query = format!(
-            "SELECT floor(extract(epoch FROM time) / {})::bigint AS bucket, decision, count(*) AS n FROM {source} GROUP BY 1, 2",
-            interval / SECOND
+        // A bucket is the number of an interval, counted from the Unix epoch.
+        let interval_seconds = interval / SECOND;
+        let buckets_query = format!(
+            "SELECT floor(extract(epoch FROM time) / {interval_seconds})::bigint AS bucket, \
+             decision, count(*) AS n FROM {from_where} GROUP BY 1, 2"
         );
-        let rows = lake.query_rows(query).await?;
+        let bucket_rows = lake.query_rows(buckets_query).await?;
 
+        // A short history is padded with empty columns at its start.
         let last_bucket = now / interval;
-        let first_bucket = (first / interval).min(last_bucket + 1 - CHART_COLUMNS_MIN);
+        let first_bucket = (start / interval).min(last_bucket + 1 - CHART_COLUMNS_MIN);
         let mut columns = Vec::new();
         for bucket in first_bucket..=last_bucket {
-            let bucket_name = bucket.to_string();
-            let mut segments = Vec::new();
-            for (decision, label, tone) in DECISIONS {
-                let row = rows.iter().find(|row| {
-                    row.text("bucket") == bucket_name && row.text("decision") == decision
-                });
-                let count = row.map_or(0, |row| row.number("n"));
-                segments.push((label, tone, count));
-            }
+            let segments = Self::segments_of_bucket(&bucket_rows, bucket);
             columns.push(ChartColumn { start: bucket * interval, segments });
         }
         Ok(Self { groups, interval, columns })
+    }
+
+    /// Returns the label, the colour and the number of statements of each decision in `bucket`.
+    fn segments_of_bucket(rows: &[LakeRow], bucket: i64) -> Vec<(&'static str, Tone, u64)> {
+        let bucket_text = bucket.to_string();
+        let mut segments = Vec::new();
+        for (decision, label, tone) in DECISIONS {
+            let row = rows
+                .iter()
+                .find(|row| row.text("bucket") == bucket_text && row.text("decision") == decision);
+            let count = row.map_or(0, |row| row.number("n"));
+            segments.push((label, tone, count));
+        }
+        segments
     }
 
     /// Returns the number of statements with this decision and kind. An empty value matches all.
@@ -113,19 +128,20 @@ impl StatementCounts {
     }
 }
 
+/// Shows the activity of the chosen period, in one environment or in all of them.
 pub(crate) async fn show_dashboard(
     Extension(user): CurrentUser,
     Query(query): Query<DashboardQuery>,
 ) -> PageResult {
     let period = query.period.as_deref().unwrap_or("24h");
-    let Some(&(_, _, length)) = PERIODS.iter().find(|(name, ..)| *name == period) else {
+    let Some(&(_, _, period_length)) = PERIODS.iter().find(|(name, ..)| *name == period) else {
         return Err(PageError::invalid("the period must be 1h, 24h, 7d, 30d or 90d"));
     };
 
-    // The lake records each distinct query, so the start moves in steps.
+    // The lake records each distinct query, so the start is rounded down and moves only in steps.
     let now = user.now();
-    let step = if length > HOUR { HOUR } else { MINUTE };
-    let from = (now - length) / step * step;
+    let step = if period_length > HOUR { HOUR } else { MINUTE };
+    let from = (now - period_length) / step * step;
     let filter = AuditFilter {
         from: time::format_iso(from),
         environment: query.environment,
@@ -135,6 +151,9 @@ pub(crate) async fn show_dashboard(
     let mut lake = user.lake_session().await?;
     let attention = attention::render(&user, &mut lake, &filter).await?;
     let counts = StatementCounts::load(&mut lake, &filter, now).await?;
+    let sensitive_data = render_sensitive_data(&mut lake, &filter).await?;
+    let completeness = render_completeness(&user, &mut lake, &filter).await?;
+    let approvals = render_approvals(&mut lake, &filter).await?;
 
     let panels = html! {
         (attention)
@@ -142,25 +161,31 @@ pub(crate) async fn show_dashboard(
         (render_totals(&counts, &filter))
         (render_timeline(&counts, &filter))
         .columns.even {
-            (render_sensitive_data(&mut lake, &filter).await?)
-            .stack { (render_counts_by_actor_kind(&counts, &filter)) (render_completeness(&user, &mut lake, &filter).await?) }
+            (sensitive_data)
+            .stack {
+                (render_counts_by_actor_kind(&counts, &filter))
+                (completeness)
+            }
         }
-        (render_approvals(&mut lake, &filter).await?)
+        (approvals)
         p.hint { "From " (time::render_time(from)) " to " (time::render_time(now)) }
     };
 
+    let period_choices = PERIODS.map(|(name, label, _)| (name, label));
+    let environment_filter = render_environment_filter(&user, &filter.environment).await?;
     let content = html! {
         .toolbar {
             (view::heading("Dashboard", "Activity in all databases behind Writ."))
             form.filters action="/dashboard" data-submit-on-change {
-                (view::select("Period", "period", period, PERIODS.map(|(name, label, _)| (name, label))))
-                (render_environment_filter(&user, &filter.environment).await?)
+                (view::select("Period", "period", period, period_choices))
+                (environment_filter)
                 button { "Apply" }
             }
         }
         (live_region("panels", &panels))
     };
 
+    // The page is updated more often while a column of the chart covers less than a minute.
     let refresh_seconds = if counts.interval < MINUTE { 10 } else { 60 };
     Ok(Page::new("Dashboard", content).with_refresh(Some(refresh_seconds)))
 }
@@ -186,18 +211,17 @@ fn render_totals(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
     }
 }
 
+/// Renders the statements over time as a chart, and as a table with the same numbers.
 fn render_timeline(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
     let interval = time::format_duration(counts.interval);
+    let chart_description =
+        format!("Statements per {interval}, by decision. The table below has the numbers.");
+
+    // The table lists the newest interval first, and omits the empty ones.
+    let headings = ["From", "#Allowed", "#Masked", "#Held", "#Denied"];
     let rows = html! {
-        @for column in counts.columns.iter().rev().filter(|it| it.total() > 0) {
-            @let from = time::format_iso(column.start).max(filter.from.clone());
-            @let slice = AuditFilter { from, to: time::format_iso(column.start + counts.interval), ..filter.clone() };
-            tr {
-                td { (time::render_time(column.start)) }
-                @for ((decision, ..), (.., count)) in DECISIONS.iter().zip(&column.segments) {
-                    td.number { (count_link(*count, &slice.statements_url(|it| (*decision).clone_into(&mut it.decision)))) }
-                }
-            }
+        @for column in counts.columns.iter().rev() {
+            @if column.total() > 0 { (render_timeline_row(column, counts.interval, filter)) }
         }
     };
 
@@ -205,13 +229,37 @@ fn render_timeline(counts: &StatementCounts, filter: &AuditFilter) -> Markup {
         section.card {
             h2 { "Statements by decision " span.muted { "per " (interval) } }
             @if counts.groups.is_empty() {
-                (view::empty_state("No statements in this period", "Statements appear a few seconds after a client sends them through an edge. For sample traffic, start Writ with `writ dev --demo`."))
+                (view::empty_state(
+                    "No statements in this period",
+                    "Statements appear a few seconds after a client sends them through an edge. \
+                     For sample traffic, start Writ with `writ dev --demo`.",
+                ))
             } @else {
-                (chart::draw_stacked_columns(&format!("Statements per {interval}, by decision. The table below has the numbers."), &counts.columns))
+                (chart::draw_stacked_columns(&chart_description, &counts.columns))
                 details #timeline {
                     summary { "Show as a table" }
-                    (view::table("Statements over time", &["From", "#Allowed", "#Masked", "#Held", "#Denied"], &rows))
+                    (view::table("Statements over time", &headings, &rows))
                 }
+            }
+        }
+    }
+}
+
+/// Renders one column of the chart as a table row, in which each number links to its statements.
+fn render_timeline_row(column: &ChartColumn, interval: i64, filter: &AuditFilter) -> Markup {
+    // The first column may start before the period does.
+    let from = time::format_iso(column.start).max(filter.from.clone());
+    let to = time::format_iso(column.start + interval);
+    let column_filter = AuditFilter { from, to, ..filter.clone() };
+    let statements_url = |decision: &str| {
+        AuditFilter { decision: decision.to_owned(), ..column_filter.clone() }.url("/audit")
+    };
+
+    html! {
+        tr {
+            td { (time::render_time(column.start)) }
+            @for ((decision, ..), (.., count)) in DECISIONS.into_iter().zip(&column.segments) {
+                td.number { (count_link(*count, &statements_url(decision))) }
             }
         }
     }
@@ -248,116 +296,179 @@ pub(super) fn render_read_count_cells(row: Option<&LakeRow>, filter: &AuditFilte
     }
 }
 
+/// Renders the numbers of masked and unmasked reads, in total and for the most read columns.
 async fn render_sensitive_data(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult<Markup> {
-    let source =
+    let from_where =
         format!("access WHERE {} AND {SENSITIVE_READ_CONDITION}", filter.common_conditions()?);
     let query = format!(
-        "SELECT database, schema_name, relation_name, column_name, max(tag) AS tag, {READ_COUNTS_SQL} FROM {source} \
-         GROUP BY 1, 2, 3, 4 ORDER BY unmasked_reads DESC, masked_reads DESC, 1, 2, 3, 4 LIMIT {SENSITIVE_COLUMNS_MAX}"
+        "SELECT database, schema_name, relation_name, column_name, max(tag) AS tag, \
+         {READ_COUNTS_SQL} FROM {from_where} GROUP BY 1, 2, 3, 4 \
+         ORDER BY unmasked_reads DESC, masked_reads DESC, 1, 2, 3, 4 LIMIT {SENSITIVE_COLUMNS_MAX}"
     );
     let columns = lake.query_rows(query).await?;
 
-    // Records keep arriving, so the totals come second. They are then never below a row.
-    let totals = lake.query_row(format!("SELECT {READ_COUNTS_SQL} FROM {source}")).await?;
-
-    let rows = html! {
-        @for row in &columns {
-            @let [database, schema, table, column] = ["database", "schema_name", "relation_name", "column_name"].map(|it| row.text(it).to_owned());
-            tr {
-                th.name scope="row" { code { (Untrusted(&table)) "." (Untrusted(&column)) } small { (Untrusted(&database)) " · " (Untrusted(row.text("tag"))) } }
-                (render_read_count_cells(Some(row), &AuditFilter { database, schema, table, column, ..filter.clone() }))
-            }
-        }
+    // Records keep arriving, so the totals are read second. They are then never below a row.
+    let totals = lake.query_row(format!("SELECT {READ_COUNTS_SQL} FROM {from_where}")).await?;
+    let render_total = |masking: &str, label: &str| {
+        let count = totals.as_ref().map_or(0, |row| row.number(&format!("{masking}_reads")));
+        let url = AuditFilter { sensitive: masking.to_owned(), ..filter.clone() }.url("/audit");
+        render_stat_tile(&url, label, None, &format_thousands(count))
     };
+
+    let headings = ["Column", "#Masked", "#Unmasked"];
+    let rows = html! { @for column in &columns { (render_sensitive_column_row(column, filter)) } };
 
     Ok(html! {
         section.card {
             h2 { "Statements that read sensitive data" }
             .figures {
-                @for (how, label) in [("masked", "Read masked"), ("unmasked", "Read unmasked")] {
-                    @let count = totals.as_ref().map_or(0, |row| row.number(&format!("{how}_reads")));
-                    (render_stat_tile(&filter.statements_url(|it| how.clone_into(&mut it.sensitive)), label, None, &format_thousands(count)))
-                }
+                (render_total("masked", "Read masked"))
+                (render_total("unmasked", "Read unmasked"))
             }
-            @if columns.is_empty() { (view::empty_state("No sensitive column was read", "Writ finds sensitive columns by their names and values.")) }
-            @else { (view::table("Most read sensitive columns", &["Column", "#Masked", "#Unmasked"], &rows)) }
+            @if columns.is_empty() {
+                (view::empty_state(
+                    "No sensitive column was read",
+                    "Writ finds sensitive columns by their names and values.",
+                ))
+            } @else {
+                (view::table("Most read sensitive columns", &headings, &rows))
+            }
         }
     })
 }
 
-async fn render_approvals(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult<Markup> {
-    let source = filter.approvals_from_where_sql()?;
-    let groups =
-        lake.query_rows(format!("SELECT status, count(*) AS n FROM {source} GROUP BY 1")).await?;
+/// Renders the name and the read counts of the sensitive column that `row` describes.
+fn render_sensitive_column_row(row: &LakeRow, filter: &AuditFilter) -> Markup {
+    let column_filter = AuditFilter {
+        database: row.text("database").to_owned(),
+        schema: row.text("schema_name").to_owned(),
+        table: row.text("relation_name").to_owned(),
+        column: row.text("column_name").to_owned(),
+        ..filter.clone()
+    };
 
-    let query = format!(
-        "SELECT (1000000 * percentile_cont(0.5) WITHIN GROUP (ORDER BY extract(epoch FROM coalesce(granted_at, last_event_at) - time)))::bigint AS median \
-         FROM {source} AND status IN ('granted', 'used', 'denied')"
-    );
-    let median_row = lake.query_row(query).await?;
-    let median = median_row.and_then(|row| row.text("median").parse().ok());
-
-    let count = |statuses: &str| {
-        let mut total: u64 = 0;
-        for group in &groups {
-            if statuses.split(',').any(|status| status == group.text("status")) {
-                total += group.number("n");
+    html! {
+        tr {
+            th.name scope="row" {
+                code { (Untrusted(&column_filter.table)) "." (Untrusted(&column_filter.column)) }
+                small { (Untrusted(&column_filter.database)) " · " (Untrusted(row.text("tag"))) }
             }
+            (render_read_count_cells(Some(row), &column_filter))
         }
-        total
+    }
+}
+
+/// Renders the number of approval requests with each status, and the median time to decide one.
+async fn render_approvals(lake: &mut LakeSession, filter: &AuditFilter) -> PageResult<Markup> {
+    let from_where = filter.approvals_from_where_sql()?;
+    let counts_query = format!("SELECT status, count(*) AS n FROM {from_where} GROUP BY 1");
+    let counts = lake.query_rows(counts_query).await?;
+
+    // A request is decided when it is granted, or else at its last event. The median is in
+    // microseconds, and is NULL if no request was decided.
+    let median_query = format!(
+        "SELECT (1000000 * percentile_cont(0.5) WITHIN GROUP \
+         (ORDER BY extract(epoch FROM coalesce(granted_at, last_event_at) - time)))::bigint \
+         AS median FROM {from_where} AND status IN ('granted', 'used', 'denied')"
+    );
+    let median_row = lake.query_row(median_query).await?;
+    let median_micros = median_row.and_then(|row| row.text("median").parse().ok());
+    let median = match median_micros {
+        Some(micros) => time::format_duration(micros),
+        None => "None".to_owned(),
     };
-    let url = |status: &str| {
-        AuditFilter { status: status.to_owned(), ..filter.clone() }.url("/audit/approvals")
+
+    // Each tile links to the requests behind its number.
+    let list_url = |statuses: &str| {
+        AuditFilter { status: statuses.to_owned(), ..filter.clone() }.url("/audit/approvals")
     };
-    let segments = STATUSES.map(|(statuses, _, tone)| (tone, count(statuses)));
+    let decided_url = list_url("granted,used,denied");
+
+    let segments = STATUSES.map(|(statuses, _, tone)| (tone, count_requests(&counts, statuses)));
+    let total: u64 = segments.iter().map(|(_, count)| count).sum();
 
     Ok(html! {
         section.card {
             h2 { "Approvals" }
             .figures {
-                @for (statuses, label, tone) in STATUSES { (render_stat_tile(&url(statuses), label, Some(tone), &format_thousands(count(statuses)))) }
-                (render_stat_tile(&url("granted,used,denied"), "Median time to decide", None, &median.map_or_else(|| "None".to_owned(), time::format_duration)))
+                @for (statuses, label, tone) in STATUSES {
+                    @let count = format_thousands(count_requests(&counts, statuses));
+                    (render_stat_tile(&list_url(statuses), label, Some(tone), &count))
+                }
+                (render_stat_tile(&decided_url, "Median time to decide", None, &median))
             }
-            (chart::draw_bar(&segments, segments.iter().map(|(_, count)| count).sum()))
+            (chart::draw_bar(&segments, total))
         }
     })
 }
 
+/// Adds up the rows of `counts` whose status is one of the comma-separated `statuses`.
+fn count_requests(counts: &[LakeRow], statuses: &str) -> u64 {
+    let mut total = 0;
+    for row in counts {
+        if statuses.split(',').any(|status| status == row.text("status")) {
+            total += row.number("n");
+        }
+    }
+    total
+}
+
+/// Renders whether records of the period were lost, and how many records are signed.
 async fn render_completeness(
     user: &SignedInUser,
     lake: &mut LakeSession,
     filter: &AuditFilter,
 ) -> PageResult<Markup> {
-    let section = |content: Markup| html! { section.card { h2 { "Audit log completeness " span.muted { "all environments" } } (content) } };
-    if lake.readable_record_scope().is_some() {
-        return Ok(section(
-            html! { p.muted { "Only auditors and administrators can check this." } },
-        ));
+    let reads_all_records = lake.readable_record_scope().is_none();
+    if !reads_all_records {
+        let notice = html! { p.muted { "Only auditors and administrators can check this." } };
+        return Ok(completeness_card(&notice));
     }
 
-    let gaps_source = format!("gaps WHERE kind = 'gap' AND {}", filter.period_condition()?);
-    let gaps = lake.count_rows(&gaps_source).await?;
+    let gaps_in_period = format!("gaps WHERE kind = 'gap' AND {}", filter.period_condition()?);
+    let gap_count = lake.count_rows(&gaps_in_period).await?;
+
     let query = "SELECT tree_size, time FROM checkpoints ORDER BY number DESC LIMIT 1";
     let checkpoint = lake.query_row(query.to_owned()).await?;
+    let signed_records = checkpoint.as_ref().map_or(0, |row| row.number("tree_size"));
+    let signed_at = checkpoint.as_ref().and_then(|row| row.time("time"));
 
-    let nodes =
-        user.control_plane_client().list_edges(writ_proto::v1::Empty {}).await?.into_inner().edges;
-    let troubled_nodes =
-        nodes.iter().filter(|node| !node.connected || !node.diverged.is_empty()).count() as u64;
+    // Completeness is unknown while a node is disconnected, or the lake rejects its records.
+    let reply = user.control_plane_client().list_edges(writ_proto::v1::Empty {}).await?;
+    let nodes = reply.into_inner().edges;
+    let silent_node_count =
+        nodes.iter().filter(|node| !node.connected || !node.diverged.is_empty()).count();
 
-    let url = AuditFilter { from: filter.from.clone(), ..AuditFilter::default() }
-        .url("/audit/completeness");
-    Ok(section(html! {
-        p {
-            @if gaps > 0 { (badge(Tone::Bad, "Records were lost")) }
-            @else if troubled_nodes > 0 { a href="/system" { (badge(Tone::Warning, &format!("Unknown: {} not reporting", pluralize(troubled_nodes, "node")))) } }
-            @else if checkpoint.is_none() { (badge(Tone::Neutral, "Nothing is signed yet")) }
-            @else { (badge(Tone::Good, "No gaps reported")) }
-        }
+    let status = if gap_count > 0 {
+        badge(Tone::Bad, "Records were lost")
+    } else if silent_node_count > 0 {
+        let silent_nodes = pluralize(silent_node_count as u64, "node");
+        let label = format!("Unknown: {silent_nodes} not reporting");
+        html! { a href="/system" { (badge(Tone::Warning, &label)) } }
+    } else if checkpoint.is_none() {
+        badge(Tone::Neutral, "Nothing is signed yet")
+    } else {
+        badge(Tone::Good, "No gaps reported")
+    };
+
+    let period = AuditFilter { from: filter.from.clone(), ..AuditFilter::default() };
+    let url = period.url("/audit/completeness");
+    let content = html! {
+        p { (status) }
         .figures {
-            (render_stat_tile(&url, "Gaps", None, &format_thousands(gaps)))
-            (render_stat_tile(&url, "Signed records", None, &format_thousands(checkpoint.as_ref().map_or(0, |row| row.number("tree_size")))))
+            (render_stat_tile(&url, "Gaps", None, &format_thousands(gap_count)))
+            (render_stat_tile(&url, "Signed records", None, &format_thousands(signed_records)))
         }
-        p.hint { "Last checkpoint: " (time::render_optional_time(checkpoint.and_then(|row| row.time("time")))) }
-    }))
+        p.hint { "Last checkpoint: " (time::render_optional_time(signed_at)) }
+    };
+    Ok(completeness_card(&content))
+}
+
+fn completeness_card(content: &Markup) -> Markup {
+    html! {
+        section.card {
+            h2 { "Audit log completeness " span.muted { "all environments" } }
+            (content)
+        }
+    }
 }

@@ -16,6 +16,8 @@ use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::Untrusted;
 use crate::view::{self, Page, copy_button, copyable, detail_entry, time};
 
+/// The most edges that the page lists besides the one in the settings.
+const OTHER_EDGES_MAX: usize = 8;
 /// The name under which the CA certificate is downloaded.
 const CA_FILE: &str = "writ-ca.pem";
 /// The text that stands for the token until there is one.
@@ -70,6 +72,7 @@ pub(crate) async fn download_ca(Extension(user): CurrentUser) -> PageResult<Resp
         .into_response())
 }
 
+/// Renders the ways to connect to `database`. `token` is set if one has just been issued.
 async fn render_page(
     user: &SignedInUser,
     database: &v1::Database,
@@ -80,6 +83,7 @@ async fn render_page(
     let request = v1::FindEdgesRequest { database: reference.to_string(), main_port: false };
     let edges = client.find_edges(request).await?.into_inner().addresses;
 
+    // The console issues tokens unless the environment turns that off.
     let environments = user.environments().await?.environments;
     let issues_tokens = environments.iter().any(|environment| {
         environment.name == database.environment && environment.console_connect.unwrap_or(true)
@@ -87,7 +91,9 @@ async fn render_page(
 
     let endpoints = client.list_delegations(v1::Empty {}).await?.into_inner().endpoints;
     let mcp = endpoints.iter().find(|endpoint| endpoint.environment == database.environment);
+    let mcp_url = mcp.map(|endpoint| endpoint.url.as_str());
 
+    // The settings name the first edge. There are none if no edge serves the database.
     let host_and_port = edges.first().and_then(|address| address.rsplit_once(':'));
     let settings = host_and_port.map(|(host, port)| ClientSettings {
         host,
@@ -105,32 +111,66 @@ async fn render_page(
             h1 { "Connect to " (Untrusted(&database.name)) }
         }
         @if !issues_tokens {
-            section.card {
-                p { "The console issues no tokens for " (Untrusted(&database.environment)) ". Connect with the " code { "writ" } " command:" }
-                (copyable("command", &format!("writ connect {}", shell_word(&reference.to_string()))))
-            }
+            (render_connect_command(database))
         } @else if let Some(settings) = &settings {
             .columns.settings {
                 (render_settings(user, database, settings, &edges, token.as_ref()))
                 section.card {
                     h2 { "Clients" }
                     @for (index, example) in engine.client_examples(settings).iter().enumerate() {
-                        details.client name="client" open[index == 0] { summary { (example.client) } p.muted { (example.advice) } (copyable(example.client, &example.text)) }
+                        details.client name="client" open[index == 0] {
+                            summary { (example.client) }
+                            p.muted { (example.advice) }
+                            (copyable(example.client, &example.text))
+                        }
                     }
                 }
             }
-        } @else { p.notice.warning { "No edge serves this database now. Ask an operator." } }
-        section.card {
-            h2 { "MCP clients" }
-            @if let Some(endpoint) = mcp {
-                p.muted { "Add this server to your editor or AI assistant. It needs no token: the client opens this console, and you choose the agent's limits." }
-                (copyable("MCP configuration", &format!("{:#}", serde_json::json!({ "mcpServers": { "writ": { "type": "http", "url": endpoint.url } } }))))
-            } @else { p.muted { "No edge of this environment serves MCP." } }
+        } @else {
+            p.notice.warning { "No edge serves this database now. Ask an operator." }
         }
+        (render_mcp_configuration(mcp_url))
     };
     Ok(Page::new("Connect", content))
 }
 
+/// Renders the `writ connect` command, for an environment in which the console issues no tokens.
+fn render_connect_command(database: &v1::Database) -> Markup {
+    let reference = DatabaseRef::from(database).to_string();
+    let command = format!("writ connect {}", shell_word(&reference));
+    html! {
+        section.card {
+            p {
+                "The console issues no tokens for " (Untrusted(&database.environment))
+                ". Connect with the " code { "writ" } " command:"
+            }
+            (copyable("command", &command))
+        }
+    }
+}
+
+/// Renders the configuration for MCP clients. `url` is `None` if no edge serves MCP.
+fn render_mcp_configuration(url: Option<&str>) -> Markup {
+    html! {
+        section.card {
+            h2 { "MCP clients" }
+            @if let Some(url) = url {
+                @let server = serde_json::json!({ "type": "http", "url": url });
+                @let configuration = serde_json::json!({ "mcpServers": { "writ": server } });
+                p.muted {
+                    "Add this server to your editor or AI assistant. It needs no token: "
+                    "the client opens this console, and you choose the agent's limits."
+                }
+                (copyable("MCP configuration", &format!("{configuration:#}")))
+            } @else {
+                p.muted { "No edge of this environment serves MCP." }
+            }
+        }
+    }
+}
+
+/// Renders the connection settings, and the button that issues a token. `settings` names the first
+/// of `edges`, and `token` is set if one has just been issued.
 fn render_settings(
     user: &SignedInUser,
     database: &v1::Database,
@@ -138,29 +178,45 @@ fn render_settings(
     edges: &[String],
     token: Option<&v1::ConnectionToken>,
 ) -> Markup {
-    let entry = |title: &str, value: &str| {
-        detail_entry(title, &html! { .copyable.inline { code { (value) } (copy_button(title)) } })
+    let tls_advice = html! {
+        "Required. Download the CA certificate " a href={ "/connect/" (CA_FILE) } { (CA_FILE) } "."
     };
+    let other_edges = edges.iter().skip(1).take(OTHER_EDGES_MAX);
 
     html! {
         section.card {
             h2 { "Settings " span.muted { (engine_label(&database.engine)) } }
             dl.facts {
-                (entry("Host", settings.host)) (entry("Port", settings.port)) (entry("Database", settings.database)) (entry("User", settings.user))
-                @if token.is_some() { (entry("Password", settings.token)) }
-                (detail_entry("TLS", &html! { "Required. Download the CA certificate " a href={ "/connect/" (CA_FILE) } { (CA_FILE) } "." }))
-                @if edges.len() > 1 { (detail_entry("Other edges", &view::chips(edges.iter().skip(1).take(8)))) }
+                (copyable_entry("Host", settings.host))
+                (copyable_entry("Port", settings.port))
+                (copyable_entry("Database", settings.database))
+                (copyable_entry("User", settings.user))
+                @if token.is_some() { (copyable_entry("Password", settings.token)) }
+                (detail_entry("TLS", &tls_advice))
+                @if edges.len() > 1 { (detail_entry("Other edges", &view::chips(other_edges))) }
             }
+
             @if let Some(token) = token {
                 p.notice.info {
-                    "The password is a token that is shown only once. It opens connections as you until " (time::render_time(token.expires_at_micros))
-                    ", to any of your databases in " (Untrusted(&database.environment)) ". Open connections continue after that."
+                    "The password is a token that is shown only once. "
+                    "It opens connections as you until "
+                    (time::render_time(token.expires_at_micros))
+                    ", to any of your databases in " (Untrusted(&database.environment))
+                    ". Open connections continue after that."
                 }
             }
+
             form method="post" action=(DatabaseRef::from(database).url("/connect")) {
                 (user.csrf_field())
-                button.primary[token.is_none()] { @if token.is_some() { "Get a new token" } @else { "Get a token" } }
+                button.primary[token.is_none()] {
+                    @if token.is_some() { "Get a new token" } @else { "Get a token" }
+                }
             }
         }
     }
+}
+
+/// Renders one setting with a button that copies its value.
+fn copyable_entry(title: &str, value: &str) -> Markup {
+    detail_entry(title, &html! { .copyable.inline { code { (value) } (copy_button(title)) } })
 }

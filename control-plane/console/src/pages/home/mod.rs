@@ -20,6 +20,8 @@ use crate::view::icons::{self, icon};
 use crate::view::text::{Excerpt, PrincipalName, Untrusted};
 use crate::view::{self, Page, Tone, badge, detail_entry, live_region, pluralize, query_url, time};
 
+/// The interval at which the page updates while a request or temporary access is open.
+const REFRESH_SECONDS: u32 = 10;
 /// The number of databases from which the page has a search field.
 const SEARCH_DATABASES_MIN: u32 = 7;
 
@@ -38,49 +40,77 @@ pub(super) async fn describe_access(
     Ok(user.control_plane_client().describe_access(request).await?.into_inner())
 }
 
+/// Shows the start page: the user's databases, temporary access and agents.
 pub(crate) async fn show_home(
     Extension(user): CurrentUser,
     Query(HomeQuery { search, skip }): Query<HomeQuery>,
 ) -> PageResult<Response> {
     let request = v1::DescribeAccessRequest { search: search.clone(), skip, ..Default::default() };
     let access = describe_access(&user, request).await?;
-    let has_nothing = access.database_count == 0 && search.is_empty();
-    if has_nothing && access.offers.is_empty() && user.is_in_any_group(&["auditors"]) {
+
+    // An auditor who has no database and can request no access starts at the dashboard.
+    let has_no_database = access.database_count == 0 && search.is_empty();
+    if has_no_database && access.offers.is_empty() && user.is_in_any_group(&["auditors"]) {
         return Ok(redirect(&user.console, "/dashboard"));
     }
 
     let request = v1::ListApprovalsRequest::default();
     let pending = user.control_plane_client().list_approvals(request).await?.into_inner().approvals;
-    let waiting = pending.iter().filter(|approval| can_vote_now(approval)).count() as u64;
+    let awaiting_vote = pending.iter().filter(|approval| can_vote_now(approval)).count() as u64;
     let slack = slack::SlackLinkCalls(&user).load().await?;
+    let page_links = render_page_links(&access, skip, |skip| {
+        query_url("/", &[("search", &search), ("skip", skip)])
+    });
 
-    let offered = |emergency| access.offers.iter().any(|offer| offer.emergency == emergency);
-    let regions = html! {
-        @if waiting > 0 { p.notice.warning { a href="/inbox" { strong { (pluralize(waiting, "request")) } } @if waiting == 1 { " waits" } @else { " wait" } " for your decision." } }
-        @if access.databases.is_empty() { .card { (render_empty_state(&user, has_nothing)) } }
-        .databases { @for database in &access.databases { (render_database(&user.csrf_field(), database)) } }
-        (render_page_links(&access, skip, |skip| query_url("/", &[("search", &search), ("skip", skip)])))
-        .columns.even { (render_temporary_access(&user, &pending, &slack)) (render_agents(&user).await?) }
-    };
-
-    let content = html! {
-        .toolbar {
-            (view::heading("Databases", "The databases that you may use, and what you may do in each."))
-            .buttons {
-                @if offered(false) { a.button href="/request-access" { "Request access" } }
-                @if offered(true) { a.button href="/request-access?emergency=true" { "Break glass…" } }
+    // The script keeps this part of the page up to date.
+    let live_content = html! {
+        @if awaiting_vote > 0 {
+            p.notice.warning {
+                a href="/inbox" { strong { (pluralize(awaiting_vote, "request")) } }
+                @if awaiting_vote == 1 { " waits" } @else { " wait" }
+                " for your decision."
             }
         }
-        @if access.database_count >= SEARCH_DATABASES_MIN || !search.is_empty() {
-            form.filters role="search" { (view::input("Name or environment", "search", "search", &search)) button { "Search" } }
+        @if access.databases.is_empty() { .card { (render_empty_state(&user, has_no_database)) } }
+        .databases {
+            @for database in &access.databases { (render_database(&user.csrf_field(), database)) }
         }
-        (live_region("home", &regions))
+        (page_links)
+        .columns.even {
+            (render_temporary_access(&user, &pending, &slack))
+            (render_agents(&user).await?)
+        }
     };
 
+    let can_request_access = access.offers.iter().any(|offer| !offer.emergency);
+    let can_break_glass = access.offers.iter().any(|offer| offer.emergency);
+    let has_search_field = access.database_count >= SEARCH_DATABASES_MIN || !search.is_empty();
+    let description = "The databases that you may use, and what you may do in each.";
+    let content = html! {
+        .toolbar {
+            (view::heading("Databases", description))
+            .buttons {
+                @if can_request_access { a.button href="/request-access" { "Request access" } }
+                @if can_break_glass {
+                    a.button href="/request-access?emergency=true" { "Break glass…" }
+                }
+            }
+        }
+        @if has_search_field {
+            form.filters role="search" {
+                (view::input("Name or environment", "search", "search", &search))
+                button { "Search" }
+            }
+        }
+        (live_region("home", &live_content))
+    };
+
+    // The page updates itself while a request can be decided or temporary access can end.
     let now = user.now();
     let has_temporary_access =
         user.principal.temporary.iter().any(|grant| now < grant.until_micros);
-    let refresh_seconds = if !pending.is_empty() || has_temporary_access { Some(10) } else { None };
+    let may_change = !pending.is_empty() || has_temporary_access;
+    let refresh_seconds = may_change.then_some(REFRESH_SECONDS);
     Ok(Page::new("Databases", content).with_refresh(refresh_seconds).into_response())
 }
 
@@ -193,40 +223,68 @@ fn render_end_button(csrf_field: &Markup, url: &str, id: &str, label: &str) -> M
     }
 }
 
+/// Renders the user's groups, temporary access, pending requests for access and Slack link.
 fn render_temporary_access(
     user: &SignedInUser,
     pending: &[v1::Approval],
     slack: &v1::SlackLink,
 ) -> Markup {
-    let active = user.principal.temporary.iter().filter(|it| user.now() < it.until_micros);
-    let requested = pending
-        .iter()
-        .filter(|it| is_own_request(it, user) && !it.awaits_review() && !it.is_for_observe_mode());
-    let end = |id: &str, label| {
+    let active_grants =
+        user.principal.temporary.iter().filter(|grant| user.now() < grant.until_micros);
+    // Emergency access does not wait for its review, and observe mode is for a service.
+    let waiting_requests = pending.iter().filter(|approval| {
+        is_own_request(approval, user)
+            && !approval.awaits_review()
+            && !approval.is_for_observe_mode()
+    });
+    let end_button = |id: &str, label| {
         render_end_button(&user.csrf_field(), &format!("/approvals/{id}/end"), id, label)
     };
 
     let rows = html! {
-        @for it in active {
+        @for grant in active_grants {
             li {
-                div { a href={ "/approvals/" (it.request) } { code { (Untrusted(&it.group)) } } " " (badge(Tone::Good, "Active")) small { "Ends " (time::render_time(it.until_micros)) } }
-                (end(&it.request, "End now"))
+                div {
+                    a href={ "/approvals/" (grant.request) } { code { (Untrusted(&grant.group)) } }
+                    " " (badge(Tone::Good, "Active"))
+                    small { "Ends " (time::render_time(grant.until_micros)) }
+                }
+                (end_button(&grant.request, "End now"))
             }
         }
-        @for (approval, access) in requested.filter_map(|it| Some((it, it.requested_access()?))) {
-            li {
-                div { a href={ "/approvals/" (approval.id) } { code { (Untrusted(&access.group)) } } " " (badge(Tone::Warning, "Waiting")) small { "For " (Untrusted(&approval.waits_for.join(" or "))) } }
-                (end(&approval.id, "Withdraw"))
+        @for approval in waiting_requests {
+            @if let Some(access) = approval.requested_access() {
+                li {
+                    div {
+                        a href={ "/approvals/" (approval.id) } {
+                            code { (Untrusted(&access.group)) }
+                        }
+                        " " (badge(Tone::Warning, "Waiting"))
+                        small { "For " (Untrusted(&approval.waits_for.join(" or "))) }
+                    }
+                    (end_button(&approval.id, "Withdraw"))
+                }
             }
         }
     };
+    let has_rows = !rows.0.is_empty();
+    let is_slack_linked = !slack.slack_user.is_empty();
 
     html! {
         section.card {
             h2 { "Your access" }
-            p { @if user.principal.groups.is_empty() { "You are in no group." } @else { span.muted { "Groups: " } (view::chips(&user.principal.groups)) } }
-            @if rows.0.is_empty() { p.muted { "You have no temporary access." } } @else { ul.rows { (rows) } }
-            @if slack.is_available || !slack.slack_user.is_empty() { p { a href="/slack" { "Slack account" } " " (slack::render_status(slack, user.now())) } }
+            p {
+                @if user.principal.groups.is_empty() { "You are in no group." }
+                @else { span.muted { "Groups: " } (view::chips(&user.principal.groups)) }
+            }
+            @if has_rows { ul.rows { (rows) } }
+            @else { p.muted { "You have no temporary access." } }
+            @if slack.is_available || is_slack_linked {
+                p {
+                    a href="/slack" { "Slack account" }
+                    " " (slack::render_status(slack, user.now()))
+                }
+            }
         }
     }
 }

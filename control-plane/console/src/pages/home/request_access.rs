@@ -53,53 +53,81 @@ pub(crate) async fn submit_form(
     }
 }
 
+/// Renders the form that requests temporary or emergency access, with the values of `form`.
+/// `error` is the reason why the previous submission was refused.
 async fn render_form(
     user: &SignedInUser,
     form: &AccessForm,
     error: Option<PageError>,
 ) -> PageResult {
-    let mut offers = super::describe_access(user, Default::default()).await?.offers;
-    offers.retain(|offer| offer.emergency == form.emergency);
     let title = if form.emergency { "Break glass" } else { "Request access" };
     let status = error.as_ref().map(|error| error.status).unwrap_or_default();
-    let Some(longest) = offers.iter().map(|offer| offer.duration_max_ms).max() else {
-        let content = html! { p { "No rule lets you request such access. Ask an administrator." } p { a.button href="/" { "Back" } } };
+
+    // Each offer is a group that the user may ask to join. Without one, there is no form.
+    let mut offers = super::describe_access(user, Default::default()).await?.offers;
+    offers.retain(|offer| offer.emergency == form.emergency);
+    let Some(longest_ms) = offers.iter().map(|offer| offer.duration_max_ms).max() else {
+        let content = html! {
+            p { "No rule lets you request such access. Ask an administrator." }
+            p { a.button href="/" { "Back" } }
+        };
         return Ok(Page { status, ..view::dialog(title, &content) });
     };
 
-    let usual_ms = DURATION_MINUTES.map(|minutes| minutes * 60_000);
-    let mut choices_ms: std::collections::BTreeSet<u64> =
-        usual_ms.into_iter().filter(|ms| *ms < longest).collect();
-    choices_ms.extend(offers.iter().map(|offer| offer.duration_max_ms));
-    let durations: Vec<_> =
-        choices_ms.into_iter().map(|ms| (ms.to_string(), DurationMs(ms).describe())).collect();
-    let chosen =
-        if form.duration_ms > 0 { form.duration_ms } else { DEFAULT_DURATION_MS.min(longest) };
+    let chosen_ms =
+        if form.duration_ms > 0 { form.duration_ms } else { DEFAULT_DURATION_MS.min(longest_ms) };
 
     let content = html! {
         @if let Some(error) = &error { (error.render_notice()) }
         @if form.emergency {
-            p.notice.bad { strong { "Use this only in an emergency. " } "The access starts at once. Its reviewers are notified, and review it afterwards." }
-        } @else { p.muted { "You join a group for a limited time, once the request is approved. The access applies in every environment." } }
+            p.notice.bad {
+                strong { "Use this only in an emergency. " }
+                "The access starts at once. Its reviewers are notified, and review it afterwards."
+            }
+        } @else {
+            p.muted {
+                "You join a group for a limited time, once the request is approved. "
+                "The access applies in every environment."
+            }
+        }
+
         form.stack method="post" action="/request-access" {
             (user.csrf_field())
             input type="hidden" name="emergency" value=(form.emergency);
             fieldset.choices {
                 legend { "Group" }
-                @for offer in &offers { (render_offer(offer, offers.len() == 1 || offer.group == form.group)) }
+                @for offer in &offers {
+                    @let is_chosen = offers.len() == 1 || offer.group == form.group;
+                    (render_offer(offer, is_chosen))
+                }
             }
-            (view::select("Duration", "duration_ms", &chosen.to_string(), durations.iter().map(|(value, label)| (value.as_str(), label.as_str()))))
+            (render_duration_select(&offers, longest_ms, chosen_ms))
             .field {
                 label for="reason" { "Reason" }
-                input #reason name="reason" required maxlength="1000" value=(form.reason) placeholder="Such as a ticket, and what you need to see";
+                input #reason name="reason" required maxlength="1000" value=(form.reason)
+                    placeholder="Such as a ticket, and what you need to see";
             }
             .buttons {
-                @if form.emergency { button.danger { "Take emergency access" } } @else { button.primary { "Send request" } }
+                @if form.emergency { button.danger { "Take emergency access" } }
+                @else { button.primary { "Send request" } }
                 a.button href="/" { "Cancel" }
             }
         }
     };
     Ok(Page { status, ..view::dialog(title, &content) })
+}
+
+/// Renders the list of durations: the usual ones below `longest_ms`, and each offer's longest.
+fn render_duration_select(offers: &[v1::AccessOffer], longest_ms: u64, chosen_ms: u64) -> Markup {
+    let usual_ms = DURATION_MINUTES.map(|minutes| minutes * 60_000);
+    let mut choices_ms: std::collections::BTreeSet<u64> =
+        usual_ms.into_iter().filter(|ms| *ms < longest_ms).collect();
+    choices_ms.extend(offers.iter().map(|offer| offer.duration_max_ms));
+
+    let durations: Vec<_> =
+        choices_ms.into_iter().map(|ms| (ms.to_string(), DurationMs(ms).describe())).collect();
+    let options = durations.iter().map(|(value, label)| (value.as_str(), label.as_str()));
+    view::select("Duration", "duration_ms", &chosen_ms.to_string(), options)
 }
 
 fn render_offer(offer: &v1::AccessOffer, is_chosen: bool) -> Markup {

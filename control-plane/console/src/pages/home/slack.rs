@@ -12,6 +12,9 @@ use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::Untrusted;
 use crate::view::{self, Page, Tone, badge, copyable, live_region, time};
 
+/// The interval at which the page checks whether the user has entered the code in Slack.
+const REFRESH_SECONDS: u32 = 3;
+
 /// Makes a user's calls about their link.
 pub(crate) struct SlackLinkCalls<'u>(pub(crate) &'u SignedInUser);
 
@@ -65,34 +68,69 @@ pub(super) fn render_status(link: &v1::SlackLink, now: i64) -> Markup {
     }
 }
 
+/// Renders the state of the user's Slack link, and the way to make a new one. `code` is set if a
+/// one-time code has just been issued.
 async fn render_page(user: &SignedInUser, code: Option<v1::SlackLinkCode>) -> PageResult {
     let link = SlackLinkCalls(user).load().await?;
     let is_linked = !link.slack_user.is_empty();
-    let status = html! {
+
+    let current_link = html! {
         h2 { "Your Slack account " (render_status(&link, user.now())) }
         @if is_linked {
             p {
-                "The account " code { (Untrusted(&link.slack_user)) } " can vote as you until " (time::render_time(link.expires_at_micros)) ". "
-                @if link.is_renewed_by_login { "Each sign-in to Writ extends that." } @else { "After that, link it again." }
+                "The account " code { (Untrusted(&link.slack_user)) }
+                " can vote as you until " (time::render_time(link.expires_at_micros)) ". "
+                @if link.is_renewed_by_login { "Each sign-in to Writ extends that." }
+                @else { "After that, link it again." }
             }
             form method="post" action="/slack/unlink" { (user.csrf_field()) button { "Unlink" } }
-        } @else { p.muted { "With a link, you can decide requests in Slack, and get a direct message when your own are decided." } }
+        } @else {
+            p.muted {
+                "With a link, you can decide requests in Slack, "
+                "and get a direct message when your own are decided."
+            }
+        }
+    };
+
+    // Linking has two steps: the user gets a code here, and then enters it in Slack.
+    let next_step = html! {
+        @if let Some(code) = &code {
+            p {
+                "Send this command in any conversation in Slack. Only you see it there. "
+                "It works once, until " (time::render_time(code.expires_at_micros)) "."
+            }
+            (copyable("command", &format!("/writ link {}", code.code)))
+            p.notice.warning {
+                "Give the code to nobody. Whoever uses it can approve requests in your name."
+            }
+        } @else if link.is_available {
+            p.muted {
+                "Writ never matches accounts by their e-mail address. "
+                "You get a one-time code here, and enter it in Slack."
+            }
+            form method="post" action="/slack" {
+                (user.csrf_field())
+                button.primary[!is_linked] { "Get a code" }
+            }
+        } @else {
+            p.muted {
+                "No Slack app is set up. An administrator can add one with "
+                code { "writ channels add --slack-app" } "."
+            }
+        }
     };
 
     let content = html! {
         (view::heading("Slack", "Decide requests in Slack, and hear about your own."))
-        section.card { (live_region("slack-link", &status)) }
+        section.card { (live_region("slack-link", &current_link)) }
         section.card {
-            h2 { @if is_linked { "Link it again, or link another account" } @else { "Link your account" } }
-            @if let Some(code) = &code {
-                p { "Send this command in any conversation in Slack. Only you see it there. It works once, until " (time::render_time(code.expires_at_micros)) "." }
-                (copyable("command", &format!("/writ link {}", code.code)))
-                p.notice.warning { "Give the code to nobody. Whoever uses it can approve requests in your name." }
-            } @else if link.is_available {
-                p.muted { "Writ never matches accounts by their e-mail address. You get a one-time code here, and enter it in Slack." }
-                form method="post" action="/slack" { (user.csrf_field()) button.primary[!is_linked] { "Get a code" } }
-            } @else { p.muted { "No Slack app is set up. An administrator can add one with " code { "writ channels add --slack-app" } "." } }
+            h2 {
+                @if is_linked { "Link it again, or link another account" }
+                @else { "Link your account" }
+            }
+            (next_step)
         }
     };
-    Ok(Page::new("Slack", content).with_refresh(link.is_available.then_some(3)))
+    let refresh_seconds = link.is_available.then_some(REFRESH_SECONDS);
+    Ok(Page::new("Slack", content).with_refresh(refresh_seconds))
 }

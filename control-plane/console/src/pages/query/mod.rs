@@ -107,7 +107,8 @@ pub(crate) async fn run_statement(
     Ok(redirect_to_run(&user.console, &id, &form.part))
 }
 
-/// Runs a template's SQL with the form's values. The edge decides whether an approved template covers the result.
+/// Runs a template's SQL with the form's values. The edge decides whether an approved template
+/// covers the result.
 pub(crate) async fn run_template(
     Extension(user): CurrentUser,
     ConnectInfo(address): ConnectInfo<SocketAddr>,
@@ -117,26 +118,28 @@ pub(crate) async fn run_template(
         .map_err(PageError::invalid)?;
     let name = field_value(&fields, "template");
 
+    // The schema lists only the templates that the user may use.
     let templates = query_runs::load_schema(&user, &database, address, name).await?.templates;
-    let template = templates.iter().find(|template| template.name == name);
-    let template = template
-        .ok_or_else(|| PageError::not_found("This template has ended, or you may not use it."))?;
+    let Some(template) = templates.iter().find(|template| template.name == name) else {
+        return Err(PageError::not_found("This template has ended, or you may not use it."));
+    };
 
+    // The database's engine determines how the values are written into the SQL.
     let database_entry = user.find_database(&database).await?;
     let engine = engine_of(&database_entry)?;
-    let syntax = writ_engines::support_for(engine).template_syntax();
-    let syntax = syntax.ok_or_else(|| PageError::invalid("This database has no templates."))?;
-
+    let Some(syntax) = writ_engines::support_for(engine).template_syntax() else {
+        return Err(PageError::invalid("This database has no templates."));
+    };
     let values: Vec<_> =
         field_values(&fields, "value").map(|value| Some(value.to_owned())).collect();
-    let sql = syntax
-        .fill(&template.sql, &values)
-        .ok_or_else(|| PageError::invalid("Fill in every field."))?;
+    let Some(sql) = syntax.fill(&template.sql, &values) else {
+        return Err(PageError::invalid("Fill in every field."));
+    };
 
     let statement = v1::QueryStatement { sql, is_export: false };
     let nonce = field_value(&fields, "nonce");
-    let id = query_runs::start_run(&user, nonce, database, address, statement)?;
-    Ok(redirect_to_run(&user.console, &id, field_value(&fields, "part")))
+    let run_id = query_runs::start_run(&user, nonce, database, address, statement)?;
+    Ok(redirect_to_run(&user.console, &run_id, field_value(&fields, "part")))
 }
 
 /// Starts the approved script `id`.
@@ -237,12 +240,15 @@ async fn queryable_databases(user: &SignedInUser) -> PageResult<Vec<(v1::Databas
     Ok(user.databases().await?.into_iter().filter_map(with_protection).collect())
 }
 
+/// Renders the editor and the schema browser for one database, and the result of `run` if given.
+/// `address` is the browser's address.
 async fn render_page(
     user: &SignedInUser,
     address: SocketAddr,
     query: EditorQuery,
     run: Option<&Arc<QueryRun>>,
 ) -> PageResult {
+    // The page opens the database that the URL names, or else that of the session's latest run.
     let databases = queryable_databases(user).await?;
     let wanted = match &query.database {
         Some(database) => Some(database.clone()),
@@ -252,18 +258,15 @@ async fn render_page(
         }
     };
     let chosen = databases.iter().find(|(entry, _)| Some(DatabaseRef::from(entry)) == wanted);
-    let fallback = if query.database.is_none() { databases.first() } else { None };
+
+    // Another database is never substituted for one that the URL names.
+    let is_named_in_url = query.database.is_some();
+    let fallback = if is_named_in_url { None } else { databases.first() };
     let Some((entry, is_protected)) = chosen.or(fallback) else {
-        let advice = "The page is off unless an administrator sets `console_query: true` for an environment, and it needs a database that you may use.";
-        let title = if query.database.is_some() {
-            "You cannot query this database here"
-        } else {
-            "You have no database to query here"
-        };
-        let content = html! { h1 { "Query" } .card { (view::empty_state(title, advice)) } };
-        return Ok(Page::new("Query", content));
+        return Ok(Page::new("Query", render_no_database(is_named_in_url)));
     };
 
+    // While the user searches the schema, the script requests only the list of tables.
     let database = DatabaseRef::from(entry);
     let tables = query_runs::load_schema(user, &database, address, &query.search).await;
     let table_list = live_region("tables", &schema::render_tables(user, entry, &tables));
@@ -271,28 +274,30 @@ async fn render_page(
         return Ok(Page::new("Query", table_list));
     }
 
-    let names: Vec<String> =
-        databases.iter().map(|(entry, _)| DatabaseRef::from(entry).to_string()).collect();
+    let sql = run.map_or("", |run| &run.statement.sql);
     let content = html! {
         .toolbar {
-            header.heading { h1 { "Query " (view::environment_badge(&database.environment, *is_protected)) } }
-            form.filters action="/query" data-submit-on-change {
-                (view::select("Database", "database", &database.to_string(), names.iter().map(|it| (it.as_str(), it.as_str()))))
-                button { "Switch" }
+            header.heading {
+                h1 { "Query " (view::environment_badge(&database.environment, *is_protected)) }
             }
+            (render_database_switch(&database, &databases))
         }
         .workbench {
             .stack {
-                (render_editor(user, &database, run.map_or("", |it| &it.statement.sql)))
+                (render_editor(user, &database, sql))
                 (result::render_result_and_history(user, run).await)
             }
             .stack {
-                @if let Ok(found) = &tables { (schema::render_templates(user, &database, &found.templates)) }
+                @if let Ok(listing) = &tables {
+                    (schema::render_templates(user, &database, &listing.templates))
+                }
                 section.card.schema {
                     h2 { "Tables" }
                     form #table-search action="/query" role="search" {
                         input type="hidden" name="database" value=(database);
-                        input type="search" name="search" value=(query.search) aria-label="Find a table or a column" placeholder="Find a table or a column";
+                        input type="search" name="search" value=(query.search)
+                            aria-label="Find a table or a column"
+                            placeholder="Find a table or a column";
                     }
                     (table_list)
                 }
@@ -300,6 +305,30 @@ async fn render_page(
         }
     };
     Ok(Page::new("Query", content))
+}
+
+/// Explains that the user cannot query the database that the URL names, or any database.
+fn render_no_database(is_named_in_url: bool) -> Markup {
+    let advice = "The page is off unless an administrator sets `console_query: true` for an environment, and it needs a database that you may use.";
+    let title = if is_named_in_url {
+        "You cannot query this database here"
+    } else {
+        "You have no database to query here"
+    };
+    html! { h1 { "Query" } .card { (view::empty_state(title, advice)) } }
+}
+
+/// Renders the form that switches from the `current` database to another of `databases`.
+fn render_database_switch(current: &DatabaseRef, databases: &[(v1::Database, bool)]) -> Markup {
+    let names: Vec<String> =
+        databases.iter().map(|(entry, _)| DatabaseRef::from(entry).to_string()).collect();
+    let options = names.iter().map(|name| (name.as_str(), name.as_str()));
+    html! {
+        form.filters action="/query" data-submit-on-change {
+            (view::select("Database", "database", &current.to_string(), options))
+            button { "Switch" }
+        }
+    }
 }
 
 fn render_editor(user: &SignedInUser, database: &DatabaseRef, sql: &str) -> Markup {

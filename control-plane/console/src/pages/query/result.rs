@@ -37,59 +37,87 @@ pub(super) async fn render_result_and_history(
     html! { (live_region("result", &result)) (live_region("history", &render_history(user))) }
 }
 
+/// Renders the progress of a run or, once it has ended, its outcome and the links to its records.
 async fn render_run(user: &SignedInUser, run: &QueryRun) -> Markup {
     let state = run.state();
-    let url = format!("/query/runs/{}", run.id);
     let body = match &state.outcome {
         None => render_progress(user, run, &state).await,
+        // Several statements do not run at once. They become a request for a script.
         Some(_) if state.is_script_request => {
             render_script_request(state.request.as_deref().unwrap_or_default())
         }
         Some((_, outcome)) if run.script.is_some() => render_script(user, run, outcome),
         Some((_, Err(error))) => {
-            render_error(error, run.cancelled.is_cancelled() && state.request.is_none())
+            let is_cancelled_by_user = run.cancelled.is_cancelled() && state.request.is_none();
+            render_error(error, is_cancelled_by_user)
         }
-        Some((at, Ok(result))) => render_success(user, run, result, &state, at - run.started_at),
+        Some((ended_at, Ok(result))) => {
+            render_success(user, run, result, &state, ended_at - run.started_at)
+        }
     };
 
+    let url = format!("/query/runs/{}", run.id);
+    let is_running = state.outcome.is_none();
+    // A run has a database session, and so an audit record, once an edge has started it.
+    let has_audit_record = !state.session.is_empty();
+    let approval_id = state.request.as_ref().or(run.script.as_ref());
+
     html! {
-        section.card.result aria-label="Result" data-url=(url) data-running[state.outcome.is_none()] {
+        section.card.result aria-label="Result" data-url=(url) data-running[is_running] {
             (body)
-            @if state.outcome.is_some() && !state.session.is_empty() {
+            @if !is_running && has_audit_record {
                 p.hint {
                     a href={ "/audit/sessions/" (state.session) } { "Audit record" }
-                    @if let Some(id) = state.request.as_ref().or(run.script.as_ref()) { " · " a href={ "/approvals/" (id) } { "Approval request" } }
+                    @if let Some(id) = approval_id {
+                        " · " a href={ "/approvals/" (id) } { "Approval request" }
+                    }
                 }
             }
         }
     }
 }
 
+/// Renders a run that has not ended, with its approval request while that is pending.
 async fn render_progress(user: &SignedInUser, run: &QueryRun, state: &RunState) -> Markup {
-    let mut pending = None;
+    // If the request cannot be loaded, the run is shown as running.
+    let mut pending_approval = None;
     if let Some(id) = state.request.clone() {
         let reply = user.control_plane_client().show_approval(v1::ShowApprovalRequest { id }).await;
         let approval = reply.ok().map(tonic::Response::into_inner);
-        pending = approval.filter(|approval| approval.status() == ApprovalStatus::Pending);
+        pending_approval = approval.filter(|approval| approval.status() == ApprovalStatus::Pending);
     }
+
+    let status = if run.cancelled.is_cancelled() {
+        "Cancelling…"
+    } else if pending_approval.is_some() {
+        "Waiting for approval"
+    } else {
+        "Running…"
+    };
 
     html! {
         .result-head {
-            p.state { span.spinner {} strong {
-                @if run.cancelled.is_cancelled() { "Cancelling…" } @else if pending.is_some() { "Waiting for approval" } @else { "Running…" }
-            } }
+            p.state { span.spinner {} strong { (status) } }
             .buttons {
                 noscript { a.button href={ "/query/runs/" (run.id) } { "Update" } }
-                form method="post" action={ "/query/runs/" (run.id) "/cancel" } data-run { (user.csrf_field()) button { "Cancel" } }
+                form method="post" action={ "/query/runs/" (run.id) "/cancel" } data-run {
+                    (user.csrf_field())
+                    button { "Cancel" }
+                }
             }
         }
-        @if let Some(approval) = &pending {
+
+        @if let Some(approval) = &pending_approval {
+            @let reason = approval.request.as_ref().map_or("", |request| &request.reason);
+            @let approvers = approval.waits_for.join(" or ");
             .notice.warning.stack {
                 p { strong { (Untrusted(&approval.summary)) } }
-                p { (Message(approval.request.as_ref().map_or("", |it| &it.reason))) }
+                p { (Message(reason)) }
                 p {
-                    "Nothing has changed yet. The statement runs as soon as " (Untrusted(&approval.waits_for.join(" or "))) " approves it, even if you close this tab. "
-                    a href={ "/approvals/" (approval.id) } { "Open the request" } " · " (time::countdown(approval.expires_at_micros, user.now()))
+                    "Nothing has changed yet. The statement runs as soon as "
+                    (Untrusted(&approvers)) " approves it, even if you close this tab. "
+                    a href={ "/approvals/" (approval.id) } { "Open the request" }
+                    " · " (time::countdown(approval.expires_at_micros, user.now()))
                 }
             }
         }
@@ -172,6 +200,7 @@ fn is_lasting_change(result: &v1::QueryResult) -> bool {
     ROW_CHANGES.iter().chain(&OBJECT_CHANGES).any(|it| result.command.starts_with(it))
 }
 
+/// Renders the result of a statement that has succeeded. `micros` is the duration of the run.
 fn render_success(
     user: &SignedInUser,
     run: &QueryRun,
@@ -180,42 +209,81 @@ fn render_success(
     micros: i64,
 ) -> Markup {
     let data = run.data_for(user);
+    let has_columns = !result.columns.is_empty();
+    let was_held = state.request.is_some();
+    let masked_columns =
+        result.masked_columns.iter().map(|name| name.strip_prefix("public.").unwrap_or(name));
+
     html! {
         .result-head {
             p.state {
                 @if is_lasting_change(result) { (badge(Tone::Good, "Committed")) " " }
                 strong { (Untrusted(&describe_result(result, state.row_count))) }
-                @if state.request.is_none() { span.muted { " in " (time::format_duration(micros)) } } @else { span.muted { " after approval" } }
+                // The duration of a held statement includes the wait for its approval.
+                @if was_held { span.muted { " after approval" } }
+                @else { span.muted { " in " (time::format_duration(micros)) } }
             }
+
+            // An export runs the statement again, so it is offered only for a read.
             @if let Some(ResultData::Csv(_)) = data {
                 a.button.primary href={ "/query/runs/" (run.id) "/csv" } download { "Download CSV" }
             } @else if is_read(result) {
-                form method="post" action={ "/query/runs/" (run.id) "/export" } data-run { (run_fields(user, &run.database)) button { "Export CSV" } }
+                form method="post" action={ "/query/runs/" (run.id) "/export" } data-run {
+                    (run_fields(user, &run.database))
+                    button { "Export CSV" }
+                }
             }
         }
-        @if result.columns.is_empty() && !is_lasting_change(result) {
-            p.muted { "Each statement has a session of its own. Locks, variables and settings do not carry over to the next one." }
-        }
-        @if !result.columns.is_empty() && !result.masked_columns.is_empty() {
-            p.masked-columns {
-                (badge(Tone::Info, "Masked")) " " (view::chips(result.masked_columns.iter().map(|it| it.strip_prefix("public.").unwrap_or(it))))
+
+        // A command such as SET or LOCK has no effect once its session has ended.
+        @if !has_columns && !is_lasting_change(result) {
+            p.muted {
+                "Each statement has a session of its own. "
+                "Locks, variables and settings do not carry over to the next one."
             }
+        }
+        @if has_columns && !result.masked_columns.is_empty() {
+            p.masked-columns { (badge(Tone::Info, "Masked")) " " (view::chips(masked_columns)) }
         }
         @for notice in &result.notices { p.notice.info { (Message(notice)) } }
-        @match &data {
-            Some(ResultData::Rows(rows)) if is_plan(&result.columns) => {
-                @let lines: Vec<&str> = rows.iter().flat_map(|it| &it.values).map(v1::QueryValue::text).collect();
-                pre.grid.plan role="group" aria-label="Plan" tabindex="0" { (Untrusted(&lines.join("\n"))) }
-                @if rows.iter().flat_map(|it| &it.values).any(|it| it.is_truncated) { (badge(Tone::Warning, "Truncated")) }
-            },
-            Some(ResultData::Rows(rows)) if !result.columns.is_empty() => (render_grid(&result.columns, rows)),
-            Some(ResultData::Csv(_)) => p.muted { "The file is ready. It has the same masks as this page." },
-            None if state.row_count > 0 => p.muted { (state.unkept_reason.unwrap_or("The rows are no longer kept, because they are old or your access has changed.")) },
-            Some(ResultData::Rows(_) | ResultData::Steps(_)) | None => {}
-        }
+
+        (render_data(data.as_ref(), &result.columns, state))
         @if result.has_more_rows {
-            p.hint { "The statement has more rows than these " (format_thousands(state.row_count as u64)) "." @if is_read(result) { " Add a condition, or export them." } }
+            p.hint {
+                "The statement has more rows than these "
+                (format_thousands(state.row_count as u64)) "."
+                @if is_read(result) { " Add a condition, or export them." }
+            }
         }
+    }
+}
+
+/// Renders the values that a statement returned, or the reason why they are not shown.
+fn render_data(data: Option<&ResultData>, columns: &[v1::QueryColumn], state: &RunState) -> Markup {
+    match data {
+        Some(ResultData::Rows(rows)) if is_plan(columns) => render_plan(rows),
+        Some(ResultData::Rows(rows)) if !columns.is_empty() => render_grid(columns, rows),
+        Some(ResultData::Csv(_)) => {
+            html! { p.muted { "The file is ready. It has the same masks as this page." } }
+        }
+        None if state.row_count > 0 => {
+            let reason = state.unkept_reason.unwrap_or(
+                "The rows are no longer kept, because they are old or your access has changed.",
+            );
+            html! { p.muted { (reason) } }
+        }
+        Some(ResultData::Rows(_) | ResultData::Steps(_)) | None => html! {},
+    }
+}
+
+/// Renders the rows of an `EXPLAIN` as the lines of one text.
+fn render_plan(rows: &[v1::QueryRow]) -> Markup {
+    let lines: Vec<&str> =
+        rows.iter().flat_map(|row| &row.values).map(v1::QueryValue::text).collect();
+    let is_truncated = rows.iter().flat_map(|row| &row.values).any(|value| value.is_truncated);
+    html! {
+        pre.grid.plan role="group" aria-label="Plan" tabindex="0" { (Untrusted(&lines.join("\n"))) }
+        @if is_truncated { (badge(Tone::Warning, "Truncated")) }
     }
 }
 

@@ -47,60 +47,95 @@ pub(super) fn render_tables(
     }
 }
 
+/// Renders a table of the schema browser: its columns, and a button that selects its first rows.
+/// `hides_schema` leaves the schema out of the displayed name.
 fn render_table(table: &v1::SchemaTable, engine: DatabaseEngine, hides_schema: bool) -> Markup {
-    let name =
-        html! { @if !hides_schema { (Untrusted(&table.schema)) "." } (Untrusted(&table.name)) };
-    let sql = format!(
+    let name = html! {
+        @if !hides_schema { (Untrusted(&table.schema)) "." }
+        (Untrusted(&table.name))
+    };
+    let preview_sql = format!(
         "SELECT * FROM {}.{} LIMIT 100",
         quote_name(&table.schema, engine),
         quote_name(&table.name, engine)
     );
-    let masked = table.columns.iter().filter(|it| !it.mask_tag.is_empty()).count();
+    let masked_count = table.columns.iter().filter(|column| !column.mask_tag.is_empty()).count();
+
+    // A masked column shows a badge in place of its type, which moves into the tooltip.
+    let columns = html! {
+        @for column in &table.columns {
+            li {
+                code { (Untrusted(&column.name)) }
+                @if column.mask_tag.is_empty() {
+                    small { (Untrusted(&column.r#type)) }
+                } @else {
+                    span title={ (column.r#type) ", " (column.mask_tag) } {
+                        (badge(Tone::Info, "Masked"))
+                    }
+                }
+            }
+        }
+    };
 
     html! {
         li {
             details {
-                summary { code { (name) } @if table.is_view { " " span.kind { "view" } } @if masked > 0 { " " small { (masked) " masked" } } }
-                ul.column-list {
-                    @for column in &table.columns {
-                        li {
-                            code { (Untrusted(&column.name)) }
-                            @if column.mask_tag.is_empty() { small { (Untrusted(&column.r#type)) } }
-                            @else { span title={ (column.r#type) ", " (column.mask_tag) } { (badge(Tone::Info, "Masked")) } }
-                        }
-                    }
+                summary {
+                    code { (name) }
+                    @if table.is_view { " " span.kind { "view" } }
+                    @if masked_count > 0 { " " small { (masked_count) " masked" } }
                 }
+                ul.column-list { (columns) }
                 @if table.is_view { p.hint { "The masks of its tables also apply to a view." } }
             }
-            button.plain-icon name="sql" value=(sql) title="Show its first rows" { (icon(icons::PLAY)) span.hidden { "Show rows of " (name) } }
+            button.plain-icon name="sql" value=(preview_sql) title="Show its first rows" {
+                (icon(icons::PLAY))
+                span.hidden { "Show rows of " (name) }
+            }
         }
     }
 }
 
+/// Renders each approved template as a form that runs it. Renders nothing if there is no template.
 pub(super) fn render_templates(
     user: &SignedInUser,
     database: &DatabaseRef,
     templates: &[v1::SchemaTemplate],
 ) -> Markup {
+    if templates.is_empty() {
+        return html! {};
+    }
+
     html! {
-        @if !templates.is_empty() {
-            section.card.templates {
-                h2 { "Templates" }
-                @for template in templates {
-                    details {
-                        summary { code { (Untrusted(&template.name)) } }
-                        form.stack method="post" action="/query/template" data-run {
-                            (run_fields(user, database))
-                            input type="hidden" name="template" value=(template.name);
-                            @if !template.description.is_empty() { p { (Untrusted(&template.description)) } }
-                            (sql_block(&template.sql))
-                            @for parameter in &template.parameters { label.field { span { (Untrusted(parameter)) } input name="value" required; } }
-                            p.hint { "It runs without an approval, for up to " (pluralize(template.rows_max, "row")) "." }
-                            button.primary { "Run " (Untrusted(&template.name)) }
-                        }
-                    }
+        section.card.templates {
+            h2 { "Templates" }
+            @for template in templates {
+                details {
+                    summary { code { (Untrusted(&template.name)) } }
+                    (render_template_form(template, &run_fields(user, database)))
                 }
             }
+        }
+    }
+}
+
+/// Renders the form that asks for a template's parameters and runs it.
+fn render_template_form(template: &v1::SchemaTemplate, hidden_fields: &Markup) -> Markup {
+    html! {
+        form.stack method="post" action="/query/template" data-run {
+            (hidden_fields)
+            input type="hidden" name="template" value=(template.name);
+
+            @if !template.description.is_empty() { p { (Untrusted(&template.description)) } }
+            (sql_block(&template.sql))
+            @for parameter in &template.parameters {
+                label.field { span { (Untrusted(parameter)) } input name="value" required; }
+            }
+
+            p.hint {
+                "It runs without an approval, for up to " (pluralize(template.rows_max, "row")) "."
+            }
+            button.primary { "Run " (Untrusted(&template.name)) }
         }
     }
 }

@@ -15,6 +15,8 @@ use crate::user::SignedInUser;
 use crate::view::text::{Excerpt, Untrusted, sql_block};
 use crate::view::{Tone, badge, detail_entry, query_url, table, text_detail_entry, time};
 
+/// The longest excerpt of a listed statement, in characters.
+const STATEMENT_CHARS_MAX: usize = 160;
 /// The most statements that the page lists.
 pub(super) const STATEMENTS_MAX: usize = 200;
 
@@ -34,15 +36,18 @@ pub(super) fn render_request(deployment: &RequestedDeployment) -> Markup {
     }
 }
 
-/// Returns the state of a request, where a deployment's differs from a statement's.
+/// Returns the color, the title and the explanation of a deployment's state. Returns `None` if the
+/// request is not for a deployment, or if the summary for a statement fits its state as well.
 pub(super) fn status_summary<'a>(
     user: &SignedInUser,
     approval: &'a v1::Approval,
 ) -> Option<(Tone, &'static str, &'a str)> {
+    // Only a request for a deployment has a summary here.
     approval.request.as_ref()?.deployment()?;
     let is_running = approval.deployment_run().is_some_and(|run| run.ended_at.is_none());
 
     let summary = match approval.status() {
+        // An approval counts as used from the moment at which its deployment starts.
         ApprovalStatus::Used if is_running => {
             (Tone::Warning, "Running.", "The command has the owner's access.")
         }
@@ -67,40 +72,78 @@ pub(super) fn status_summary<'a>(
     Some(summary)
 }
 
-/// Renders the report and the statements. `statements` is `None` if the lake has not answered yet.
+/// Renders the report and the statements of a deployment, or nothing if none has started.
+/// `statements` is `None` if the lake has not answered yet.
 pub(super) fn render_report_and_statements(
     user: &SignedInUser,
     approval: &v1::Approval,
     statements: Option<PageResult<Vec<LakeRow>>>,
 ) -> Markup {
     let Some(run) = approval.deployment_run() else { return html! {} };
+    let is_running = run.ended_at.is_none();
+    let audit_url = query_url("/audit", &[("delegation", &approval.id)]);
+
     html! {
-        @if run.ended_at.is_none() {
-            form.decision method="post" action={ "/approvals/" (approval.id) "/end" } { (user.csrf_field()) button.danger { "End the deployment" } }
-            p.hint { "Ending it rolls back its open transactions. It ends by itself when its command exits, and at the latest at " (time::render_time(run.until.0)) "." }
+        // The edges report the changes only after the deployment has ended.
+        @if is_running {
+            form.decision method="post" action={ "/approvals/" (approval.id) "/end" } {
+                (user.csrf_field())
+                button.danger { "End the deployment" }
+            }
+            p.hint {
+                "Ending it rolls back its open transactions. "
+                "It ends by itself when its command exits, and at the latest at "
+                (time::render_time(run.until.0)) "."
+            }
         } @else {
             h3 { "Changes" }
             @if let Some(report) = &run.report {
-                dl.facts { @for (title, lines) in report.sections() { (detail_entry(title, &html! { @for line in lines { div { (Untrusted(line)) } } })) } }
-            } @else { p { "No edge has reported yet. There is no report if the command never connected, or while its edge is down." } }
-        }
-        h3 { "Statements" }
-        @match statements {
-            Some(Ok(rows)) if rows.is_empty() => p { "The audit records that you can read have none, or not yet." },
-            Some(Ok(rows)) => (table("Statements", &["Statement", "Result"], &html! {
-                @let remarks = annotate_uncommitted(approval, &rows);
-                @for (position, row) in rows.iter().enumerate() {
-                    tr {
-                        td.name { a href={ "/audit/statements/" (row.number("lake_index")) } { code { (Excerpt(row.text("statement_text"), 160)) } } }
-                        td { (render_statement_result(row, remarks.get(&position).copied())) }
+                dl.facts {
+                    @for (title, lines) in report.sections() {
+                        @let text = html! { @for line in lines { div { (Untrusted(line)) } } };
+                        (detail_entry(title, &text))
                     }
                 }
-            })),
+            } @else {
+                p {
+                    "No edge has reported yet. "
+                    "There is no report if the command never connected, or while its edge is down."
+                }
+            }
+        }
+
+        h3 { "Statements" }
+        @match statements {
+            Some(Ok(rows)) if rows.is_empty() => {
+                p { "The audit records that you can read have none, or not yet." }
+            },
+            Some(Ok(rows)) => (render_statement_table(approval, &rows)),
             Some(Err(_)) => p { "They are unknown, because the lake is not available." },
             None => p { "Looking them up…" },
         }
-        p.hint { "This list has up to " (STATEMENTS_MAX) " statements, and no plain reads. " a href=(query_url("/audit", &[("delegation", &approval.id)])) { "The audit log has all of them." } }
+        p.hint {
+            "This list has up to " (STATEMENTS_MAX) " statements, and no plain reads. "
+            a href=(audit_url) { "The audit log has all of them." }
+        }
     }
+}
+
+/// Renders the statements that a deployment has run, each with its result.
+fn render_statement_table(approval: &v1::Approval, rows: &[LakeRow]) -> Markup {
+    let remarks = annotate_uncommitted(approval, rows);
+    let table_rows = html! {
+        @for (position, row) in rows.iter().enumerate() {
+            tr {
+                td.name {
+                    a href={ "/audit/statements/" (row.number("lake_index")) } {
+                        code { (Excerpt(row.text("statement_text"), STATEMENT_CHARS_MAX)) }
+                    }
+                }
+                td { (render_statement_result(row, remarks.get(&position).copied())) }
+            }
+        }
+    };
+    table("Statements", &["Statement", "Result"], &table_rows)
 }
 
 /// Returns a remark for each statement that did not commit, by its position.

@@ -6,6 +6,10 @@ use writ_proto::v1;
 use crate::view::text::{self, Excerpt, Message, PrincipalName, Untrusted};
 use crate::view::{Tone, badge, chips, detail_entry, query_url, text_detail_entry, time};
 
+/// The longest excerpt of the requester's comment, in characters.
+const COMMENT_CHARS_MAX: usize = 300;
+/// The longest excerpt of the client's application name or address, in characters.
+const CLIENT_CHARS_MAX: usize = 63;
 /// The sections of an impact report that are shown directly below the SQL.
 pub(super) const MEASURED_SECTIONS: [&str; 2] = ["Dry run", "Limit"];
 /// The maximum number of sensitive columns that are listed.
@@ -13,28 +17,57 @@ const COLUMNS_MAX: usize = 50;
 
 /// Renders what an approver needs besides the SQL: the reason, and the measured or expected effect.
 pub(super) fn render_effect(approval: &v1::Approval, request: &v1::ApprovalRequest) -> Markup {
-    let sections = request.impact().map(|it| it.sections()).unwrap_or_default();
-    let measured = sections.iter().filter(|(title, _)| MEASURED_SECTIONS.contains(title));
+    let sections = request.impact().map(|impact| impact.sections()).unwrap_or_default();
+    let measured_sections = sections.iter().filter(|(title, _)| MEASURED_SECTIONS.contains(title));
+    let reason_label =
+        if request.has_statement() { "Why it is held" } else { "Requester's reason" };
+    // An agent's delegation acts for a person. A delegation that acts for nobody is a deployment.
+    let is_from_deployment = request.on_behalf_of.is_empty() && !request.delegation.is_empty();
+    let comments = writ_model::approval::leading_comments(&request.statement_text);
+
+    // `text_detail_entry` renders nothing if its text is empty.
     html! {
         dl.facts {
-            @for (title, lines) in measured { (detail_entry(title, &html! { @for line in lines { div { (Untrusted(line)) } } })) }
-            @if request.config.is_none() {
-                (text_detail_entry(if request.has_statement() { "Why it is held" } else { "Requester's reason" }, &request.reason))
+            @for (title, lines) in measured_sections {
+                @let text = html! { @for line in lines { div { (Untrusted(line)) } } };
+                (detail_entry(title, &text))
             }
-            @if !approval.unmasks.is_empty() { (detail_entry("Unmasks", &chips(&approval.unmasks))) }
-            @if approval.access_ends_at_micros != 0 { (detail_entry("Access ends", &time::render_time(approval.access_ends_at_micros))) }
-            @if request.on_behalf_of.is_empty() && !request.delegation.is_empty() {
-                (detail_entry("Deployment", &html! { a href={ "/approvals/" (request.delegation) } { (Untrusted(&request.purpose)) } }))
-            } @else { (text_detail_entry("Agent's purpose", &request.purpose)) }
+            @if request.config.is_none() { (text_detail_entry(reason_label, &request.reason)) }
+
+            // These entries describe temporary access.
+            @if !approval.unmasks.is_empty() {
+                (detail_entry("Unmasks", &chips(&approval.unmasks)))
+            }
+            @if approval.access_ends_at_micros != 0 {
+                (detail_entry("Access ends", &time::render_time(approval.access_ends_at_micros)))
+            }
+
+            // These entries give the purpose that the requester has stated.
+            @if is_from_deployment {
+                (detail_entry("Deployment", &html! {
+                    a href={ "/approvals/" (request.delegation) } { (Untrusted(&request.purpose)) }
+                }))
+            } @else {
+                (text_detail_entry("Agent's purpose", &request.purpose))
+            }
             (text_detail_entry("Ticket", &request.ticket))
-            @if let Some(comment) = writ_model::approval::leading_comments(&request.statement_text).first() {
-                (detail_entry("Requester's comment", &html! { q { (Excerpt(comment, 300)) } }))
+            @if let Some(comment) = comments.first() {
+                @let quotation = html! { q { (Excerpt(comment, COMMENT_CHARS_MAX)) } };
+                (detail_entry("Requester's comment", &quotation))
             }
+
+            // These entries point out risks.
             @if approval.sessions_waiting > 1 {
-                (text_detail_entry("Sessions", &format!("{} sessions are waiting. Each would run the statement once.", approval.sessions_waiting)))
+                @let warning = format!(
+                    "{} sessions are waiting. Each would run the statement once.",
+                    approval.sessions_waiting
+                );
+                (text_detail_entry("Sessions", &warning))
             }
             (text_detail_entry("Requester's credentials", &approval.credential_holders.join("; ")))
-            @if request.has_statement() { (detail_entry("Sensitive columns", &render_sensitive_columns(request))) }
+            @if request.has_statement() {
+                (detail_entry("Sensitive columns", &render_sensitive_columns(request)))
+            }
         }
     }
 }
@@ -44,74 +77,135 @@ pub(super) fn render_request_details(
     approval: &v1::Approval,
     request: &v1::ApprovalRequest,
 ) -> Markup {
-    let client = [&request.application_name, &request.client_address]
-        .into_iter()
-        .filter(|it| !it.is_empty());
+    let is_emergency = request.access.as_ref().is_some_and(|access| access.emergency);
+    let needs_confirmation = !approval.confirmer.is_empty();
 
     html! {
         h3 { "Details" }
         dl.facts {
-            (detail_entry("Requester", &html! {
-                (text::render_actor(&request.principal, &request.on_behalf_of.join(",")))
-                span.muted { @for part in client { " · " (Excerpt(part, 63)) } }
-            }))
-            @if request.access.as_ref().is_some_and(|it| it.emergency) {
-                (detail_entry("Activity", &html! { a href=(query_url("/audit", &[("person", &request.principal)])) { "Statements of the requester" } }))
+            (detail_entry("Requester", &render_requester(request)))
+            // Emergency access is reviewed afterwards, so the reviewer needs to see its use.
+            @if is_emergency {
+                @let url = query_url("/audit", &[("person", &request.principal)]);
+                @let link = html! { a href=(url) { "Statements of the requester" } };
+                (detail_entry("Activity", &link))
             }
             (detail_entry("Requested", &time::render_time(approval.requested_at_micros)))
-            @if request.has_statement() { (text_detail_entry("Database", &format!("{} in {}", request.database, request.environment))) }
-            (detail_entry("Rules", &chips(&request.rules)))
-            @if !approval.confirmer.is_empty() {
-                (detail_entry("Confirmation", &html! {
-                    @if approval.confirmed_at_micros == 0 { "Needed from " (PrincipalName(&approval.confirmer)) }
-                    @else { (badge(Tone::Good, "Confirmed")) " " (PrincipalName(&approval.confirmer)) " " (time::render_time(approval.confirmed_at_micros)) }
-                }))
+            @if request.has_statement() {
+                @let database = format!("{} in {}", request.database, request.environment);
+                (text_detail_entry("Database", &database))
             }
-            (detail_entry("Approvers", &html! {
-                @if request.quorum == 0 { "None needed" } @else {
-                    @for step in &request.earlier_steps { (step.quorum) " from " (Untrusted(&step.approvers.join(" or "))) ", then " }
-                    (request.quorum) " from " (Untrusted(&request.approvers.join(" or ")))
-                    @if request.step_up { ", after a fresh login" }
-                }
-                @for vote in &approval.votes {
-                    .vote {
-                        (if vote.approve { badge(Tone::Good, "Approved") } else { badge(Tone::Bad, "Denied") })
-                        " " (PrincipalName(&vote.approver)) " " (time::render_time(vote.at_micros))
-                        @if !vote.slack_user.is_empty() { " " span.muted { "in Slack" } }
-                        @if !vote.reason.is_empty() { " " q { (Untrusted(&vote.reason)) } }
-                    }
-                }
-            }))
+
+            (detail_entry("Rules", &chips(&request.rules)))
+            @if needs_confirmation {
+                (detail_entry("Confirmation", &render_confirmation(approval)))
+            }
+            (detail_entry("Approvers", &render_approvers(request, &approval.votes)))
         }
     }
 }
 
+/// Renders the requester, and the name and the address of its client if they are known.
+fn render_requester(request: &v1::ApprovalRequest) -> Markup {
+    let client = [&request.application_name, &request.client_address];
+    html! {
+        (text::render_actor(&request.principal, &request.on_behalf_of.join(",")))
+        span.muted {
+            @for part in client {
+                @if !part.is_empty() { " · " (Excerpt(part, CLIENT_CHARS_MAX)) }
+            }
+        }
+    }
+}
+
+/// Renders the person who must confirm the request, or who has confirmed it.
+fn render_confirmation(approval: &v1::Approval) -> Markup {
+    html! {
+        @if approval.confirmed_at_micros == 0 {
+            "Needed from " (PrincipalName(&approval.confirmer))
+        } @else {
+            (badge(Tone::Good, "Confirmed"))
+            " " (PrincipalName(&approval.confirmer))
+            " " (time::render_time(approval.confirmed_at_micros))
+        }
+    }
+}
+
+/// Renders the approvals that the request needs, step by step, and then the votes so far.
+fn render_approvers(request: &v1::ApprovalRequest, votes: &[v1::Vote]) -> Markup {
+    html! {
+        @if request.quorum == 0 {
+            "None needed"
+        } @else {
+            @for step in &request.earlier_steps {
+                (step.quorum) " from " (Untrusted(&step.approvers.join(" or "))) ", then "
+            }
+            (request.quorum) " from " (Untrusted(&request.approvers.join(" or ")))
+            @if request.step_up { ", after a fresh login" }
+        }
+
+        @for vote in votes {
+            .vote {
+                @if vote.approve { (badge(Tone::Good, "Approved")) }
+                @else { (badge(Tone::Bad, "Denied")) }
+                " " (PrincipalName(&vote.approver))
+                " " (time::render_time(vote.at_micros))
+                @if !vote.slack_user.is_empty() { " " span.muted { "in Slack" } }
+                @if !vote.reason.is_empty() { " " q { (Untrusted(&vote.reason)) } }
+            }
+        }
+    }
+}
+
+/// Renders the configuration change that the request `id` asks for: its actions, the settings that
+/// it changes, and its change to the policy.
 pub(super) fn render_config_change(id: &str, change: &v1::ConfigChange) -> Markup {
-    let tone = |line: &str| match line.chars().next() {
-        Some('+') => "good",
-        Some('-') => "bad",
-        _ => "",
-    };
+    let values_by_object = change.values.chunk_by(|left, right| left.object == right.object);
 
     html! {
         h3 { "Changes" }
         @for action in &change.actions { p { (Message(action)) } }
-        @for values in change.values.chunk_by(|a, b| a.object == b.object) {
+
+        // Each object, such as a database, gets one diff of its settings.
+        @for values in values_by_object {
             pre.sql.diff {
-                @if let Some(first) = values.first() { code { strong { (Untrusted(&first.object)) } } }
-                @for it in values {
-                    @if !it.old.is_empty() { code.bad { "- " (Untrusted(&it.setting)) ": " (Untrusted(&it.old)) } }
-                    @if !it.new.is_empty() { code.good { "+ " (Untrusted(&it.setting)) ": " (Untrusted(&it.new)) } }
+                @if let Some(first) = values.first() {
+                    code { strong { (Untrusted(&first.object)) } }
+                }
+                @for value in values {
+                    @if !value.old.is_empty() {
+                        code.bad { "- " (Untrusted(&value.setting)) ": " (Untrusted(&value.old)) }
+                    }
+                    @if !value.new.is_empty() {
+                        code.good { "+ " (Untrusted(&value.setting)) ": " (Untrusted(&value.new)) }
+                    }
                 }
             }
         }
+
         @if change.policies.is_some() {
             h3 { "Policy change" }
-            pre.sql.diff { @for line in change.diff.lines() { code class=(tone(line)) { (Untrusted(line)) } } }
+            pre.sql.diff {
+                @for line in change.diff.lines() {
+                    code class=(diff_line_class(line)) { (Untrusted(line)) }
+                }
+            }
             h3 { "Plan" }
             pre.sql { @for line in change.plan.lines() { (Untrusted(line)) "\n" } }
-            p.hint { "The requester supplied this plan. To compute it yourself, run " code { "writ policy plan --request " (id) } "." }
+            p.hint {
+                "The requester supplied this plan. To compute it yourself, run "
+                code { "writ policy plan --request " (id) } "."
+            }
         }
+    }
+}
+
+/// Returns the CSS class that colors an added or a removed line of a diff.
+fn diff_line_class(line: &str) -> &'static str {
+    match line.chars().next() {
+        Some('+') => "good",
+        Some('-') => "bad",
+        _ => "",
     }
 }
 

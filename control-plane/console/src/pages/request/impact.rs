@@ -14,6 +14,9 @@ use crate::user::SignedInUser;
 use crate::view::text::{Excerpt, PrincipalName, Untrusted};
 use crate::view::{detail_entry, pluralize, text_detail_entry, time};
 
+/// The longest name and the longest caption that fit into a node, in characters.
+const NAME_CHARS_MAX: usize = 19;
+const CAPTION_CHARS_MAX: usize = 25;
 /// The longest that the page waits for the lake. The next update shows a later answer.
 const LAKE_WAIT: Duration = Duration::from_millis(300);
 
@@ -47,15 +50,20 @@ struct LineageGraph {
 }
 
 impl LineageGraph {
+    /// Builds the graph of the sensitive columns that a statement copies, the tables that it
+    /// writes, and the views that read those tables.
     fn from_impact(impact: &Impact) -> Self {
         let mut graph = Self::default();
+
+        // Each copy needs up to two nodes, so this limit leaves some nodes for the writes.
         for flow in impact.flows.iter().take(NODES_MAX / 3) {
-            let how = if flow.masked { "masked" } else { "unmasked" };
-            graph.add_node(&flow.column, format!("{}, {how}", flow.tag), "sensitive", None);
+            let masking = if flow.masked { "masked" } else { "unmasked" };
+            graph.add_node(&flow.column, format!("{}, {masking}", flow.tag), "sensitive", None);
             graph.add_node(&flow.into, "receives a copy".to_owned(), "direct", Some(&flow.column));
         }
 
-        // A table can be listed before the one that leads to it.
+        // A node can be added only after the node that leads to it, but the lists are not in that
+        // order. One pass for each column of the graph reaches all nodes.
         for _ in 0..COLUMNS_MAX {
             for write in &impact.writes {
                 let (cause, class) = match write.cause {
@@ -63,6 +71,7 @@ impl LineageGraph {
                     WriteCause::ForeignKey => ("by foreign key", "indirect"),
                     WriteCause::Trigger => ("by trigger", "indirect"),
                 };
+                // The row counts of a dry run replace the cause.
                 let caption = match impact.measured() {
                     Some(measured) => measured.for_table(&write.table).describe(),
                     None => cause.to_owned(),
@@ -116,38 +125,47 @@ impl LineageGraph {
         (0..COLUMNS_MAX).map(|column| self.count_nodes_in_column(column)).max().unwrap_or(0)
     }
 
+    /// Renders the graph as an SVG image. Each node is a box with a name above a caption.
     fn render(&self) -> Markup {
-        let last = self.nodes.iter().map(|node| node.column).max().unwrap_or(0);
-        let width = last * NODE_SPACING.0 + NODE_SIZE.0 + 2;
-        let height =
-            self.max_nodes_per_column().saturating_sub(1) * NODE_SPACING.1 + NODE_SIZE.1 + 2;
-
-        let arrow = |(from, to): &(usize, usize)| {
-            let (x1, y1) = self.node_position(*from);
-            let (x2, y2) = self.node_position(*to);
-            let x1 = x1 + NODE_SIZE.0;
-            let y1 = y1 + NODE_SIZE.1 / 2;
-            let x2 = x2 - 2;
-            let y2 = y2 + NODE_SIZE.1 / 2;
-            let middle = x1.midpoint(x2);
-            format!("M{x1} {y1}C{middle} {y1} {middle} {y2} {x2} {y2}m-5 -4l5 4l-5 4")
-        };
+        // The image has a margin of one pixel on each side.
+        let last_column = self.nodes.iter().map(|node| node.column).max().unwrap_or(0);
+        let last_row = self.max_nodes_per_column().saturating_sub(1);
+        let (node_width, node_height) = NODE_SIZE;
+        let (column_spacing, row_spacing) = NODE_SPACING;
+        let width = last_column * column_spacing + node_width + 2;
+        let height = last_row * row_spacing + node_height + 2;
 
         html! {
             .scroll.lineage role="group" aria-label="Lineage graph" tabindex="0" {
                 svg aria-hidden="true" width=(width) viewBox={ "0 0 " (width) " " (height) } {
-                    @for it in &self.arrows { path d=(arrow(it)) {} }
+                    @for (from, to) in &self.arrows { path d=(self.arrow_path(*from, *to)) {} }
                     @for (index, node) in self.nodes.iter().enumerate() {
                         @let (x, y) = self.node_position(index);
+                        @let name = truncate_text(&display_name(&node.name), NAME_CHARS_MAX);
+                        @let caption = truncate_text(&node.caption, CAPTION_CHARS_MAX);
                         g class=(node.class) {
-                            rect x=(x) y=(y) width=(NODE_SIZE.0) height=(NODE_SIZE.1) rx="8" {}
-                            text.name x=(x + 10) y=(y + 19) { (truncate_text(&display_name(&node.name), 19)) }
-                            text x=(x + 10) y=(y + 36) { (truncate_text(&node.caption, 25)) }
+                            rect x=(x) y=(y) width=(node_width) height=(node_height) rx="8" {}
+                            text.name x=(x + 10) y=(y + 19) { (name) }
+                            text x=(x + 10) y=(y + 36) { (caption) }
                         }
                     }
                 }
             }
         }
+    }
+
+    /// Returns the SVG path of a curved arrow between the nodes with the indexes `from` and `to`.
+    fn arrow_path(&self, from: usize, to: usize) -> String {
+        let (from_left, from_top) = self.node_position(from);
+        let (to_left, to_top) = self.node_position(to);
+
+        // The arrow leaves the right side of one node, and ends just before the other's left side.
+        let x1 = from_left + NODE_SIZE.0;
+        let y1 = from_top + NODE_SIZE.1 / 2;
+        let x2 = to_left - 2;
+        let y2 = to_top + NODE_SIZE.1 / 2;
+        let middle = x1.midpoint(x2);
+        format!("M{x1} {y1}C{middle} {y1} {middle} {y2} {x2} {y2}m-5 -4l5 4l-5 4")
     }
 }
 
@@ -185,31 +203,35 @@ pub(super) async fn render_recent_table_users(
     user: &SignedInUser,
     approval: &v1::Approval,
 ) -> Option<Markup> {
-    let Some(query) =
-        approval.request.as_ref().and_then(v1::ApprovalRequest::recent_table_users_query)
-    else {
+    // A request that writes no table has no such query.
+    let request = approval.request.as_ref();
+    let Some(query) = request.and_then(v1::ApprovalRequest::recent_table_users_query) else {
         return Some(html! {});
     };
 
-    let lookup = {
+    // The session caches the lookup, so that all updates of the page share one query.
+    let pending_list = {
         let mut cached_lookup = user.session.recent_users.lock();
         let lookup = match cached_lookup.take() {
             Some(lookup) if lookup.request_id == approval.id => lookup,
-            _ => {
-                let user = user.clone();
-                let task =
-                    tokio::spawn(async move { query_and_render_users(&user, query).await.ok() });
-                let list = task.map(|joined| joined.ok().flatten()).boxed().shared();
-                RecentUsersLookup { request_id: approval.id.clone(), list }
-            }
+            _ => start_users_lookup(&approval.id, query, user.clone()),
         };
         cached_lookup.insert(lookup).list.clone()
     };
 
-    let list = tokio::time::timeout(LAKE_WAIT, lookup).await.ok()?;
-    Some(list.unwrap_or_else(
-        || html! { span.muted { "Unknown. The lake is not available, or you may not read it." } },
-    ))
+    // After a timeout, the query continues, and a later update shows its answer.
+    let list = tokio::time::timeout(LAKE_WAIT, pending_list).await.ok()?;
+    let unknown = html! {
+        span.muted { "Unknown. The lake is not available, or you may not read it." }
+    };
+    Some(list.unwrap_or(unknown))
+}
+
+/// Runs `query` as `user` in a task of its own. The lookup's list is `None` if the query fails.
+fn start_users_lookup(request_id: &str, query: String, user: SignedInUser) -> RecentUsersLookup {
+    let task = tokio::spawn(async move { query_and_render_users(&user, query).await.ok() });
+    let list = task.map(|joined| joined.ok().flatten()).boxed().shared();
+    RecentUsersLookup { request_id: request_id.to_owned(), list }
 }
 
 async fn query_and_render_users(user: &SignedInUser, query: String) -> PageResult<Markup> {

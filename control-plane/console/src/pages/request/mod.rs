@@ -15,12 +15,19 @@ use writ_proto::v1::command::Command;
 use writ_proto::v1::{self, ApprovalStatus};
 
 use crate::error::{PageError, PageResult};
+use crate::lake::LakeRow;
 use crate::login::{self, StepUpAction};
 use crate::pages::inbox::{self, InboxQuery, InboxView, can_vote_now};
 use crate::user::{CurrentUser, SignedInUser};
 use crate::view::text::{Message, Untrusted, sql_block};
 use crate::view::{Page, live_region, pluralize, time};
 
+/// The interval at which the page updates while its content may change.
+const REFRESH_SECONDS: u32 = 2;
+/// The time after the end of a deployment during which the page keeps asking for its report.
+const REPORT_POLL_WINDOW: i64 = 2 * time::MINUTE;
+/// The most executed statements that the page waits for. The query for them returns no more.
+const EXPECTED_STATEMENTS_MAX: u32 = 20;
 /// The time after the last vote during which the page keeps asking for the outcome.
 const OUTCOME_POLL_WINDOW: i64 = 10 * time::MINUTE;
 
@@ -63,6 +70,8 @@ pub(crate) async fn show_request(
     render_page(&user, &id, &query, None).await
 }
 
+/// Confirms, approves or denies the request `id`. If the vote is refused, shows the request again
+/// with the reason.
 pub(crate) async fn submit_vote(
     Extension(user): CurrentUser,
     Path(id): Path<String>,
@@ -70,33 +79,34 @@ pub(crate) async fn submit_vote(
     Form(form): Form<VoteForm>,
 ) -> PageResult<Response> {
     let approval = load_approval(&user, &id).await?;
-    let approve = !matches!(form.vote, VoteChoice::Deny);
-    let reason = form.reason.trim().to_owned();
     let id = approval.id.clone();
+    let is_denial = matches!(form.vote, VoteChoice::Deny);
+    let reason = form.reason.trim().to_owned();
     let lacks_reason = reason.is_empty();
 
     let command = match form.vote {
         VoteChoice::Confirm => Command::ConfirmApproval(v1::ConfirmApproval { id: id.clone() }),
         VoteChoice::Approve | VoteChoice::Deny => Command::VoteApproval(v1::VoteApproval {
             id: id.clone(),
-            approve,
+            approve: !is_denial,
             reason,
             sessions: form.sessions,
         }),
     };
 
+    // A denial needs a reason. Any other vote may need a fresh login, and is submitted after that.
     let needs_login =
         can_vote_now(&approval) && approval.request.as_ref().is_some_and(|request| request.step_up);
-    let outcome = if approve && needs_login {
+    let outcome = if is_denial && lacks_reason {
+        Err(PageError::invalid("Give a reason for the denial. The requester will see it."))
+    } else if !is_denial && needs_login {
         let action = StepUpAction::Vote(id.clone(), Box::new(command));
         login::start_step_up_login(&user, action).await
-    } else if !approve && lacks_reason {
-        Err(PageError::invalid("Give a reason for the denial. The requester will see it."))
     } else {
         let view = query.view.unwrap_or(InboxView::Waiting);
-        let next = query.url(&format!("/approvals/{}", approval.id), view);
+        let next_url = query.url(&format!("/approvals/{}", approval.id), view);
         let reply = user.submit_command(command).await;
-        reply.map(|_| login::redirect(&user.console, &next))
+        reply.map(|_| login::redirect(&user.console, &next_url))
     };
 
     match outcome {
@@ -128,7 +138,8 @@ pub(crate) async fn end_request(
     Ok(login::redirect(&user.console, &form.next.unwrap_or_else(|| format!("/approvals/{id}"))))
 }
 
-/// `refusal` is the reason why the user's vote was just refused.
+/// Renders the request `id` beside the inbox. `refusal` is the reason why the user's vote was just
+/// refused.
 async fn render_page(
     user: &SignedInUser,
     id: &str,
@@ -139,58 +150,58 @@ async fn render_page(
     let request = approval.request.clone().unwrap_or_default();
     let view = query.view.unwrap_or_else(|| InboxView::for_approval(&approval, user));
 
-    let run = approval.deployment_run();
-    let runs = if approval.sessions_executed > 0 || run.is_some() {
+    // These two answers come from the lake. Each is `None` if the lake has not answered in time.
+    let is_deployed = approval.deployment_run().is_some();
+    let statements = if approval.sessions_executed > 0 || is_deployed {
         outcome::load_executed_statements(user, &approval).await
     } else {
         Some(Ok(Vec::new()))
     };
-
-    let expected_runs = approval.sessions_executed.min(20) as usize;
-    let is_outcome_known = match &runs {
-        Some(Ok(rows)) => {
-            rows.len() >= expected_runs && rows.iter().all(|row| row.time("ended_at").is_some())
-        }
-        _ => false,
-    };
     let is_recent = user.now() - outcome::decided_at(&approval) < OUTCOME_POLL_WINDOW;
-    let users = impact::render_recent_table_users(user, &approval).await;
+    let table_users = impact::render_recent_table_users(user, &approval).await;
     let script_start = crate::pages::query::render_script_start(user, &approval).await;
-    let is_deployment_active = match &run {
-        Some(run) => run.ended_at.is_none_or(|at| user.now() - at.0 < 2 * time::MINUTE),
-        None => false,
-    };
-    let awaits_lake = runs.is_none() || users.is_none();
-    let may_change = is_deployment_active || awaits_lake || (!is_outcome_known && is_recent);
-    let refresh = if may_change { Some(2) } else { None };
 
-    let (own_runs, deployed) =
-        if run.is_some() { (Some(Ok(Vec::new())), runs) } else { (runs, None) };
+    // The page updates itself for as long as further results can be expected.
+    let awaits_lake = statements.is_none() || table_users.is_none();
+    let is_outcome_known = matches!(&statements, Some(Ok(rows)) if all_have_ended(rows, &approval));
+    let awaits_outcome = is_recent && !is_outcome_known;
+    let may_change = is_deployment_active(&approval, user.now()) || awaits_lake || awaits_outcome;
+    let refresh_seconds = may_change.then_some(REFRESH_SECONDS);
+
+    // A deployment lists its statements below its report, and any other request with its outcome.
+    let (outcome_statements, deployed_statements) =
+        if is_deployed { (Some(Ok(Vec::new())), statements) } else { (statements, None) };
+    let report = deployment::render_report_and_statements(user, &approval, deployed_statements);
+
     let can_vote = can_vote_now(&approval);
+    let head = html! {
+        (render_head(&approval, user.now()))
+        @if !can_vote { (outcome::render_outcome(user, &approval, outcome_statements, &script_start)) }
+    };
     let details = html! {
         article.card.request aria-labelledby="summary" {
             a.to-list href=(query.url("/inbox", view)) { "← Inbox" }
             @if let Some(error) = &refusal {
-                p.notice.bad role="alert" { strong { "Your vote was not counted. " } (Message(&error.message)) }
+                p.notice.bad role="alert" {
+                    strong { "Your vote was not counted. " } (Message(&error.message))
+                }
             }
-            (live_region("request-head", &html! {
-                (render_head(&approval, user.now()))
-                @if !can_vote { (outcome::render_outcome(user, &approval, own_runs, &script_start)) }
-            }))
-            @if request.has_statement() { (sql_block(&request.statement_text)) }
-            @if let Some(script) = request.script() { p.hint { "Writ runs this script itself: " (script.describe()) "." } }
-            @if !request.bind_summary.is_empty() { h3 { "Parameter values" } (sql_block(&request.bind_summary)) }
-            @if let Some(deployment) = request.deployment() { (deployment::render_request(&deployment)) }
-            @if let Some(change) = &request.config { (details::render_config_change(&approval.id, change)) }
+            (live_region("request-head", &head))
+            (render_subject(&approval.id, &request))
             (live_region("effect", &details::render_effect(&approval, &request)))
-            (live_region("impact", &impact::render_report(&request, users.as_ref())))
+            (live_region("impact", &impact::render_report(&request, table_users.as_ref())))
             (live_region("details", &details::render_request_details(&approval, &request)))
-            (live_region("report", &deployment::render_report_and_statements(user, &approval, deployed)))
+            (live_region("report", &report))
+
             // A live update must not change what the button approves, so the form has one version.
             @if can_vote {
                 @let url = query.url(&format!("/approvals/{}", approval.id), view);
-                div.live #decision data-version="form" { (vote_form(&user.csrf_field(), &approval, &request, &url)) }
-            } @else { (live_region("decision", &html! {})) }
+                div.live #decision data-version="form" {
+                    (vote_form(&user.csrf_field(), &approval, &request, &url))
+                }
+            } @else {
+                (live_region("decision", &html! {}))
+            }
         }
     };
 
@@ -198,7 +209,38 @@ async fn render_page(
     let page =
         inbox::render_page(user, &approvals, query, view, Some((&approval.id, &details))).await;
     let status = refusal.map_or(StatusCode::OK, |error| error.status);
-    Ok(Page { status, title: "Approval request".to_owned(), ..page }.with_refresh(refresh))
+    Ok(Page { status, title: "Approval request".to_owned(), ..page }.with_refresh(refresh_seconds))
+}
+
+/// Returns true if `rows` has the statement of each session that used `approval`, and all of those
+/// statements have ended.
+fn all_have_ended(rows: &[LakeRow], approval: &v1::Approval) -> bool {
+    let expected_count = approval.sessions_executed.min(EXPECTED_STATEMENTS_MAX) as usize;
+    rows.len() >= expected_count && rows.iter().all(|row| row.time("ended_at").is_some())
+}
+
+/// Returns true if the request's deployment is running, or has only just ended.
+fn is_deployment_active(approval: &v1::Approval, now: i64) -> bool {
+    let Some(run) = approval.deployment_run() else { return false };
+    run.ended_at.is_none_or(|ended_at| now - ended_at.0 < REPORT_POLL_WINDOW)
+}
+
+/// Renders what the request `id` asks for: SQL, a deployment or a configuration change.
+fn render_subject(id: &str, request: &v1::ApprovalRequest) -> Markup {
+    html! {
+        @if request.has_statement() { (sql_block(&request.statement_text)) }
+        @if let Some(script) = request.script() {
+            p.hint { "Writ runs this script itself: " (script.describe()) "." }
+        }
+        @if !request.bind_summary.is_empty() {
+            h3 { "Parameter values" }
+            (sql_block(&request.bind_summary))
+        }
+        @if let Some(deployment) = request.deployment() {
+            (deployment::render_request(&deployment))
+        }
+        @if let Some(change) = &request.config { (details::render_config_change(id, change)) }
+    }
 }
 
 fn render_head(approval: &v1::Approval, now: i64) -> Markup {
@@ -219,6 +261,7 @@ fn render_head(approval: &v1::Approval, now: i64) -> Markup {
     }
 }
 
+/// Renders the forms that approve or confirm a request and that deny it. Both post to `url`.
 fn vote_form(
     csrf_field: &Markup,
     approval: &v1::Approval,
@@ -228,51 +271,84 @@ fn vote_form(
     let is_confirmation = approval.awaits_confirmation();
     let (vote, label) =
         if is_confirmation { ("confirm", "Confirm: ") } else { ("approve", "Approve: ") };
+    let is_dangerous = !approval.danger.is_empty();
+    let has_row_limit = request.impact().is_some_and(|impact| impact.has_row_limit());
 
     html! {
         .decision {
             form method="post" action=(url) {
                 (csrf_field)
                 input type="hidden" name="vote" value=(vote);
+                // The vote covers only the sessions that the button names.
                 input type="hidden" name="sessions" value=(approval.sessions_waiting.max(1));
-                button.primary[approval.danger.is_empty()].danger[!approval.danger.is_empty()] {
+                button.primary[!is_dangerous].danger[is_dangerous] {
                     (label) (Untrusted(&approval.consequence))
-                    @if approval.sessions_waiting > 1 { ", in each of " (approval.sessions_waiting) " sessions" }
+                    @if approval.sessions_waiting > 1 {
+                        ", in each of " (approval.sessions_waiting) " sessions"
+                    }
                 }
             }
+
             details {
                 summary.button { "Deny…" }
                 form method="post" action=(url) {
                     (csrf_field)
                     input type="hidden" name="vote" value="deny";
-                    .field { label for="reason" { "Reason, shown to the requester" } input #reason name="reason" required maxlength="1000"; }
+                    .field {
+                        label for="reason" { "Reason, shown to the requester" }
+                        input #reason name="reason" required maxlength="1000";
+                    }
                     button { "Deny the request" }
                 }
             }
         }
+
         p.hint {
             @if is_confirmation {
                 "Data that your agent has read may have misled it, so read the statement itself. "
-                @if request.quorum == 0 { "It runs as soon as you confirm it." } @else { "The approvers are asked after you confirm it." }
+                @if request.quorum == 0 { "It runs as soon as you confirm it." }
+                @else { "The approvers are asked after you confirm it." }
+            } @else {
+                (describe_approval_effect(approval, request))
             }
-            @else if approval.awaits_review() { "The access started without an approval. Denying it also ends the access." }
-            @else if !request.earlier_steps.is_empty() { "The request needs " (Untrusted(&writ_model::ApprovalStep::describe_all(&request.steps()))) "." }
-            @else if request.access.is_some() { "The access starts once it is approved, and applies in every environment." }
-            @else if request.deployment().is_some() { "The command starts once the request is approved. You can end it at any time." }
-            @else if let Some(change) = &request.config {
-                "The change needs " (pluralize(request.quorum.into(), "approval"))
-                @if change.applies_on_approval { ", and then takes effect at once." } @else { ". Its author then has a day to get the secret." }
-            }
-            @else if request.template.is_some() { "Matching statements then run without a hold." }
-            @else if request.script().is_some() { "Once it is approved, the requester has 8 hours to start the script. It runs once." }
-            @else if request.quorum > 1 { "The statement runs once " (request.quorum) " people have approved it." }
-            @else if request.cannot_wait { "The requester can send the statement again after your approval." }
-            @else { "The statement runs as soon as you approve it." }
-            @if request.impact().is_some_and(|it| it.has_row_limit()) { " It is rolled back if it changes more rows than the limit." }
-            @else if let Some(rows) = request.rows_estimate {
-                " The database expects about " (pluralize(rows as u64, "row")) ". Row counts are estimates, not limits."
+
+            @if has_row_limit {
+                " It is rolled back if it changes more rows than the limit."
+            } @else if let Some(rows) = request.rows_estimate {
+                " The database expects about " (pluralize(rows as u64, "row"))
+                ". Row counts are estimates, not limits."
             }
             @if request.step_up { " You will be asked to log in at your identity provider again." }
+        }
+    }
+}
+
+/// Tells an approver what happens after the vote. That depends on the kind of request.
+fn describe_approval_effect(approval: &v1::Approval, request: &v1::ApprovalRequest) -> Markup {
+    html! {
+        @if approval.awaits_review() {
+            "The access started without an approval. Denying it also ends the access."
+        } @else if !request.earlier_steps.is_empty() {
+            @let steps = writ_model::ApprovalStep::describe_all(&request.steps());
+            "The request needs " (Untrusted(&steps)) "."
+        } @else if request.access.is_some() {
+            "The access starts once it is approved, and applies in every environment."
+        } @else if request.deployment().is_some() {
+            "The command starts once the request is approved. You can end it at any time."
+        } @else if let Some(change) = &request.config {
+            "The change needs " (pluralize(request.quorum.into(), "approval"))
+            @if change.applies_on_approval { ", and then takes effect at once." }
+            @else { ". Its author then has a day to get the secret." }
+        } @else if request.template.is_some() {
+            "Matching statements then run without a hold."
+        } @else if request.script().is_some() {
+            "Once it is approved, the requester has 8 hours to start the script. It runs once."
+        } @else if request.quorum > 1 {
+            "The statement runs once " (request.quorum) " people have approved it."
+        } @else if request.cannot_wait {
+            "The requester can send the statement again after your approval."
+        } @else {
+            "The statement runs as soon as you approve it."
         }
     }
 }

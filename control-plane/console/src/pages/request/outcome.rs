@@ -29,15 +29,16 @@ pub(super) async fn load_executed_statements(
     user: &SignedInUser,
     approval: &v1::Approval,
 ) -> Option<PageResult<Vec<LakeRow>>> {
-    let query = if approval.run_json.is_empty() {
+    let is_deployment = !approval.run_json.is_empty();
+    let query = if is_deployment {
+        approval.deployment_statements_query(deployment::STATEMENTS_MAX)
+    } else {
         format!(
             "SELECT lake_index, command_tag, sqlstate, duration_us, ended_at FROM statements \
              WHERE approval_id = {} AND effect = 'forwarded' AND time >= {} ORDER BY lake_index LIMIT 20",
             sql_literal(&approval.id),
             sql_timestamp(approval.requested_at_micros - time::HOUR),
         )
-    } else {
-        approval.deployment_statements_query(deployment::STATEMENTS_MAX)
     };
 
     // The task outlives the wait, so that the next update finds an open connection.
@@ -45,11 +46,18 @@ pub(super) async fn load_executed_statements(
     let now = user.now();
     let task = tokio::spawn(async move { user.lake_session().await?.query_rows(query).await });
 
-    let is_reported = approval.deployment_run().is_some_and(|run| run.report.is_some());
-    let age = Duration::from_micros((now - decided_at(approval)).try_into().unwrap_or(0));
-    let wait = if is_reported { LAKE_WAIT_MAX } else { age.clamp(LAKE_WAIT_MIN, LAKE_WAIT_MAX) };
-    let joined = tokio::time::timeout(wait, task).await.ok()?;
-    joined.ok()
+    // Just after a vote, the page must appear quickly. Later it waits longer, because a busy lake
+    // would miss a short wait every time.
+    let has_report = approval.deployment_run().is_some_and(|run| run.report.is_some());
+    let micros_since_vote = u64::try_from(now - decided_at(approval)).unwrap_or(0);
+    let wait = if has_report {
+        LAKE_WAIT_MAX
+    } else {
+        Duration::from_micros(micros_since_vote).clamp(LAKE_WAIT_MIN, LAKE_WAIT_MAX)
+    };
+
+    let task_result = tokio::time::timeout(wait, task).await.ok()?;
+    task_result.ok()
 }
 
 /// Returns the color, the title and the explanation of a request's state.
@@ -59,33 +67,40 @@ fn status_summary<'a>(
 ) -> (Tone, &'static str, &'a str) {
     let has_voted = approval.votes.iter().any(|vote| vote.approver == user.principal.id);
     let is_own = is_own_request(approval, user);
-    if let Some(verdict) = approval
-        .config_change()
-        .and_then(|_| config_status_summary(user, approval))
-        .or(deployment::status_summary(user, approval))
-        .or(script_status_summary(approval, is_own))
+    let is_for_access = approval.requested_access().is_some();
+
+    // Configuration changes, deployments and scripts have their own texts for some states.
+    if approval.config_change().is_some()
+        && let Some(summary) = config_status_summary(user, approval)
     {
-        return verdict;
+        return summary;
+    }
+    if let Some(summary) = deployment::status_summary(user, approval) {
+        return summary;
+    }
+    if let Some(summary) = script_status_summary(approval, is_own) {
+        return summary;
     }
 
     match approval.status() {
+        // These states belong to requests for temporary access.
         ApprovalStatus::Pending if approval.awaits_review() && !has_voted => (
             Tone::Warning,
             "Waiting for review.",
             "Another person must review this emergency access.",
         ),
-        ApprovalStatus::Pending if approval.requested_access().is_some() && is_own => {
+        ApprovalStatus::Pending if is_for_access && is_own => {
             (Tone::Warning, "Waiting for approval.", "The access starts once it is approved.")
         }
         ApprovalStatus::Used if approval.access_ends_at_micros != 0 => {
             (Tone::Good, "Approved.", "The access is active.")
         }
-        ApprovalStatus::Used if approval.requested_access().is_some() => {
-            (Tone::Good, "Approved.", "The access has ended.")
-        }
-        ApprovalStatus::Denied if approval.requested_access().is_some() => {
+        ApprovalStatus::Used if is_for_access => (Tone::Good, "Approved.", "The access has ended."),
+        ApprovalStatus::Denied if is_for_access => {
             (Tone::Bad, "Denied.", "The requester does not have the access.")
         }
+
+        // For any other pending request, the text says why the user has nothing to decide.
         ApprovalStatus::Pending if approval.awaits_confirmation() => {
             (Tone::Warning, "Waiting for confirmation.", approval.cannot_vote_reason.as_str())
         }
@@ -107,6 +122,8 @@ fn status_summary<'a>(
             "You cannot vote on this request.",
             approval.cannot_vote_reason.as_str(),
         ),
+
+        // The request has been decided, or has ended without a decision.
         ApprovalStatus::Granted => (Tone::Good, "Approved.", "The statement can now run."),
         ApprovalStatus::Used => {
             (Tone::Good, "Approved.", "The statement was sent to the database.")
@@ -165,41 +182,78 @@ fn config_status_summary(
     })
 }
 
+/// Renders the state of a request, its votes and what the user can do next. `runs` has the
+/// statements that ran under it, and is `None` if the lake has not answered yet.
 pub(super) fn render_outcome(
     user: &SignedInUser,
     approval: &v1::Approval,
     runs: Option<PageResult<Vec<LakeRow>>>,
     script_start: &Markup,
 ) -> Markup {
-    let (tone, title, detail) = status_summary(user, approval);
+    // A script that has started describes its own outcome.
+    let (tone, title, status_detail) = status_summary(user, approval);
     let script_outcome = approval.script_outcome();
+    let detail = script_outcome.as_deref().unwrap_or(status_detail);
+
+    let was_executed = approval.sessions_executed > 0;
+    let has_several_sessions = approval.sessions_executed > 1 && approval.script_run().is_none();
+
     html! {
         div class={ "notice outcome " (tone.css_class()) } {
-            p { strong { (title) } " " (Message(script_outcome.as_deref().unwrap_or(detail))) }
+            p { strong { (title) } " " (Message(detail)) }
             @if approval.status() != ApprovalStatus::Pending {
-                @for vote in &approval.votes {
-                    p {
-                        (PrincipalName(&vote.approver)) @if vote.approve { " approved it on " } @else { " denied it on " } (time::render_time(vote.at_micros))
-                        @if vote.reason.is_empty() { "." } @else { ": " q { (Untrusted(&vote.reason)) } }
-                    }
-                }
+                @for vote in &approval.votes { (render_vote(vote)) }
             }
+
             @match runs {
-                Some(Ok(runs)) if runs.is_empty() && approval.sessions_executed > 0 => p { "Its result is not in the audit records that you can read, or not yet." },
-                Some(Ok(runs)) => @for run in &runs {
-                    p { (crate::pages::audit::statement::render_result(run)) " " a href={ "/audit/statements/" (run.number("lake_index")) } { "Audit record" } }
+                Some(Ok(rows)) if rows.is_empty() && was_executed => {
+                    p { "Its result is not in the audit records that you can read, or not yet." }
                 },
+                Some(Ok(rows)) => @for row in &rows { (render_executed_statement(row)) },
                 Some(Err(_)) => p { "Its result is unknown, because the lake is not available." },
                 None => p { "Looking up its result…" },
             }
+
             (script_start)
-            @if approval.sessions_executed > 1 && approval.script_run().is_none() { p { (pluralize(approval.sessions_executed.into(), "session")) " used this approval." } }
+            @if has_several_sessions {
+                p {
+                    (pluralize(approval.sessions_executed.into(), "session")) " used this approval."
+                }
+            }
             @if let Some(label) = end_action_label(user, approval) {
-                form method="post" action={ "/approvals/" (approval.id) "/end" } { (user.csrf_field()) button.small { (label) } }
+                form method="post" action={ "/approvals/" (approval.id) "/end" } {
+                    (user.csrf_field())
+                    button.small { (label) }
+                }
             }
             @if !approval.follow_up.is_empty() {
-                p { "Sessions that arrived later wait in " a href={ "/approvals/" (approval.follow_up) } { "a new request" } "." }
+                p {
+                    "Sessions that arrived later wait in "
+                    a href={ "/approvals/" (approval.follow_up) } { "a new request" } "."
+                }
             }
+        }
+    }
+}
+
+/// Renders a vote as a sentence.
+fn render_vote(vote: &v1::Vote) -> Markup {
+    html! {
+        p {
+            (PrincipalName(&vote.approver))
+            @if vote.approve { " approved it on " } @else { " denied it on " }
+            (time::render_time(vote.at_micros))
+            @if vote.reason.is_empty() { "." } @else { ": " q { (Untrusted(&vote.reason)) } }
+        }
+    }
+}
+
+/// Renders the result of a statement, with a link to its audit record.
+fn render_executed_statement(row: &LakeRow) -> Markup {
+    html! {
+        p {
+            (crate::pages::audit::statement::render_result(row)) " "
+            a href={ "/audit/statements/" (row.number("lake_index")) } { "Audit record" }
         }
     }
 }
