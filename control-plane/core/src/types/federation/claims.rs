@@ -143,8 +143,8 @@ impl ClaimConditions {
                 )));
             }
 
-            // The prefix must have more than one component, because `repo:*` and `project_path:*`
-            // match every customer of the platform.
+            // A prefix that ends in `:` must have more than one component, because `repo:*` and
+            // `project_path:*` match every customer of the platform.
             let scope = prefix.and_then(|prefix| prefix.strip_suffix(':'));
             let is_too_broad = scope.is_some_and(|scope| !scope.contains([':', '/']));
             if is_too_broad {
