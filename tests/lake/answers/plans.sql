@@ -26,6 +26,9 @@ SELECT array_agg(seq) FROM (SELECT seq FROM sessions ORDER BY seq DESC) t
 SELECT actor_user, string_agg(seq::text, ',') FROM (SELECT * FROM statements ORDER BY seq DESC) t GROUP BY 1
 SELECT jsonb_agg(t) FROM (SELECT seq FROM sessions ORDER BY seq DESC) t
 SELECT ARRAY(SELECT * FROM (SELECT seq FROM sessions ORDER BY seq DESC) t)
+-- A join key that reads two tables, which a new join order separates.
+SELECT a.x, b.x, c.x FROM @a JOIN (@b JOIN @c ON b.x = c.x) ON a.x = b.x + c.x - 1
+SELECT x, b.x FROM @a JOIN (@b FULL JOIN @c USING (x)) USING (x) WHERE b.x >= c.x
 -- USING and NATURAL.
 SELECT a.x, b.x, c.x FROM @a FULL JOIN @b USING (x) FULL JOIN @c USING (x)
 SELECT a.x FROM @a NATURAL RIGHT JOIN @b

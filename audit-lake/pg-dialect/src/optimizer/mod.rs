@@ -12,7 +12,7 @@ use datafusion::error::Result;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{
-    BinaryExpr, Distinct, Expr, Limit, LogicalPlan, Operator, binary_expr, lit,
+    BinaryExpr, Distinct, Expr, JoinType, Limit, LogicalPlan, Operator, binary_expr, lit,
 };
 use datafusion::optimizer::extract_equijoin_predicate::ExtractEquijoinPredicate;
 use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
@@ -53,6 +53,11 @@ pub fn logical_optimizer_rules() -> Vec<LogicalRuleRef> {
             "extract_equijoin_predicate" => {
                 rules.push(builtin);
                 rules.push(null_keys_rule());
+            }
+            // This rule can lose a join key, but never a filter.
+            "eliminate_cross_join" => {
+                rules.push(custom_rule("spell_out_wide_keys", multi_table_keys_to_filters));
+                rules.push(builtin);
             }
             // Temporary barriers keep filters from being pushed where they would be wrong.
             "push_down_filter" => {
@@ -197,6 +202,40 @@ pub(super) fn null_safe_keys_to_filters(plan: LogicalPlan) -> RewriteResult {
         }
         other => Ok(Transformed::no(other)),
     }
+}
+
+/// Turns the keys of an inner join into filters, unless each side of the key reads exactly one table.
+///
+/// DataFusion reorders inner joins, and drops a key if the new order puts the tables of one side
+/// into different inputs. The filters become keys again at the end of each pass.
+fn multi_table_keys_to_filters(mut plan: LogicalPlan) -> RewriteResult {
+    let LogicalPlan::Join(join) = &mut plan else { return Ok(Transformed::no(plan)) };
+    if join.join_type != JoinType::Inner {
+        return Ok(Transformed::no(plan));
+    }
+
+    let (safe_keys, wide_keys): (Vec<_>, Vec<_>) = join
+        .on
+        .drain(..)
+        .partition(|(left, right)| reads_one_table(left) && reads_one_table(right));
+    join.on = safe_keys;
+    if wide_keys.is_empty() {
+        return Ok(Transformed::no(plan));
+    }
+
+    let equalities = wide_keys.into_iter().map(|(left, right)| left.eq(right));
+    join.filter = conjunction(equalities.chain(join.filter.take()));
+    Ok(Transformed::yes(plan))
+}
+
+fn reads_one_table(expr: &Expr) -> bool {
+    let columns = expr.column_refs();
+    let Some(first) = columns.iter().next() else { return false };
+
+    // Columns without a qualifier can come from different tables.
+    let share_qualifier =
+        first.relation.is_some() && columns.iter().all(|column| column.relation == first.relation);
+    columns.len() == 1 || share_qualifier
 }
 
 /// Removes duplicate `ORDER BY` keys from aggregates. DataFusion fails on duplicates, and `DISTINCT
