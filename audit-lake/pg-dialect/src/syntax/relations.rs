@@ -125,6 +125,9 @@ pub(super) fn normalize_query(query: &mut Query) -> Result<()> {
             return Err(unsupported("FETCH … WITH TIES; write rank()"));
         }
         let offset = match query.limit_clause.take() {
+            Some(LimitClause::LimitOffset { limit: Some(_), .. }) => {
+                return Err(pg_error(SYNTAX_ERROR, "multiple LIMIT clauses not allowed"));
+            }
             Some(LimitClause::LimitOffset { offset, .. }) => offset,
             _ => None,
         };

@@ -237,8 +237,10 @@ impl SessionSettings {
 
         // Bound the memory that a session's settings can take.
         let is_custom = definition.is_none();
-        let setting_count = self.session.len().max(self.local.len());
-        let is_full = setting_count > SETTING_DEFINITIONS.len() + CUSTOM_SETTINGS_MAX;
+        let is_full = [&self.session, &self.local].into_iter().any(|values| {
+            let custom_count = values.keys().filter(|known| known.contains('.')).count();
+            custom_count >= CUSTOM_SETTINGS_MAX && !values.contains_key(&name)
+        });
         let is_too_long = name.len() > VALUE_BYTES_MAX || value.len() > VALUE_BYTES_MAX;
         if is_too_long || (is_custom && is_full) {
             let message = format!(

@@ -1,6 +1,6 @@
 //! Verifies that the checkpoints are complete, signed and linked, and that they match the records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::path::Path;
 
@@ -245,9 +245,8 @@ impl TrustedCheckpoints {
             let heads = position.source_heads();
             let only_in_checkpoint = checkpoint.heads.iter().filter(|head| !heads.contains(head));
             let only_in_records = heads.iter().filter(|head| !checkpoint.heads.contains(head));
-            let mut differing_sources: Vec<String> =
+            let differing_sources: BTreeSet<String> =
                 only_in_checkpoint.chain(only_in_records).map(|head| head.source.clone()).collect();
-            differing_sources.dedup();
             for source_name in differing_sources {
                 findings.push(Finding::Head { number, source_name });
             }
