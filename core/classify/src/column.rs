@@ -439,45 +439,47 @@ fn detect_person_names(
         return None;
     }
 
-    let assess_as_names =
-        |percent, reason| assessment_from_match_rate(DataCategory::Name, percent, reason, hint);
     let value_set: BTreeSet<&str> = values.iter().copied().collect();
     let distinct: Vec<&str> = value_set.into_iter().collect();
-    let known_percent = percent_matching(&distinct, person_names::is_known_full_name);
+    let (percent, reason) = if distinct.len() < WORD_HEURISTIC_VALUES_MIN {
+        match_few_names(&distinct)?
+    } else {
+        match_many_names(&distinct, values.len())?
+    };
+    Some(assessment_from_match_rate(DataCategory::Name, percent, reason, hint))
+}
 
-    // A column may repeat a few names, as when a few people answer many tickets. So few values
-    // count only if all of them look like full names, and most are known names.
-    if distinct.len() < WORD_HEURISTIC_VALUES_MIN {
-        let are_all_full_names = distinct.len() > 1
-            && distinct.iter().all(|value| person_names::has_full_name_format(value));
-        if are_all_full_names && known_percent >= 60 {
-            return Some(assess_as_names(known_percent, "are common personal names"));
-        }
-        return None;
-    }
+/// Returns the match rate and the reason if a few distinct values are names, as when a few people
+/// answer many tickets. All of them must look like full names, and most must be known names.
+fn match_few_names(distinct: &[&str]) -> Option<(usize, &'static str)> {
+    let known_percent = percent_matching(distinct, person_names::is_known_full_name);
+    let are_all_full_names = distinct.len() > 1
+        && distinct.iter().all(|value| person_names::has_full_name_format(value));
+    let are_names = are_all_full_names && known_percent >= 60;
+    are_names.then_some((known_percent, "are common personal names"))
+}
 
+/// Returns the match rate and the reason if the `distinct` values of a sample are names.
+fn match_many_names(distinct: &[&str], sample_size: usize) -> Option<(usize, &'static str)> {
     // The more values have the form of a full name, the fewer need to be known names. The lower
     // threshold does not apply to a small set of repeated values.
-    let format_percent = percent_matching(&distinct, person_names::has_full_name_format);
-    let is_repetitive = distinct.len() * 4 < values.len() && distinct.len() < 20;
+    let known_percent = percent_matching(distinct, person_names::is_known_full_name);
+    let format_percent = percent_matching(distinct, person_names::has_full_name_format);
+    let is_repetitive = distinct.len() * 4 < sample_size && distinct.len() < 20;
     let has_many_known_names = format_percent >= MATCH_PERCENT_MIN && known_percent >= 40;
     let has_uniform_format = format_percent >= 90 && known_percent >= 20 && !is_repetitive;
     if has_many_known_names || has_uniform_format {
-        return Some(assess_as_names(format_percent, "have the form of a person's name"));
+        return Some((format_percent, "have the form of a person's name"));
     }
 
-    let east_asian_percent = percent_matching(&distinct, person_names::is_east_asian_name);
+    let east_asian_percent = percent_matching(distinct, person_names::is_east_asian_name);
     if east_asian_percent >= 60 {
-        return Some(assess_as_names(east_asian_percent, "have the form of a person's name"));
+        return Some((east_asian_percent, "have the form of a person's name"));
     }
 
     // The column may hold only given names, or only family names.
-    let single_name_percent = percent_matching(&distinct, person_names::is_known_name);
-    if single_name_percent >= 50 {
-        return Some(assess_as_names(single_name_percent, "are common personal names"));
-    }
-
-    None
+    let single_name_percent = percent_matching(distinct, person_names::is_known_name);
+    (single_name_percent >= 50).then_some((single_name_percent, "are common personal names"))
 }
 
 /// Returns true if the values come from a small set, such as states, types or plans.

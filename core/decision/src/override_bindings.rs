@@ -46,43 +46,45 @@ impl OverrideBindings {
                 continue;
             }
 
-            // The override is bound to the column for which it was made. Another column may have
-            // taken over the name since then.
-            let bound_column = self.0.get(&entry.column).copied();
-            let name_holder = resolve_source_column(catalog, &entry.column);
-            let is_harmless = entry.tag.is_none();
-
-            if let Some(bound) = bound_column
-                && let Some(holder) = name_holder
-                && holder != bound
-            {
-                // If the bound column was renamed, the override follows it. A tag also stays on
-                // the old name, whose new holder may have the same data.
-                if let Some(column) = resolve_column_name(catalog, bound) {
-                    bindings.insert(entry.column.clone(), bound);
-                    if !is_harmless {
-                        classifications.push(entry.clone());
-                    }
-                    classifications.push(ColumnClassification { column, ..entry.clone() });
-                    continue;
-                }
-
-                // The bound column was dropped. A new one in the same table is not harmless.
-                let was_added_again = holder.relation == bound.relation;
-                if was_added_again && is_harmless {
-                    bindings.insert(entry.column.clone(), bound);
-                    continue;
-                }
-            }
-
-            // Otherwise the override belongs to the column that has the name, if there is one.
-            if let Some(binding) = name_holder.or(bound_column) {
+            let (binding, names) = self.locate_override(entry, catalog);
+            if let Some(binding) = binding {
                 bindings.insert(entry.column.clone(), binding);
             }
-            classifications.push(entry.clone());
+            for column in names {
+                classifications.push(ColumnClassification { column, ..entry.clone() });
+            }
         }
 
         self.0 = bindings;
         classifications
+    }
+
+    /// Returns the column to which an override is now bound, and the names under which it applies.
+    fn locate_override(
+        &self,
+        entry: &ColumnClassification,
+        catalog: &Catalog,
+    ) -> (Option<SourceColumn>, Vec<ColumnRef>) {
+        let name = entry.column.clone();
+        let is_harmless = entry.tag.is_none();
+
+        // The override was made for the bound column, but another may have taken over its name.
+        let bound_column = self.0.get(&name).copied();
+        let name_holder = resolve_source_column(catalog, &name);
+        let (bound, holder) = match (bound_column, name_holder) {
+            (Some(bound), Some(holder)) if holder != bound => (bound, holder),
+            _ => return (name_holder.or(bound_column), vec![name]),
+        };
+
+        let is_same_table = holder.relation == bound.relation;
+        match resolve_column_name(catalog, bound) {
+            // The bound column was renamed, and the override follows it. A tag also stays on the
+            // old name, whose new holder may have the same data.
+            Some(new_name) if is_harmless => (Some(bound), vec![new_name]),
+            Some(new_name) => (Some(bound), vec![name, new_name]),
+            // The bound column was dropped. A new one in the same table is not harmless.
+            None if is_same_table && is_harmless => (Some(bound), Vec::new()),
+            None => (Some(holder), vec![name]),
+        }
     }
 }

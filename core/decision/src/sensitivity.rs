@@ -192,25 +192,17 @@ impl KnownColumns {
         for column in &relation.columns {
             let new_name = column_ref(relation, &column.name);
             let inherited = old.and_then(|old| previous.name_and_tags(old, column));
-
-            // A "harmless" override applies only to the column that had the name.
-            let keeps_name = inherited.as_ref().is_some_and(|(old_name, _)| *old_name == new_name);
-            if !keeps_name {
-                self.harmless.remove(&new_name);
-            }
-            self.low_confidence.remove(&new_name);
+            let old_name = inherited.as_ref().map(|(name, _)| name);
+            self.carry_over_markers(previous, old_name, &new_name);
 
             // An override that tags the new name applies unless the column inherits other tags.
             let override_tags = previous.override_tags(&new_name);
-            if let Some((old_name, old_tags)) = inherited {
-                if previous.low_confidence.contains(&old_name) {
-                    self.low_confidence.insert(new_name);
-                }
-                let tags = if old_tags.is_empty() { override_tags } else { old_tags };
-                columns.insert(column.name.clone(), tags);
-            } else if !override_tags.is_empty() {
-                columns.insert(column.name.clone(), override_tags);
-            }
+            let tags = match inherited {
+                Some((_, old_tags)) if !old_tags.is_empty() => old_tags,
+                None if override_tags.is_empty() => continue,
+                _ => override_tags,
+            };
+            columns.insert(column.name.clone(), tags);
         }
 
         // A relation that was never classified must have no entry, so that it stays unclassified.
@@ -221,6 +213,26 @@ impl KnownColumns {
             schema_tags.insert(relation.name.clone(), columns);
         } else {
             schema_tags.remove(&relation.name);
+        }
+    }
+
+    /// Updates the "harmless" and low-confidence markers of a column that `previous` classified
+    /// under `old_name`.
+    fn carry_over_markers(
+        &mut self,
+        previous: &Self,
+        old_name: Option<&ColumnRef>,
+        new_name: &ColumnRef,
+    ) {
+        // A "harmless" override applies only to the column that had the name.
+        if old_name != Some(new_name) {
+            self.harmless.remove(new_name);
+        }
+
+        if old_name.is_some_and(|name| previous.low_confidence.contains(name)) {
+            self.low_confidence.insert(new_name.clone());
+        } else {
+            self.low_confidence.remove(new_name);
         }
     }
 

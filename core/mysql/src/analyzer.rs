@@ -219,22 +219,22 @@ impl<'a> StatementAnalyzer<'a> {
         } else if schema != "information_schema" || !DEFINITION_TABLES.contains(&name) {
             self.server_data.get_or_insert_with(|| format!("{schema}.{name}"));
         }
-        self.add_system_read(schema, name);
+        add_system_read(&mut self.facts, schema, name);
     }
+}
 
-    pub(crate) fn add_system_read(&mut self, schema: &str, name: &str) {
-        let schema = schema.to_owned();
-        let name = name.to_owned();
-        merge_use(
-            &mut self.facts.reads,
-            RelationUse { oid: 0, schema, name, columns: BTreeSet::new(), through_view: false },
-        );
-    }
+pub(crate) fn add_system_read(facts: &mut StatementFacts, schema: &str, name: &str) {
+    let schema = schema.to_owned();
+    let name = name.to_owned();
+    merge_use(
+        &mut facts.reads,
+        RelationUse { oid: 0, schema, name, columns: BTreeSet::new(), through_view: false },
+    );
+}
 
-    /// Returns true if a CTE or a temporary table with this name could be confused with a table.
-    pub(crate) fn shadows_table(&self, schema: &str, name: &str) -> bool {
-        let name = name.to_lowercase();
-        system_schema(schema).is_some()
-            || self.catalog.tables_of(schema).any(|it| it.name.to_lowercase() == name)
-    }
+/// Returns true if a CTE or a temporary table with this name could be confused with a table.
+pub(crate) fn shadows_table(catalog: &MysqlCatalog, schema: &str, name: &str) -> bool {
+    let name = name.to_lowercase();
+    system_schema(schema).is_some()
+        || catalog.tables_of(schema).any(|it| it.name.to_lowercase() == name)
 }

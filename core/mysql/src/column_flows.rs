@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use crate::analyzer::StatementAnalyzer;
-use crate::column_uses::{columns_named, is_wildcard};
+use crate::column_uses::{columns_named, is_wildcard, possible_column};
 use crate::syntax::lexer::{TokenKind, Tokens};
 use crate::syntax::scan::ChangeVerb;
 use crate::syntax::words::starts_select_list;
@@ -102,7 +102,7 @@ impl StatementAnalyzer<'_> {
     fn columns_named_at(&self, at: usize) -> Vec<String> {
         let is_owner = self.owners_of(at);
         let tables = self.tables.iter().filter(|it| is_owner(it)).map(|it| it.table);
-        match self.possible_column(at) {
+        match possible_column(self.tokens, at) {
             Some(name) => tables.flat_map(|it| columns_named(it, name)).cloned().collect(),
             None if is_wildcard(self.tokens, at) => {
                 tables.flat_map(|it| it.column_names()).collect()

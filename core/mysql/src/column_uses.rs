@@ -11,7 +11,8 @@ use writ_model::{OpaqueReason, RelationUse, StatementFacts, StatementKind};
 
 use crate::NameScope;
 use crate::analyzer::{
-    IndirectUse, ResolvedName, StatementAnalyzer, UsedTable, merge_use, relation_use,
+    IndirectUse, ResolvedName, StatementAnalyzer, UsedTable, add_system_read, merge_use,
+    relation_use, shadows_table,
 };
 use crate::catalog::MysqlTable;
 use crate::masking::process_list::is_activity_table;
@@ -184,20 +185,35 @@ pub(crate) fn qualifier(tokens: &Tokens, at: usize) -> Option<&str> {
     tokens.identifier(before(before(at)))
 }
 
+/// A token that stands for one or more columns.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ColumnMention<'a> {
+    /// The name of the column, or `None` for all columns.
+    name: Option<&'a str>,
+    table_alias: Option<&'a str>,
+    /// The query to whose tables the mention is limited.
+    only_query: Option<u32>,
+}
+
+impl ColumnMention<'_> {
+    /// Marks the mentioned columns of `used` as read, unless that table is out of scope.
+    fn add_columns_to(self, used: &mut UsedTable<'_>) {
+        if self.only_query.is_some_and(|query| query != used.reference.query) {
+            return;
+        }
+        match self.name {
+            Some(name) => used.columns.extend(columns_named(used.table, name).cloned()),
+            None => used.columns = used.table.column_names(),
+        }
+    }
+}
+
 impl<'a> StatementAnalyzer<'a> {
     /// Returns the identifier at `at` if it can be a column whose value is read.
     pub(crate) fn column_token(&self, at: usize) -> Option<&'a str> {
         let is_name =
             matches!(self.scan.place(at).clause, Clause::TableName | Clause::InsertColumns);
-        if is_name { None } else { self.possible_column(at) }
-    }
-
-    /// Returns the identifier at `at` unless its neighbors show that it is no column. This uses nothing that the finder computed.
-    pub(crate) fn possible_column(&self, at: usize) -> Option<&'a str> {
-        let tokens = self.tokens;
-        let is_value = !matches!(tokens.kind(at + 1), TokenKind::Symbol(b'(' | b'.'))
-            && tokens.keyword(before(at)) != "as";
-        if is_value { tokens.identifier(at) } else { None }
+        if is_name { None } else { possible_column(self.tokens, at) }
     }
 
     /// Returns a test for the table references that the column or the `*` at `at` can belong to.
@@ -213,42 +229,21 @@ impl<'a> StatementAnalyzer<'a> {
 
     /// Records, for each table reference, the columns that the statement may read through it.
     pub(crate) fn collect_columns(&mut self) {
-        let tokens = self.tokens;
         let mut seen = BTreeSet::new();
-        for at in self.scan.start..tokens.len() {
-            // A `*` and a NATURAL join use columns without naming them.
-            let place = self.scan.place(at);
-            let is_column_wildcard = is_wildcard(tokens, at) && place.clause != Clause::TableName;
-            let uses_all_columns = is_column_wildcard || tokens.keyword(at) == "natural";
-            let name = match self.column_token(at) {
-                Some(name) => name,
-                None if uses_all_columns => "*",
-                None => continue,
-            };
-
-            // Without a qualifier, they apply only to the tables of their own query. A `*` in an
-            // outer query selects only what a derived table has named.
-            let table_alias = qualifier(tokens, at);
-            let is_unqualified_wildcard = uses_all_columns && table_alias.is_none();
-            let only_query = if is_unqualified_wildcard { Some(place.query) } else { None };
+        for at in self.scan.start..self.tokens.len() {
+            let Some(mention) = self.column_mention_at(at) else { continue };
 
             // Repeating a name adds no columns.
-            let is_new = seen.insert((name, table_alias, only_query, uses_all_columns));
+            let is_new = seen.insert(mention);
             if !is_new {
                 continue;
             }
 
-            // The name counts for every table that it can belong to.
+            // The mention counts for every table that it can belong to.
             let may_belong_to = self.owners_of(at);
             for used in &mut self.tables {
-                let is_in_scope = only_query.is_none_or(|query| query == used.reference.query);
-                if !may_belong_to(used) || !is_in_scope {
-                    continue;
-                }
-                if uses_all_columns {
-                    used.columns = used.table.column_names();
-                } else {
-                    used.columns.extend(columns_named(used.table, name).cloned());
+                if may_belong_to(used) {
+                    mention.add_columns_to(used);
                 }
             }
         }
@@ -259,6 +254,24 @@ impl<'a> StatementAnalyzer<'a> {
                 used.columns = used.table.column_names();
             }
         }
+    }
+
+    /// Returns the mention of columns that the token at `at` makes, if any.
+    fn column_mention_at(&self, at: usize) -> Option<ColumnMention<'a>> {
+        let tokens = self.tokens;
+        let place = self.scan.place(at);
+        let table_alias = qualifier(tokens, at);
+
+        // A `*` and a NATURAL join use columns without naming them. Without a qualifier, they
+        // apply only to their own query, since an outer `*` sees only what a derived table names.
+        let is_column_wildcard = is_wildcard(tokens, at) && place.clause != Clause::TableName;
+        if is_column_wildcard || tokens.keyword(at) == "natural" {
+            let only_query = if table_alias.is_none() { Some(place.query) } else { None };
+            return Some(ColumnMention { name: None, table_alias, only_query });
+        }
+
+        let name = self.column_token(at)?;
+        Some(ColumnMention { name: Some(name), table_alias, only_query: None })
     }
 
     /// Records each function call as harmless or as untrusted.
@@ -338,7 +351,7 @@ impl<'a> StatementAnalyzer<'a> {
         let follows_dot = tokens.is_symbol(before(at), b'.');
         let is_accounted_for =
             matches!(self.scan.place(at).clause, Clause::TableName | Clause::InsertColumns);
-        if follows_dot || is_accounted_for || !self.can_follow_table_keyword(at) {
+        if follows_dot || is_accounted_for || !can_follow_table_keyword(tokens, at) {
             return None;
         }
 
@@ -351,43 +364,6 @@ impl<'a> StatementAnalyzer<'a> {
         let is_function_or_qualifier =
             matches!(tokens.kind(name.tokens.end), TokenKind::Symbol(b'(' | b'.'));
         if is_column || is_function_or_qualifier { None } else { Some(name) }
-    }
-
-    /// Returns false if the previous token shows that `at` is not a table. This uses nothing that the finder computed.
-    fn can_follow_table_keyword(&self, at: usize) -> bool {
-        let tokens = self.tokens;
-        let previous = before(at);
-        match tokens.kind(previous) {
-            TokenKind::Symbol(b',') => !is_in_sort_list(tokens, at),
-            TokenKind::Symbol(symbol) => symbol == b'(',
-            TokenKind::Word => {
-                let word = tokens.keyword(previous);
-                is_reserved(word) && !WORDS_BEFORE_EXPRESSION.contains(&word)
-            }
-            TokenKind::Name
-            | TokenKind::String
-            | TokenKind::Number
-            | TokenKind::UserVariable
-            | TokenKind::SystemVariable
-            | TokenKind::End => false,
-        }
-    }
-
-    /// Marks a statement that reads or writes a file on the server.
-    pub(crate) fn check_server_files(&mut self) {
-        let tokens = self.tokens;
-        let uses_file = |at: usize| {
-            tokens.identifier(at) == Some("load_file")
-                || (tokens.keyword(at) == "into"
-                    && matches!(tokens.keyword(at + 1), "outfile" | "dumpfile")
-                    && tokens.kind(at + 2) == TokenKind::String)
-        };
-        if (0..tokens.len()).any(uses_file) {
-            self.add_kind(StatementKind::CopyServerFile);
-            self.facts
-                .opaque
-                .insert(OpaqueReason::UnknownNode("access to the server's files".into()));
-        }
     }
 
     /// Adds what a view reads and calls. Does nothing for a plain table. `seen` has the views that
@@ -416,7 +392,7 @@ impl<'a> StatementAnalyzer<'a> {
         // Analyze the definition as a query whose default database is the view's own.
         let names = NameScope { database: Some(view.schema.clone()), ..NameScope::default() };
         let mut view_analyzer = StatementAnalyzer::new(&tokens, self.catalog, &names);
-        view_analyzer.check_server_files();
+        check_server_files(&tokens, &mut view_analyzer.facts);
         view_analyzer.read_query(0, seen);
         self.merge_view_analysis(&view_name, view_analyzer);
     }
@@ -480,7 +456,7 @@ impl<'a> StatementAnalyzer<'a> {
         // If a CTE has the name of a table, a reference to that name could mean either.
         let database = self.names.database.as_deref().unwrap_or_default();
         let shadowing_cte =
-            self.scan.ctes.iter().find(|cte| self.shadows_table(database, &cte.name));
+            self.scan.ctes.iter().find(|cte| shadows_table(self.catalog, database, &cte.name));
         if let Some(cte) = shadowing_cte {
             let description = format!("a CTE with the name of a table, {},", cte.name);
             self.facts.opaque.insert(OpaqueReason::UnknownNode(description));
@@ -497,7 +473,7 @@ impl<'a> StatementAnalyzer<'a> {
                 ResolvedName::System(schema, name) => {
                     if schema == "information_schema" && is_activity_table(&name) {
                         // The masker replaces this reference, or refuses it.
-                        self.add_system_read(schema, &name);
+                        add_system_read(&mut self.facts, schema, &name);
                     } else {
                         self.read_system_table(schema, &name);
                     }
@@ -513,5 +489,45 @@ impl<'a> StatementAnalyzer<'a> {
                 }
             }
         }
+    }
+}
+
+/// Returns the identifier at `at` unless its neighbors show that it is no column. This uses nothing that the finder computed.
+pub(crate) fn possible_column(tokens: &Tokens, at: usize) -> Option<&str> {
+    let is_value = !matches!(tokens.kind(at + 1), TokenKind::Symbol(b'(' | b'.'))
+        && tokens.keyword(before(at)) != "as";
+    if is_value { tokens.identifier(at) } else { None }
+}
+
+/// Returns false if the previous token shows that `at` is not a table. This uses nothing that the finder computed.
+fn can_follow_table_keyword(tokens: &Tokens, at: usize) -> bool {
+    let previous = before(at);
+    match tokens.kind(previous) {
+        TokenKind::Symbol(b',') => !is_in_sort_list(tokens, at),
+        TokenKind::Symbol(symbol) => symbol == b'(',
+        TokenKind::Word => {
+            let word = tokens.keyword(previous);
+            is_reserved(word) && !WORDS_BEFORE_EXPRESSION.contains(&word)
+        }
+        TokenKind::Name
+        | TokenKind::String
+        | TokenKind::Number
+        | TokenKind::UserVariable
+        | TokenKind::SystemVariable
+        | TokenKind::End => false,
+    }
+}
+
+/// Marks a statement that reads or writes a file on the server.
+pub(crate) fn check_server_files(tokens: &Tokens, facts: &mut StatementFacts) {
+    let uses_file = |at: usize| {
+        tokens.identifier(at) == Some("load_file")
+            || (tokens.keyword(at) == "into"
+                && matches!(tokens.keyword(at + 1), "outfile" | "dumpfile")
+                && tokens.kind(at + 2) == TokenKind::String)
+    };
+    if (0..tokens.len()).any(uses_file) {
+        facts.kinds.insert(StatementKind::CopyServerFile);
+        facts.opaque.insert(OpaqueReason::UnknownNode("access to the server's files".into()));
     }
 }

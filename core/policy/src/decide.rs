@@ -118,25 +118,17 @@ impl Policies {
             return Ok(());
         }
 
-        // The masks are needed only if a rule reads `resource.masked`. They are evaluated
-        // independently of any statement, so the row counts are left out.
-        let maskable: &[ColumnSensitivity] = if self.reads_masked_flag { sensitive } else { &[] };
-        let session_context =
-            RequestContext { rows_expected: None, rows_undone: None, ..context.clone() };
-        let masks = self.evaluate_masks(subject, &session_context, maskable)?;
-
-        let principals =
-            principal_chain_uids(subject).map_err(|error| denial_from_build_error(&error))?;
+        let to_denial = |error: BuildError| denial_from_build_error(&error);
+        let masks = self.masks_for_column_rules(subject, context, sensitive)?;
+        let principals = principal_chain_uids(subject).map_err(to_denial)?;
 
         // A column with several tags is evaluated in one round per tag.
         for round in self.column_requests(facts, sensitive, &masks) {
-            let evaluator = self
-                .build_column_evaluator(table_evaluator, subject, &round)
-                .map_err(|error| denial_from_build_error(&error))?;
+            let evaluator =
+                self.build_column_evaluator(table_evaluator, subject, &round).map_err(to_denial)?;
 
             for (column, (_, actions)) in &round {
-                let resource =
-                    column_uid(subject, column).map_err(|error| denial_from_build_error(&error))?;
+                let resource = column_uid(subject, column).map_err(to_denial)?;
                 let result =
                     check_column_actions(&evaluator, &principals, &resource, actions, facts, tally);
                 if let Err(PolicyDenial { rules, mut denial }) = result {
@@ -147,6 +139,21 @@ impl Policies {
         }
 
         Ok(())
+    }
+
+    /// Returns the masks behind `resource.masked`, or no masks if no column rule reads that.
+    fn masks_for_column_rules(
+        &self,
+        subject: &PolicySubject<'_>,
+        context: &RequestContext,
+        sensitive: &[ColumnSensitivity],
+    ) -> Result<writ_model::ColumnMasks, PolicyDenial> {
+        let maskable: &[ColumnSensitivity] = if self.reads_masked_flag { sensitive } else { &[] };
+
+        // Masks are evaluated independently of any statement, so the row counts are left out.
+        let session_context =
+            RequestContext { rows_expected: None, rows_undone: None, ..context.clone() };
+        self.evaluate_masks(subject, &session_context, maskable)
     }
 
     /// Builds an evaluator of the column rules for the columns of one round.
@@ -322,28 +329,57 @@ fn required_permissions(
         permissions.push(RequiredPermission::new("Administer", database.clone()));
     }
 
-    // E2: these kinds are opaque even where the analysis gave no reason.
+    // These kinds are opaque even where the analysis gave no reason (E2).
     if !facts.opaque.is_empty() || has_any_kind(&[K::Unknown, K::Do, K::Call]) {
         permissions.push(RequiredPermission::new("RunOpaque", database.clone()));
     }
 
-    // DDL needs `Define` on each schema that it changes.
     if has_any_kind(&[K::Create, K::Alter, K::Drop, K::AlterNew, K::Maintenance]) {
-        for schema in &facts.ddl.schemas {
-            let resource = match schema {
-                Some(schema) => schema_uid(subject, schema)?,
-                None => database.clone(),
-            };
-            permissions.push(RequiredPermission::new("Define", resource));
-        }
-        if facts.ddl.schemas.is_empty() {
-            permissions.push(RequiredPermission::new("Define", database.clone()));
-        }
+        permissions.extend(define_permissions(subject, facts, &database)?);
     }
+    permissions.extend(write_permissions(subject, facts, &database)?);
+    permissions.extend(read_and_export_permissions(subject, facts, &database)?);
 
-    // A write needs `Write` on each table that it changes.
+    // Even a statement such as `SELECT 1` needs one permission.
+    if permissions.is_empty() {
+        permissions.push(RequiredPermission::new("Read", database));
+    }
+    Ok(permissions)
+}
+
+/// Returns `Define` on each schema that DDL changes, or on `database` where that is not known.
+fn define_permissions(
+    subject: &PolicySubject<'_>,
+    facts: &StatementFacts,
+    database: &EntityUid,
+) -> Result<Vec<RequiredPermission>, BuildError> {
+    let mut permissions = Vec::new();
+    for schema in &facts.ddl.schemas {
+        let resource = match schema {
+            Some(schema) => schema_uid(subject, schema)?,
+            None => database.clone(),
+        };
+        permissions.push(RequiredPermission::new("Define", resource));
+    }
+    if facts.ddl.schemas.is_empty() {
+        permissions.push(RequiredPermission::new("Define", database.clone()));
+    }
+    Ok(permissions)
+}
+
+/// Returns `Write` on each table that the statement changes, or on `database` if it writes to no
+/// known table.
+fn write_permissions(
+    subject: &PolicySubject<'_>,
+    facts: &StatementFacts,
+    database: &EntityUid,
+) -> Result<Vec<RequiredPermission>, BuildError> {
+    use StatementKind as K;
     let write_kinds = [K::Insert, K::Update, K::Delete, K::Merge, K::Truncate, K::CopyIn];
-    let is_write = has_any_kind(&write_kinds) || !facts.are_writes_bounded();
+    let is_write =
+        facts.kinds.iter().any(|kind| write_kinds.contains(kind)) || !facts.are_writes_bounded();
+
+    let mut permissions = Vec::new();
     if is_write && facts.writes.is_empty() {
         permissions.push(RequiredPermission::new("Write", database.clone()));
     }
@@ -351,23 +387,27 @@ fn required_permissions(
         let resource = table_uid(subject, &table.schema, &table.name)?;
         permissions.push(RequiredPermission::new("Write", resource));
     }
+    Ok(permissions)
+}
 
-    // Each table that is read needs `Read`, and also `Export` if the statement is COPY TO.
+/// Returns `Read` on each table that the statement reads. COPY TO also needs `Export` on them, or
+/// on `database` if it reads no table.
+fn read_and_export_permissions(
+    subject: &PolicySubject<'_>,
+    facts: &StatementFacts,
+    database: &EntityUid,
+) -> Result<Vec<RequiredPermission>, BuildError> {
+    let mut permissions = Vec::new();
     for table in &facts.reads {
         permissions.push(read_permission("Read", subject, table)?);
     }
-    if has_any_kind(&[K::CopyOut]) {
+    if facts.kinds.contains(&StatementKind::CopyOut) {
         for table in &facts.reads {
             permissions.push(read_permission("Export", subject, table)?);
         }
         if facts.reads.is_empty() {
             permissions.push(RequiredPermission::new("Export", database.clone()));
         }
-    }
-
-    // Even a statement such as `SELECT 1` needs one permission.
-    if permissions.is_empty() {
-        permissions.push(RequiredPermission::new("Read", database));
     }
     Ok(permissions)
 }
@@ -441,28 +481,37 @@ fn check_approval_needed(
     tally: &mut DecisionBuilder,
 ) -> CheckResult {
     let RequiredPermission { action, resource, unless_forbidden } = permission;
-    let mut holding_rules = match evaluator.authorize(principal, action, resource) {
+    match evaluator.authorize(principal, action, resource) {
         AuthorizationResult::Yes(rules) => {
             record_matched_rules(&rules, tally);
-            return Ok(());
+            Ok(())
         }
         // No rule matches, which is a denial unless the permission is granted by default.
         AuthorizationResult::No(rules) if rules.is_empty() => {
             if *unless_forbidden {
                 return Ok(());
             }
-            return Err(no_permit_denial(action, resource.id().unescaped(), facts));
+            Err(no_permit_denial(action, resource.id().unescaped(), facts))
         }
         // A `forbid` without approval terms cannot be satisfied by an approval.
         AuthorizationResult::No(rules) if rules.iter().any(|rule| rule.hold.is_none()) => {
-            return Err(denial_from_forbid_rules(&rules));
+            Err(denial_from_forbid_rules(&rules))
         }
-        AuthorizationResult::No(rules) => rules,
-        AuthorizationResult::Broken(rule, error) => {
-            return Err(evaluation_error_denial(rule, &error));
+        AuthorizationResult::No(rules) => {
+            add_holds_unless_exempt(evaluator, principal, permission, rules, tally)
         }
-    };
+        AuthorizationResult::Broken(rule, error) => Err(evaluation_error_denial(rule, &error)),
+    }
+}
 
+/// Adds the approval terms of `holding_rules` to `tally`, except those that an exemption lifts.
+fn add_holds_unless_exempt(
+    evaluator: &PolicyEvaluator<'_>,
+    principal: &EntityUid,
+    permission: &RequiredPermission,
+    mut holding_rules: Vec<&CompiledRule>,
+    tally: &mut DecisionBuilder,
+) -> CheckResult {
     // A matching rule with `@exempt_from` lifts the holds of the rules that it names.
     let exemptions = matching_exemptions(evaluator, principal, permission)?;
     for exemption in &exemptions {
@@ -480,10 +529,8 @@ fn check_approval_needed(
     }
 
     record_matched_rules(&holding_rules, tally);
-    for rule in &holding_rules {
-        if let Some(hold) = &rule.hold
-            && !tally.holds.contains(hold)
-        {
+    for hold in holding_rules.iter().filter_map(|rule| rule.hold.as_ref()) {
+        if !tally.holds.contains(hold) {
             tally.holds.push(hold.clone());
         }
     }

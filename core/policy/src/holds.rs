@@ -105,41 +105,21 @@ fn parse_hold_terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {
     let confirm = parse_flag_annotation(policy, "confirm")?;
 
     // A rule needs approvers, unless it asks only for the requester's own confirmation.
-    let vote_keys = ["approvers", "then_approvers", "quorum"];
-    let wants_votes = first_annotation(policy, &vote_keys).is_some();
-    let is_confirmation_only = confirm && !wants_votes;
-    if first_approvers.is_empty() && !is_confirmation_only {
-        return Err(
-            "a rule that holds statements must name its approvers; add @approvers(\"GROUP\")"
-                .to_owned(),
-        );
-    }
-    if then_approvers.is_empty() && policy.annotation("then_approvers").is_some() {
-        return Err("@then_approvers names no group; write @then_approvers(\"GROUP\")".to_owned());
+    let is_confirmation_only = confirm && !asks_for_votes(policy);
+    if !is_confirmation_only {
+        check_approvers_are_named(policy, &first_approvers, &then_approvers)?;
     }
 
     let approve_in_slack = parse_flag_annotation(policy, "approve_in_slack")?;
-    if approve_in_slack && (step_up || !wants_votes) {
+    if approve_in_slack && (step_up || is_confirmation_only) {
         return Err(
             "Slack cannot be used for a confirmation or with @step_up; remove @approve_in_slack"
                 .to_owned(),
         );
     }
 
-    let first_quorum = match policy.annotation("quorum") {
-        Some(text) => parse_quorum(text)?,
-        None if wants_votes => 1,
-        None => 0,
-    };
-
-    // `@then_approvers` adds a final step, in which one approval is enough.
-    let first_step = ApprovalStep { approvers: first_approvers, quorum: first_quorum };
-    let (earlier_steps, final_step) = if then_approvers.is_empty() {
-        (Vec::new(), first_step)
-    } else {
-        (vec![first_step], ApprovalStep { approvers: then_approvers, quorum: 1 })
-    };
-
+    let (earlier_steps, final_step) =
+        parse_approval_steps(policy, first_approvers, then_approvers)?;
     let reason = match policy.annotation("reason") {
         Some(reason) => reason.to_owned(),
         None => format!("rule {id} holds it"),
@@ -153,7 +133,7 @@ fn parse_hold_terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {
 
     Ok(HoldTerms {
         expires,
-        confirm_each_run: !wants_votes,
+        confirm_each_run: is_confirmation_only,
         // `combine_holds` decides this for each statement.
         dry_run: false,
         row_margin,
@@ -166,6 +146,49 @@ fn parse_hold_terms(id: &RuleId, policy: &Policy) -> Result<HoldTerms, String> {
         ticket_patterns,
         approve_in_slack,
     })
+}
+
+/// Returns true if a rule has an annotation about the votes of approvers.
+fn asks_for_votes(policy: &Policy) -> bool {
+    first_annotation(policy, &["approvers", "then_approvers", "quorum"]).is_some()
+}
+
+/// Checks that `@approvers` names a group, and that `@then_approvers` does too if it is present.
+fn check_approvers_are_named(
+    policy: &Policy,
+    first_approvers: &[GroupName],
+    then_approvers: &[GroupName],
+) -> Result<(), String> {
+    if first_approvers.is_empty() {
+        return Err(
+            "a rule that holds statements must name its approvers; add @approvers(\"GROUP\")"
+                .to_owned(),
+        );
+    }
+    if then_approvers.is_empty() && policy.annotation("then_approvers").is_some() {
+        return Err("@then_approvers names no group; write @then_approvers(\"GROUP\")".to_owned());
+    }
+    Ok(())
+}
+
+/// Returns a rule's earlier approval steps and its final one. `@quorum` applies to the first step.
+fn parse_approval_steps(
+    policy: &Policy,
+    first_approvers: Vec<GroupName>,
+    then_approvers: Vec<GroupName>,
+) -> Result<(Vec<ApprovalStep>, ApprovalStep), String> {
+    let quorum = match policy.annotation("quorum") {
+        Some(text) => parse_quorum(text)?,
+        None if asks_for_votes(policy) => 1,
+        None => 0,
+    };
+    let first_step = ApprovalStep { approvers: first_approvers, quorum };
+    if then_approvers.is_empty() {
+        return Ok((Vec::new(), first_step));
+    }
+
+    // `@then_approvers` adds a final step, in which one approval is enough.
+    Ok((vec![first_step], ApprovalStep { approvers: then_approvers, quorum: 1 }))
 }
 
 /// Parses the value of `@quorum`.

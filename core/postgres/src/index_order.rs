@@ -87,23 +87,34 @@ pub fn probes_index_order(
         add_cascaded_updates(catalog, &mut writes);
     }
 
-    // Check each written table together with its partitions, parents and children.
+    writes
+        .iter()
+        .any(|write| write_probes_order(write, catalog, names, masks, assigns_masked_column))
+}
+
+/// Returns true if `write` reaches a materialized view or an index that is ordered by a masked
+/// column. The written table is checked together with its partitions, parents and children.
+fn write_probes_order(
+    write: &RelationUse,
+    catalog: &Catalog,
+    names: &NameContext,
+    masks: &ColumnMasks,
+    statement_assigns_masked_column: bool,
+) -> bool {
+    let Some(target) = catalog.relation_by_oid(write.oid) else { return false };
     let excludes_children = false;
-    for write in &writes {
-        let Some(target) = catalog.relation_by_oid(write.oid) else { continue };
-        for table in relatives_sharing_rows(catalog, target, excludes_children) {
-            if reaches_materialized_view(catalog, names, masks, table, write) {
+    for table in relatives_sharing_rows(catalog, target, excludes_children) {
+        if reaches_materialized_view(catalog, names, masks, table, write) {
+            return true;
+        }
+
+        for (_, column) in indexes_ordered_by_masks(catalog, masks, table) {
+            if is_determined_by_write(catalog, table, column, write) {
                 return true;
             }
-
-            for (_, column) in indexes_ordered_by_masks(catalog, masks, table) {
-                if is_determined_by_write(catalog, table, column, write) {
-                    return true;
-                }
-                // A trigger may also fill the indexed column from the assigned one.
-                if assigns_masked_column && is_named_by_trigger(catalog, table, column) {
-                    return true;
-                }
+            // A trigger may also fill the indexed column from the assigned one.
+            if statement_assigns_masked_column && is_named_by_trigger(catalog, table, column) {
+                return true;
             }
         }
     }

@@ -39,7 +39,7 @@ mod system_catalogs;
 
 use std::collections::BTreeSet;
 
-use analyzer::Analyzer;
+use analyzer::{Analyzer, CodeTracker, FactCollector, MaskRewriter};
 pub use charset::{Charset, CharsetError};
 pub use ddl::deployment_guard::{DestroyedData, GuardedEffects, guarded_effects};
 pub use hints::{ParameterValues, StatementHints, UNBOUND_SETTING, setting_name_from_bind_value};
@@ -217,72 +217,90 @@ fn collect_facts(
     let counted_writes =
         statements::guardrails::record_facts(&tree, catalog, names, &mut walk.collector.facts);
     let destroys_existing = analyze_statements(&mut walk, &mut tree);
+    let Analyzer { resolver, script, mut collector, code, .. } = walk;
 
     // Whether the DDL is only temporary can be decided only after the last statement.
     if !destroys_existing {
-        ddl::new_relations::mark_ddl_as_temporary(&mut walk.collector);
+        ddl::new_relations::mark_ddl_as_temporary(&mut collector);
     }
-    ddl::temporary_relations::reconcile_temp_schema_facts(&walk.script, &mut walk.collector);
-
-    // DDL on a relation also changes the meaning of the stored code that names it.
-    let changed_names = &walk.script.changed_names;
-    let rebound_code =
-        routines::named_relations::find_code_referencing_relations(catalog, changed_names);
-    walk.collector.facts.ddl.code.extend(rebound_code);
+    ddl::temporary_relations::reconcile_temp_schema_facts(&script, &mut collector);
+    record_code_affected_by_ddl(&script.changed_names, catalog, &mut collector.facts);
 
     // Find the places in `text` at which schema names must be inserted.
-    let pending_qualifiers = std::mem::take(&mut walk.resolver.qualifiers);
-    let qualifiers = match pending_qualifiers.into_offsets(text, &tree) {
-        Ok(qualifiers) => qualifiers,
-        Err(reason) => {
-            walk.collector.mark_opaque(reason);
-            Default::default()
-        }
-    };
+    let qualifiers = resolver.qualifiers.into_offsets(text, &tree).unwrap_or_else(|reason| {
+        collector.mark_opaque(reason);
+        Default::default()
+    });
 
     // Report the calls that the walk did not reach, and the writes that no command tag counts.
-    routines::skipped_calls::mark_opaque_if_call_skipped(&walk.code, tree, &mut walk.collector);
-    let has_uncounted_writes = walk.collector.extents.write_count() > counted_writes;
-    walk.collector.facts.uncounted_changes |= has_uncounted_writes;
+    routines::skipped_calls::mark_opaque_if_call_skipped(&code, tree, &mut collector);
+    collector.facts.uncounted_changes |= collector.extents.write_count() > counted_writes;
 
-    if walk.resolver.too_deep {
+    if resolver.too_deep {
         return Ok(None);
     }
+    record_unlisted_settings(&mut collector, catalog);
+    Ok(Some(build_analysis(text, qualifiers, collector, code, catalog, names)))
+}
 
-    let mut rare_sql = std::mem::take(&mut walk.collector.rare_sql);
-    let facts = &walk.collector.facts;
-    for setting in &facts.settings {
+/// Records the stored code that names one of `changed_names`. DDL on a relation also changes the
+/// meaning of that code.
+fn record_code_affected_by_ddl(
+    changed_names: &BTreeSet<String>,
+    catalog: &Catalog,
+    facts: &mut StatementFacts,
+) {
+    let affected_code =
+        routines::named_relations::find_code_referencing_relations(catalog, changed_names);
+    facts.ddl.code.extend(affected_code);
+}
+
+/// Records each change of an unlisted setting as rare SQL.
+fn record_unlisted_settings(collector: &mut FactCollector, catalog: &Catalog) {
+    for setting in &collector.facts.settings {
         if is_unlisted_setting(setting, catalog) {
-            rare_sql.insert(RareSql::UnlistedSetting(setting.clone()));
+            collector.rare_sql.insert(RareSql::UnlistedSetting(setting.clone()));
         }
     }
+}
+
+/// Assembles the analysis of `text` from the results of a completed pass over its statements.
+fn build_analysis(
+    text: &str,
+    qualifiers: analyzer::state::SchemaQualifiers,
+    mut collector: FactCollector,
+    code: CodeTracker,
+    catalog: &Catalog,
+    names: &NameContext,
+) -> Analysis {
+    let rare_sql = std::mem::take(&mut collector.rare_sql);
 
     // If a statement can change what a later one means, each must be decided separately.
-    let affects_later_statements = facts.session.contains(&SessionEffect::Definitions)
-        || !facts.prepares.is_empty()
-        || walk.collector.uses_stale_name;
-    let needs_splitting = facts.statements > 1 && affects_later_statements;
+    let affects_later_statements = collector.facts.session.contains(&SessionEffect::Definitions)
+        || !collector.facts.prepares.is_empty()
+        || collector.uses_stale_name;
+    let needs_splitting = collector.facts.statements > 1 && affects_later_statements;
     if needs_splitting {
-        walk.collector.mark_opaque(OpaqueReason::UnknownNode(UNSPLIT_QUERY_STRING.to_owned()));
+        collector.mark_opaque(OpaqueReason::UnknownNode(UNSPLIT_QUERY_STRING.to_owned()));
     }
 
-    Ok(Some(Analysis {
+    Analysis {
         text: text.to_owned(),
         needs_splitting,
         rare_sql,
-        named_relations: std::mem::take(&mut walk.collector.named_relations),
-        reads_bound_setting: walk.collector.reads_bound_setting,
-        code_reads: std::mem::take(&mut walk.code.code_reads),
-        proposed: std::mem::take(&mut walk.collector.proposed),
+        named_relations: std::mem::take(&mut collector.named_relations),
+        reads_bound_setting: collector.reads_bound_setting,
+        code_reads: code.code_reads,
+        proposed: std::mem::take(&mut collector.proposed),
         is_shortened: false,
         is_replaced: false,
         qualifiers,
         facts: routines::trigger_writes::mark_if_unmeasurable(
-            walk.collector.into_facts(),
+            collector.into_facts(),
             catalog,
             names,
         ),
-    }))
+    }
 }
 
 /// Analyses every statement of a query string in order. Returns true if one alters or drops an
@@ -329,6 +347,24 @@ fn analyze_statements(walk: &mut Analyzer<'_>, tree: &mut pb::ParseResult) -> bo
 const TOO_LONG_TO_REWRITE: &str = "the INSERT is too long to be rewritten, and it reads a masked column or may store a mask; send fewer rows at a time";
 const UNSPLIT_QUERY_STRING: &str =
     "a query string in which one statement can change the meaning of another";
+
+/// What the facts of a query string require of its rewrite.
+#[derive(Clone, Copy)]
+struct RewriteNeeds {
+    /// True if it reads masked columns, or explains a prepared statement that may read them.
+    reads_masks: bool,
+    /// True if the options that make PostgreSQL report its activity must be removed.
+    hides_activity: bool,
+    /// True if EXPLAIN must not show the planner's estimates.
+    hides_costs: bool,
+}
+
+impl RewriteNeeds {
+    /// Returns true if the query string is rewritten even if masking changes nothing in its tree.
+    fn must_rewrite(self) -> bool {
+        self.reads_masks || self.hides_activity
+    }
+}
 
 impl Analysis {
     /// Adds the facts that follow from the session's channel.
@@ -592,14 +628,17 @@ impl Analysis {
     ) -> Result<RewriteOutcome, OpaqueReason> {
         let reads_masks =
             self.reads_masked_columns(catalog, masks) || self.explains_prepared_statement(masks);
-        let options_may_leak = side_channels::options_may_leak(catalog, masks, &self.facts);
-        let must_rewrite = reads_masks || options_may_leak;
+        let needs = RewriteNeeds {
+            reads_masks,
+            hides_activity: side_channels::options_may_leak(catalog, masks, &self.facts),
+            hides_costs: reads_masks && !keeps_estimates,
+        };
 
         // E7: naming a masked relation is enough, because the analysis may have missed a column.
         let uses_matview = !masks.is_empty() && self.uses_matview_and_user_functions(catalog);
         let names_masked = self.names_masked_relation(catalog, masks);
         let may_need_rewrite = names_masked || uses_matview || self.reads_bound_setting;
-        if !must_rewrite && !may_need_rewrite {
+        if !needs.must_rewrite() && !may_need_rewrite {
             return Ok(RewriteOutcome::default());
         }
 
@@ -612,61 +651,84 @@ impl Analysis {
 
         let text = resolve::qualify::insert_qualifiers(&self.text, &self.qualifiers);
         parse::with_enough_stack(&self.text, REWRITE_EXTRA_DEPTH, || {
-            let mut tree = parse::parse(&text)?;
-            let mask_computations = if reads_masks {
-                lineage::find_computations_on_masks(&tree, catalog, names, masks)
-            } else {
-                Vec::new()
-            };
+            self.rewrite_on_current_stack(&text, catalog, names, masks, needs)
+        })
+    }
 
-            // An analyzer that has masks rewrites the tree in place.
-            let mut walk = Analyzer::new(catalog, names, Some(masks));
-            walk.rewriter.known_reads = Some(&self.facts.reads);
-            walk.rewriter.named_columns = NamedColumns::find(&mut tree);
-            analyze_statements(&mut walk, &mut tree);
-            if walk.resolver.too_deep {
-                // `with_enough_stack` then retries on a large stack.
-                return Ok(None);
-            }
+    /// Applies `masks` to `text`, which is the query string with its schema qualifiers. Returns
+    /// `None` if the definitions of its views do not fit on this stack.
+    fn rewrite_on_current_stack(
+        &self,
+        text: &str,
+        catalog: &Catalog,
+        names: &NameContext,
+        masks: &ColumnMasks,
+        needs: RewriteNeeds,
+    ) -> Result<Option<RewriteOutcome>, OpaqueReason> {
+        let mut tree = parse::parse(text)?;
+        let mask_computations = if needs.reads_masks {
+            lineage::find_computations_on_masks(&tree, catalog, names, masks)
+        } else {
+            Vec::new()
+        };
 
-            // Policy saw only the original facts, so the rewrite must add no opaque part.
-            let new_opaque = walk.collector.facts.opaque.difference(&self.facts.opaque).next();
-            if let Some(reason) = walk.rewriter.refusal.as_ref().or(new_opaque) {
-                return Err(reason.clone());
-            }
+        // An analyzer that has masks rewrites the tree in place.
+        let mut walk = Analyzer::new(catalog, names, Some(masks));
+        walk.rewriter.known_reads = Some(&self.facts.reads);
+        walk.rewriter.named_columns = NamedColumns::find(&mut tree);
+        analyze_statements(&mut walk, &mut tree);
+        let Analyzer { resolver, collector, rewriter, .. } = walk;
+        if resolver.too_deep {
+            return Ok(None);
+        }
 
-            // Policy must decide each definition over masked columns before the SQL may run.
-            let masked_definitions = std::mem::take(&mut walk.collector.masked_definitions);
-            if !masked_definitions.is_empty() {
-                let outcome = RewriteOutcome { masked_definitions, ..RewriteOutcome::default() };
-                return Ok(Some(outcome));
-            }
+        // Policy saw only the original facts, so the rewrite must add no opaque part.
+        let new_opaque = collector.facts.opaque.difference(&self.facts.opaque).next();
+        if let Some(reason) = rewriter.refusal.as_ref().or(new_opaque) {
+            return Err(reason.clone());
+        }
 
-            if !must_rewrite && !walk.rewriter.is_changed {
-                return Ok(Some(RewriteOutcome::default()));
-            }
-            // A shortened INSERT lacks some of its rows, so its rewrite must not run.
-            if self.is_shortened {
-                return Err(OpaqueReason::Limit(TOO_LONG_TO_REWRITE.to_owned()));
-            }
+        // Policy must decide each definition over masked columns before the SQL may run.
+        let masked_definitions = collector.masked_definitions;
+        if !masked_definitions.is_empty() {
+            return Ok(Some(RewriteOutcome { masked_definitions, ..RewriteOutcome::default() }));
+        }
 
-            let hides_costs = reads_masks && !keeps_estimates;
-            let costs_disabled = side_channels::strip_leaking_options(
-                &mut tree,
-                masks,
-                options_may_leak,
-                hides_costs,
-            );
-            let write_backs = std::mem::take(&mut walk.rewriter.write_backs);
-            let is_precaution = !must_rewrite && !writes_masked_columns(masks, &self.facts);
+        if !needs.must_rewrite() && !rewriter.is_changed {
+            return Ok(Some(RewriteOutcome::default()));
+        }
+        let outcome = self.print_rewrite(text, tree, rewriter, masks, needs)?;
+        Ok(Some(RewriteOutcome { mask_computations, ..outcome }))
+    }
 
-            // Splicing keeps the client's text, so printing the whole tree is only the fallback.
-            let splices = std::mem::take(&mut walk.rewriter.splices);
-            let spliced = mask_sql::splice::apply(&text, splices, &tree);
-            let sql = if let Some(sql) = spliced { sql } else { parse::print(tree)? };
-            let rewrite = Rewrite::Text(sql);
-            let outcome = RewriteOutcome { rewrite, write_backs, ..RewriteOutcome::default() };
-            Ok(Some(RewriteOutcome { is_precaution, mask_computations, costs_disabled, ..outcome }))
+    /// Turns `tree`, which `rewriter` made from `text`, into the SQL to run.
+    fn print_rewrite(
+        &self,
+        text: &str,
+        mut tree: pb::ParseResult,
+        rewriter: MaskRewriter<'_>,
+        masks: &ColumnMasks,
+        needs: RewriteNeeds,
+    ) -> Result<RewriteOutcome, OpaqueReason> {
+        // A shortened INSERT lacks some of its rows, so its rewrite must not run.
+        if self.is_shortened {
+            return Err(OpaqueReason::Limit(TOO_LONG_TO_REWRITE.to_owned()));
+        }
+
+        let RewriteNeeds { hides_activity, hides_costs, .. } = needs;
+        let costs_disabled =
+            side_channels::strip_leaking_options(&mut tree, masks, hides_activity, hides_costs);
+
+        // Splicing keeps the client's text, so printing the whole tree is only the fallback.
+        let spliced = mask_sql::splice::apply(text, rewriter.splices, &tree);
+        let sql = if let Some(sql) = spliced { sql } else { parse::print(tree)? };
+
+        Ok(RewriteOutcome {
+            rewrite: Rewrite::Text(sql),
+            write_backs: rewriter.write_backs,
+            is_precaution: !needs.must_rewrite() && !writes_masked_columns(masks, &self.facts),
+            costs_disabled,
+            ..RewriteOutcome::default()
         })
     }
 }

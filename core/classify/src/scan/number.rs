@@ -203,33 +203,11 @@ fn match_national_phone(text: &[u8], start: usize, length: usize) -> DetectorMat
     if !(9..=17).contains(&digit_count) || !is_standalone_token(text, start, end) {
         return None;
     }
-
-    // Reject a date, such as `2026-07-01` or `01.07.2026`. Five pairs of digits are not a date.
-    let has_groups =
-        |lengths: &[usize]| match_digit_groups(text, start, lengths, |_, _| true).is_some();
-    let is_five_pairs = digit_count == 10 && has_groups(&[2; 5]);
-    let is_date = !is_five_pairs && (has_groups(&[4, 2, 2]) || has_groups(&[2, 2, 4]));
-    if is_date {
+    if is_grouped_like_date(text, start, digit_count) {
         return None;
     }
 
-    // A hyphen after the first group is not distinctive, because part and lot numbers have one.
-    let is_spaced = matches!(text.get(start + length), Some(b' ' | b'/' | b')'));
-    let has_phone_format = match text.get(start..)? {
-        // These digits continue an earlier number.
-        _ if follows_digit_group(text, start) => false,
-        // The international prefix, as in `0049 30 123456`.
-        [b'0', b'0', b'1'..=b'9', ..] => is_spaced && digit_count >= 11,
-        // A national prefix in brackets, as in `(0)30 123456`.
-        [b'0', b')', ..] => digit_count <= 12,
-        // A national prefix, as in `01 23 45 67 89` or `030 1234567`.
-        [b'0', b'1'..=b'9', ..] => {
-            is_five_pairs || (is_spaced && length >= 3 && matches!(digit_count, 10 | 11))
-        }
-        _ => false,
-    };
-
-    let is_phone = has_phone_format
+    let is_phone = has_national_phone_format(text, start, length, digit_count)
         || (digit_count <= 13
             && has_keyword_before(text, start, PHONE_WORD_DISTANCE, &PHONE_WORDS));
     if !is_phone {
@@ -239,6 +217,50 @@ fn match_national_phone(text: &[u8], start: usize, length: usize) -> DetectorMat
     // An opening bracket is part of the number.
     let match_start = if byte_before(text, start) == Some(b'(') { start - 1 } else { start };
     Some((DataCategory::Phone, match_start..end))
+}
+
+/// Returns true if the digits at offset `start` begin with groups of these lengths.
+fn starts_with_groups(text: &[u8], start: usize, lengths: &[usize]) -> bool {
+    let any_separator = |_, _| true;
+    match_digit_groups(text, start, lengths, any_separator).is_some()
+}
+
+/// Returns true if the number at offset `start` is five pairs of digits, as in `01 23 45 67 89`.
+fn is_five_pairs(text: &[u8], start: usize, digit_count: usize) -> bool {
+    digit_count == 10 && starts_with_groups(text, start, &[2; 5])
+}
+
+/// Returns true if the number at offset `start` begins like `2026-07-01` or `01.07.2026`.
+fn is_grouped_like_date(text: &[u8], start: usize, digit_count: usize) -> bool {
+    !is_five_pairs(text, start, digit_count)
+        && (starts_with_groups(text, start, &[4, 2, 2])
+            || starts_with_groups(text, start, &[2, 2, 4]))
+}
+
+/// Returns true if the number at offset `start` has a dialing prefix, and is grouped like a phone
+/// number.
+fn has_national_phone_format(
+    text: &[u8],
+    start: usize,
+    first_group_length: usize,
+    digit_count: usize,
+) -> bool {
+    // A hyphen after the first group is not distinctive, because part and lot numbers have one.
+    let is_spaced = matches!(text.get(start + first_group_length), Some(b' ' | b'/' | b')'));
+    match text.get(start..).unwrap_or_default() {
+        // These digits continue an earlier number.
+        _ if follows_digit_group(text, start) => false,
+        // The international prefix, as in `0049 30 123456`.
+        [b'0', b'0', b'1'..=b'9', ..] => is_spaced && digit_count >= 11,
+        // A national prefix in brackets, as in `(0)30 123456`.
+        [b'0', b')', ..] => digit_count <= 12,
+        // A national prefix, as in `01 23 45 67 89` or `030 1234567`.
+        [b'0', b'1'..=b'9', ..] => {
+            is_five_pairs(text, start, digit_count)
+                || (is_spaced && first_group_length >= 3 && matches!(digit_count, 10 | 11))
+        }
+        _ => false,
+    }
 }
 
 /// Returns true if only one byte separates `start` from an earlier digit.

@@ -308,22 +308,7 @@ impl RecordedDecision<'_> {
                 self.decide(policies.current, current_actor, context)
             };
             let after = self.decide(policies.proposed, proposed_actor, context);
-
-            // If masks made the statement opaque, its facts are not valid under other masks.
-            if self.is_opaque_due_to_masks() && before.masks != after.masks {
-                return Err(ReplayObstacle::DependsOnMasks);
-            }
-
-            // The facts do not show whether the statement matches or computes on a masked column.
-            // If it loses the right to do so, it cannot be reported as unchanged.
-            let loses_mask_use = self
-                .sensitive
-                .iter()
-                .any(|sensitive| loses_use_of_mask(&before.masks, &after.masks, &sensitive.column));
-            let changes = self.diff_decisions(policies, before, after);
-            if loses_mask_use && changes.is_empty() {
-                return Err(ReplayObstacle::DependsOnMasks);
-            }
+            let changes = self.diff_if_facts_suffice(policies, before, after)?;
 
             // All inputs that explain the recorded decision must give the same changes.
             if agreed_changes.is_some_and(|agreed| agreed != changes) {
@@ -333,6 +318,32 @@ impl RecordedDecision<'_> {
         }
 
         agreed_changes.ok_or(ReplayObstacle::NotReproduced)
+    }
+
+    /// Returns the differences between two decisions. Fails if the recorded facts cannot show how
+    /// a change of masks affects this statement.
+    fn diff_if_facts_suffice(
+        &self,
+        policies: ReplayPolicies<'_>,
+        before: ReplayedDecision,
+        after: ReplayedDecision,
+    ) -> Result<DecisionChanges, ReplayObstacle> {
+        // If masks made the statement opaque, its facts are not valid under other masks.
+        if self.is_opaque_due_to_masks() && before.masks != after.masks {
+            return Err(ReplayObstacle::DependsOnMasks);
+        }
+
+        // The facts do not show whether the statement matches or computes on a masked column. If
+        // it loses the right to do so, it cannot be reported as unchanged.
+        let loses_mask_use = self
+            .sensitive
+            .iter()
+            .any(|sensitive| loses_use_of_mask(&before.masks, &after.masks, &sensitive.column));
+        let changes = self.diff_decisions(policies, before, after);
+        if loses_mask_use && changes.is_empty() {
+            return Err(ReplayObstacle::DependsOnMasks);
+        }
+        Ok(changes)
     }
 
     fn decide(

@@ -328,21 +328,7 @@ impl TrafficReplayer {
             return cached.clone();
         }
 
-        // The lake does not record every input, so list all that the decision may have had.
-        let mut inputs = Vec::new();
-        for (at, [past, current, proposed]) in moments {
-            let recorded_context = group.request_context(&past, at);
-            let kind = past.principal.id.kind();
-            for context in self.unrecorded.possible_contexts(recorded_context, kind, facts) {
-                inputs.push(ReplayInputs {
-                    past_actor: past.clone(),
-                    current_actor: current.clone(),
-                    proposed_actor: proposed.clone(),
-                    context,
-                });
-            }
-        }
-
+        let inputs = self.possible_inputs(group, moments, facts);
         let databases = self.possible_databases(&group.inputs).ok_or(ReplayObstacle::NoHistory)?;
         let DecisionInputs { decision, rules, .. } = &group.inputs;
         let policies =
@@ -363,6 +349,30 @@ impl TrafficReplayer {
 
         self.results.insert(cache_key, result.clone());
         result
+    }
+
+    /// Lists all inputs that the decisions of `group` may have had, because the lake does not
+    /// record every input. Each of `moments` has a time and the past, current and proposed actor.
+    fn possible_inputs(
+        &self,
+        group: &StatementGroup,
+        moments: Vec<(Timestamp, [Actor; 3])>,
+        facts: &StatementFacts,
+    ) -> Vec<ReplayInputs> {
+        let mut inputs = Vec::new();
+        for (at, [past, current, proposed]) in moments {
+            let recorded_context = group.request_context(&past, at);
+            let kind = past.principal.id.kind();
+            for context in self.unrecorded.possible_contexts(recorded_context, kind, facts) {
+                inputs.push(ReplayInputs {
+                    past_actor: past.clone(),
+                    current_actor: current.clone(),
+                    proposed_actor: proposed.clone(),
+                    context,
+                });
+            }
+        }
+        inputs
     }
 
     /// Returns the times at which the statements of `group` must be decided, each with its actors.

@@ -125,35 +125,23 @@ pub(super) fn approval_rows(
     names: &mut StringInterner,
 ) -> (Vec<ApprovalRow>, Vec<ApprovalUse>) {
     let mut approvals: BTreeMap<String, TrackedApproval> = BTreeMap::new();
-    // The key is a statement id. It is globally unique, so it identifies a request even after that
-    // request moves to another approval.
-    let mut waiting: HashMap<String, WaitingStatement> = HashMap::new();
+    let mut waiting = HashMap::new();
     let mut uses = Vec::new();
 
     for event in events.iter().filter(|event| event.body.kind.starts_with("approval_")) {
+        let kind = event.body.kind.as_str();
         let payload = event.payload();
-        let id = json_str_at(&payload, "/id");
-        match event.body.kind.as_str() {
-            "approval_requested" => {
-                // A use without a statement id finds the request under the approval's id.
-                let (statement_id, statement) = parse_waiting_statement(&payload, "/request");
-                waiting.insert(id.to_owned(), statement.clone());
-                waiting.insert(statement_id, statement);
-                approvals.insert(id.to_owned(), approval_from_request(event, &payload, names));
-                continue;
-            }
-            // Another statement now waits for the same approval.
-            "approval_joined" => {
-                let (statement_id, statement) = parse_waiting_statement(&payload, "/session");
-                waiting.insert(statement_id, statement);
-            }
-            "approval_used" if event.at >= settings.period_start => {
-                uses.push(approval_use_row(event, &payload, &waiting));
-            }
-            _ => {}
+
+        // The row for a use describes the statement that was waiting for the approval.
+        track_waiting_statement(kind, &payload, &mut waiting);
+        if kind == "approval_used" && event.at >= settings.period_start {
+            uses.push(approval_use_row(event, &payload, &waiting));
         }
 
-        if let Some(approval) = approvals.get_mut(id) {
+        let id = json_str_at(&payload, "/id");
+        if kind == "approval_requested" {
+            approvals.insert(id.to_owned(), approval_from_request(event, &payload, names));
+        } else if let Some(approval) = approvals.get_mut(id) {
             approval.apply_event(event, &payload, names);
         }
     }
@@ -167,6 +155,30 @@ pub(super) fn approval_rows(
         }
     }
     (rows, uses)
+}
+
+/// Adds to `waiting` the statement that an event makes wait for an approval, if there is one.
+///
+/// The key is a statement id. It is globally unique, so it identifies a request even after that
+/// request moves to another approval.
+fn track_waiting_statement(
+    kind: &str,
+    payload: &Value,
+    waiting: &mut HashMap<String, WaitingStatement>,
+) {
+    match kind {
+        "approval_requested" => {
+            // A use without a statement id finds the request under the approval's id.
+            let (statement_id, statement) = parse_waiting_statement(payload, "/request");
+            waiting.insert(json_str_at(payload, "/id").to_owned(), statement.clone());
+            waiting.insert(statement_id, statement);
+        }
+        "approval_joined" => {
+            let (statement_id, statement) = parse_waiting_statement(payload, "/session");
+            waiting.insert(statement_id, statement);
+        }
+        _ => {}
+    }
 }
 
 /// Returns the row for an `approval_used` event, with the session and digest of its request.

@@ -25,12 +25,10 @@ pub(super) fn change_rows(
         let kind = event.body.kind.as_str();
         let payload = event.payload();
 
-        // A command that uses the approval of a change logs that use first, with the same time and
-        // actor as the change. The key of such a use is the approval's own id.
+        // A command logs the use of an approval before its change, with the same time and actor.
         let command = (event.at, event.body.actor.as_str());
-        let id = json_str_at(&payload, "/id");
-        if kind == "approval_used" && json_str_at(&payload, "/key") == id {
-            approval_by_command.insert(command, id.to_owned());
+        if let Some(approval_id) = approval_used_for_change(kind, &payload) {
+            approval_by_command.insert(command, approval_id.to_owned());
         }
 
         // Events before the period are parsed too, because they set the accounts' earlier groups.
@@ -39,33 +37,51 @@ pub(super) fn change_rows(
             continue;
         }
 
-        let actor = names.intern(&event.body.actor);
-        if let Some((subject, before, after)) = account_change {
-            let is_emergency = is_emergency_access_grant(kind, &payload);
-            let listed_kind = if is_emergency { EMERGENCY_ACCESS } else { kind };
+        if let Some(change) = account_change {
             let approval_id = approval_by_command.get(&command).map_or("", String::as_str);
-            account_changes.push(AccountChange {
-                time: event.at,
-                event_seq: event.body.event_seq,
-                kind: names.intern(listed_kind),
-                subject: names.intern(&subject),
-                actor,
-                before: before.into(),
-                after: after.into(),
-                approval_id: names.intern(approval_id),
-            });
+            account_changes.push(account_change_row(event, &payload, change, approval_id, names));
         } else if let Some(summary) = describe_rule_change(kind, &payload) {
             rule_changes.push(RuleChange {
                 time: event.at,
                 event_seq: event.body.event_seq,
                 kind: names.intern(kind),
-                actor,
+                actor: names.intern(&event.body.actor),
                 summary: summary.into(),
             });
         }
     }
 
     (account_changes, rule_changes)
+}
+
+/// Returns the approval's id if an event is the use of an approval for a change. The key of such a
+/// use is the approval's own id.
+fn approval_used_for_change<'p>(kind: &str, payload: &'p Value) -> Option<&'p str> {
+    let id = json_str_at(payload, "/id");
+    (kind == "approval_used" && json_str_at(payload, "/key") == id).then_some(id)
+}
+
+/// Builds the row for an event that changed the account `subject` from `before` to `after`.
+fn account_change_row(
+    event: &TimedEvent,
+    payload: &Value,
+    (subject, before, after): (String, String, String),
+    approval_id: &str,
+    names: &mut StringInterner,
+) -> AccountChange {
+    let kind = event.body.kind.as_str();
+    let is_emergency = is_emergency_access_grant(kind, payload);
+    let listed_kind = if is_emergency { EMERGENCY_ACCESS } else { kind };
+    AccountChange {
+        time: event.at,
+        event_seq: event.body.event_seq,
+        kind: names.intern(listed_kind),
+        subject: names.intern(&subject),
+        actor: names.intern(&event.body.actor),
+        before: before.into(),
+        after: after.into(),
+        approval_id: names.intern(approval_id),
+    }
 }
 
 /// Returns the commands denied in the period.

@@ -173,46 +173,20 @@ impl<'s> RecordFold<'s> {
         /// The level of a single record in the Merkle tree.
         const LEAF_LEVEL: u32 = 0;
 
-        // The lines must cover the records in order, without gaps or repetitions.
         let (line, hash) = line.into().into_parts();
-        let expected = self.tree.size();
         let index = line.first_record_index();
-        if index != expected {
-            let after = match self.last_record_at {
-                Some(time) => format!(" after {}", time.short()),
-                None => String::new(),
-            };
-            return Err(FoldError::Order { expected, found: index, after });
-        }
+        self.check_is_next_index(index)?;
 
-        let decode = |bytes: &[u8]| {
-            Record::decode(bytes)
-                .map_err(|error| FoldError::Record { index, reason: error.to_string() })
-        };
         let (level, record) = match line {
             RecordLine::Whole { record: bytes, .. } => {
-                if detachable::is_detachable_stripped(&bytes) {
-                    self.counts.stripped += 1;
-                } else {
-                    self.counts.complete += 1;
-                }
-                let record = decode(&bytes)?;
-                (LEAF_LEVEL, Some(record))
+                (LEAF_LEVEL, Some(self.accept_whole_record(index, &bytes)?))
             }
-            // A record may differ from its hash only because of a known kind of redaction.
             RecordLine::Partial { record: bytes, .. } => {
-                let record = decode(&bytes)?;
-                let kind = redaction::classify_redacted_record(&record, self.options.with_text)
-                    .ok_or(FoldError::Replaced(index))?;
-                *self.redacted_counts.entry(kind).or_default() += 1;
-                self.counts.redacted += 1;
-                (LEAF_LEVEL, Some(record))
+                (LEAF_LEVEL, Some(self.accept_redacted_record(index, &bytes)?))
             }
             // Only records before the first checkpoint may be replaced by the root of a subtree.
-            RecordLine::Elsewhere { .. } if index >= self.start_index => {
-                return Err(FoldError::Hidden(index));
-            }
-            RecordLine::Elsewhere { level, .. } => (level, None),
+            RecordLine::Elsewhere { level, .. } if index < self.start_index => (level, None),
+            RecordLine::Elsewhere { .. } => return Err(FoldError::Hidden(index)),
         };
 
         // Keep the roots that are later compared with checkpoints.
@@ -225,6 +199,46 @@ impl<'s> RecordFold<'s> {
             self.apply_record(index, record);
         }
         Ok(())
+    }
+
+    /// Checks that the lines cover the records in order, without gaps or repetitions.
+    fn check_is_next_index(&self, index: u64) -> Result<(), FoldError> {
+        let expected = self.tree.size();
+        if index == expected {
+            return Ok(());
+        }
+        let after = match self.last_record_at {
+            Some(time) => format!(" after {}", time.short()),
+            None => String::new(),
+        };
+        Err(FoldError::Order { expected, found: index, after })
+    }
+
+    /// Counts and decodes a record that matches its hash.
+    fn accept_whole_record(&mut self, index: u64, bytes: &[u8]) -> Result<Record, FoldError> {
+        if detachable::is_detachable_stripped(bytes) {
+            self.counts.stripped += 1;
+        } else {
+            self.counts.complete += 1;
+        }
+        Self::decode_record_at(index, bytes)
+    }
+
+    /// Counts and decodes a record that differs from its hash. Fails unless the cause is a known
+    /// kind of redaction.
+    fn accept_redacted_record(&mut self, index: u64, bytes: &[u8]) -> Result<Record, FoldError> {
+        let record = Self::decode_record_at(index, bytes)?;
+        let kind = redaction::classify_redacted_record(&record, self.options.with_text)
+            .ok_or(FoldError::Replaced(index))?;
+        *self.redacted_counts.entry(kind).or_default() += 1;
+        self.counts.redacted += 1;
+        Ok(record)
+    }
+
+    /// Decodes a record. An error names its position `index`.
+    fn decode_record_at(index: u64, bytes: &[u8]) -> Result<Record, FoldError> {
+        Record::decode(bytes)
+            .map_err(|error| FoldError::Record { index, reason: error.to_string() })
     }
 
     /// Adds the record at position `index` of the lake to the tables that it feeds.

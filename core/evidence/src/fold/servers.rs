@@ -390,9 +390,13 @@ fn reconcile_daily_connections(
     if begin_segment != end_segment {
         return ServerDay { counter_reset: Some(true), ..unknown };
     }
+    with_counts_between(unknown, begin, end)
+}
 
+/// Fills in the connection counts of `row` from two readings with no counter reset between them.
+fn with_counts_between(row: ServerDay, begin: BypassBounds, end: BypassBounds) -> ServerDay {
     let counted = end.server_count - begin.server_count;
-    let counted_day = ServerDay { counted_by_server: Some(counted), ..unknown };
+    let row = ServerDay { counted_by_server: Some(counted), ..row };
 
     // Contradictory bounds indicate a pooler between the edges and the server.
     let is_contradictory = begin.lower > begin.upper_bound || end.lower > end.upper_bound;
@@ -400,7 +404,7 @@ fn reconcile_daily_connections(
         let opened = end.opened_count - begin.opened_count;
         let is_pooled = counted < opened;
         let counter_reset = if is_pooled { Some(false) } else { None };
-        return ServerDay { opened_by_edges: Some(opened), counter_reset, ..counted_day };
+        return ServerDay { opened_by_edges: Some(opened), counter_reset, ..row };
     }
 
     // Only connections that certainly bypassed the edges count as direct. Those that may have done
@@ -412,7 +416,7 @@ fn reconcile_daily_connections(
         opened_by_edges: Some(opened),
         uncertain: (bypassed_max - bypassed_min).clamp(0, opened),
         counter_reset: Some(false),
-        ..counted_day
+        ..row
     }
 }
 

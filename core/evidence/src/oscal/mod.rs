@@ -364,35 +364,11 @@ impl DocumentBuilder<'_> {
 
     /// Returns one finding for each objective of a control, or none if its tests give no verdict.
     fn control_findings(&self, control: &Control) -> Vec<Value> {
-        // A test is conclusive if it passed or failed. A review list does neither.
-        let mut conclusive = Vec::new();
-        let mut review_count = 0;
-        for id in &control.tests {
-            let Some(test) = self.evidence.result(id) else { continue };
-            if matches!(test.status, TestStatus::NoExceptions | TestStatus::ExceptionsNoted) {
-                conclusive.push(test);
-            }
-            if test.kind == TestKind::Review {
-                review_count += 1;
-            }
-        }
-
-        // One failed test fails the objectives. They are satisfied only if the audit log is intact
-        // and every test passed, apart from the review lists.
-        let has_failed = conclusive.iter().any(|test| !test.findings.items.is_empty());
-        let is_fully_tested =
-            !conclusive.is_empty() && conclusive.len() + review_count == control.tests.len();
-        let status = if has_failed {
-            json!({"state": "not-satisfied", "reason": "fail"})
-        } else if is_fully_tested && self.evidence.integrity_errors.is_empty() {
-            json!({"state": "satisfied", "reason": "pass"})
-        } else {
-            return Vec::new();
-        };
+        let Some(status) = self.objective_status(control) else { return Vec::new() };
 
         // All findings of the control cite the same observations and state the same limitation.
         let mut observations = Vec::new();
-        for test in &conclusive {
+        for test in self.conclusive_tests(control) {
             let uuid = self.uuid_for(&format!("observation {}", test.id));
             observations.push(json!({"observation-uuid": uuid}));
         }
@@ -412,6 +388,32 @@ impl DocumentBuilder<'_> {
             }));
         }
         findings
+    }
+
+    /// Returns the control's tests that passed or failed.
+    fn conclusive_tests(&self, control: &Control) -> Vec<&TestResult> {
+        let results = control.tests.iter().filter_map(|id| self.evidence.result(id));
+        results
+            .filter(|test| {
+                matches!(test.status, TestStatus::NoExceptions | TestStatus::ExceptionsNoted)
+            })
+            .collect()
+    }
+
+    /// Returns the OSCAL status of a control's objectives, or `None` if its tests give no verdict.
+    fn objective_status(&self, control: &Control) -> Option<Value> {
+        let conclusive = self.conclusive_tests(control);
+        if conclusive.iter().any(|test| !test.findings.items.is_empty()) {
+            return Some(json!({"state": "not-satisfied", "reason": "fail"}));
+        }
+
+        // A pass requires an intact audit log, and a pass in every test that is not a review list.
+        let results = control.tests.iter().filter_map(|id| self.evidence.result(id));
+        let review_count = results.filter(|test| test.kind == TestKind::Review).count();
+        let is_fully_tested =
+            !conclusive.is_empty() && conclusive.len() + review_count == control.tests.len();
+        let is_satisfied = is_fully_tested && self.evidence.integrity_errors.is_empty();
+        is_satisfied.then(|| json!({"state": "satisfied", "reason": "pass"}))
     }
 
     fn file_resource(&self, file: &ManifestEntry) -> Value {

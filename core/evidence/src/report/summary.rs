@@ -71,16 +71,7 @@ pub(super) fn overall_conclusion(evidence: &Evidence) -> RichText {
         (TextStyle::Look, "Qualified: the evidence is incomplete.")
     };
 
-    // The reason has one sentence about the tests and one about the log.
-    let total = format_count_with_noun(tested, "control test", "control tests");
-    let tests_sentence = match evidence.exception_count() {
-        0 if tested == 0 => " No control test had occurrences to test.".to_owned(),
-        0 => format!(" {passed} of {total} passed."),
-        count => {
-            let exceptions = format_count_with_noun(count, "exception", "exceptions");
-            format!(" {passed} of {total} passed, and {failed} failed with {exceptions}.")
-        }
-    };
+    let tests_sentence = summarize_test_counts(tested, passed, failed, evidence.exception_count());
     let log_sentence = if is_log_complete {
         " No gaps were found in the audit log."
     } else {
@@ -89,6 +80,19 @@ pub(super) fn overall_conclusion(evidence: &Evidence) -> RichText {
     let reason = format!("{tests_sentence}{log_sentence}");
 
     vec![styled_span(style, verdict), styled_span(TextStyle::Plain, reason)]
+}
+
+/// Returns the sentence that says how many control tests passed and failed.
+fn summarize_test_counts(tested: usize, passed: usize, failed: usize, exceptions: usize) -> String {
+    let total = format_count_with_noun(tested, "control test", "control tests");
+    match exceptions {
+        0 if tested == 0 => " No control test had occurrences to test.".to_owned(),
+        0 => format!(" {passed} of {total} passed."),
+        count => {
+            let exceptions = format_count_with_noun(count, "exception", "exceptions");
+            format!(" {passed} of {total} passed, and {failed} failed with {exceptions}.")
+        }
+    }
 }
 
 /// Returns the fields that support the conclusion. Fields with nothing to report are omitted.

@@ -255,51 +255,70 @@ fn parse_duration(
 /// semicolon.
 fn split_query(text: &str) -> Result<Vec<QueryPart>, String> {
     let mut parts = Vec::new();
-    // The SQL since the last variable.
-    let mut sql = String::new();
+    let mut sql_since_variable = String::new();
     let mut unread = text;
     let mut saw_semicolon = false;
 
     while let Some(next_char) = unread.chars().next() {
-        let variable = VARIABLES.iter().enumerate().find(|(_, name)| unread.starts_with(**name));
-        let mut token_length = next_char.len_utf8();
-
-        // A comment becomes whitespace, so that the tokens around it stay separate.
-        if unread.starts_with("--") {
-            token_length = length_through(unread, "--", "\n").unwrap_or(unread.len());
-            sql.push('\n');
-        } else if unread.starts_with("/*") {
-            token_length = length_through(unread, "/*", "*/").ok_or("a comment is not closed")?;
-            sql.push(' ');
+        let token_length = if let Some((length, whitespace)) = match_comment(unread)? {
+            sql_since_variable.push(whitespace);
+            length
         } else if next_char == ';' {
             saw_semicolon = true;
+            next_char.len_utf8()
         } else if saw_semicolon && !next_char.is_whitespace() {
             return Err("a rule has exactly one query".to_owned());
-        } else if let Some((index, name)) = variable {
-            token_length = name.len();
-            parts.push(QueryPart::Text(std::mem::take(&mut sql)));
-            parts.push(QueryPart::Variable(index));
-        } else if matches!(next_char, '\'' | '"') {
-            // Quoted text is copied whole, so nothing in it counts as a comment or a variable.
-            let quote = if next_char == '"' { "\"" } else { "'" };
-            token_length = length_through(unread, quote, quote).ok_or("a quote is not closed")?;
-            sql.push_str(unread.get(..token_length).unwrap_or_default());
+        } else if let Some((length, variable)) = match_variable(unread) {
+            parts.push(QueryPart::Text(std::mem::take(&mut sql_since_variable)));
+            parts.push(variable);
+            length
         } else {
-            sql.push(next_char);
-        }
-
+            // Quoted text is copied whole, so nothing in it counts as a comment or a variable.
+            let length = quoted_text_length(unread)?.unwrap_or(next_char.len_utf8());
+            sql_since_variable.push_str(unread.get(..length).unwrap_or_default());
+            length
+        };
         unread = unread.get(token_length..).unwrap_or_default();
     }
-    parts.push(QueryPart::Text(sql));
+    parts.push(QueryPart::Text(sql_since_variable));
 
-    // The variables limit a run to the new records, so the query must use all of them.
-    for index in 0..VARIABLES.len() {
-        if !parts.contains(&QueryPart::Variable(index)) {
-            return Err("each run would report the same records; add `lake_index BETWEEN :first_record AND :last_record`".to_owned());
-        }
-    }
-
+    check_uses_all_variables(&parts)?;
     Ok(parts)
+}
+
+/// Returns the length of the comment that starts `text`, and the whitespace that replaces it so
+/// that the tokens around it stay separate.
+fn match_comment(text: &str) -> Result<Option<(usize, char)>, String> {
+    if text.starts_with("--") {
+        let length = length_through(text, "--", "\n").unwrap_or(text.len());
+        Ok(Some((length, '\n')))
+    } else if text.starts_with("/*") {
+        let length = length_through(text, "/*", "*/").ok_or("a comment is not closed")?;
+        Ok(Some((length, ' ')))
+    } else {
+        Ok(None)
+    }
+}
+
+/// Returns the length of the variable that starts `text`, and the query part that stands for it.
+fn match_variable(text: &str) -> Option<(usize, QueryPart)> {
+    let (index, name) = VARIABLES.iter().enumerate().find(|(_, name)| text.starts_with(**name))?;
+    Some((name.len(), QueryPart::Variable(index)))
+}
+
+/// Returns the length of the quoted string or name that starts `text`, including its quotes.
+fn quoted_text_length(text: &str) -> Result<Option<usize>, String> {
+    let Some(quote @ ("'" | "\"")) = text.get(..1) else { return Ok(None) };
+    let length = length_through(text, quote, quote).ok_or("a quote is not closed")?;
+    Ok(Some(length))
+}
+
+/// Checks that a query uses all the variables, which limit a run to the new records.
+fn check_uses_all_variables(parts: &[QueryPart]) -> Result<(), String> {
+    if (0..VARIABLES.len()).all(|index| parts.contains(&QueryPart::Variable(index))) {
+        return Ok(());
+    }
+    Err("each run would report the same records; add `lake_index BETWEEN :first_record AND :last_record`".to_owned())
 }
 
 /// Splits the value of a setting at its commas, and trims each item.

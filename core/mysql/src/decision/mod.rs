@@ -117,18 +117,7 @@ impl MysqlRequest<'_> {
         text: &[u8],
         evaluate: impl FnOnce(&StatementFacts) -> Arc<Decision>,
     ) -> MysqlOutcome {
-        let mut analysis = crate::analyze(text, &self.database.catalog, self.names, self.masks);
-
-        // A rename must not change the override of a sensitive column's classification.
-        if let Some(reason) = self.explain_lost_override(&analysis.facts) {
-            analysis.facts.opaque.insert(OpaqueReason::Rewrite(reason));
-            analysis.is_unmaskable = true;
-        }
-
-        // Complete the facts before policy sees them.
-        writ_decision::wrong_analysis::falsify_in_test_build(&mut analysis.facts);
-        self.policy.context.channel.amend_facts(&mut analysis.facts);
-        self.make_calls_approvable(text, &mut analysis.facts);
+        let analysis = self.analyze_for_policy(text);
         let mut decision = evaluate(&analysis.facts);
 
         // A denial by policy stands. Otherwise, the first built-in refusal that applies replaces
@@ -151,6 +140,22 @@ impl MysqlRequest<'_> {
 
         let data_check = self.apply_deployment_guard(&analysis, &mut decision);
         MysqlOutcome { analysis, decision, sqlstate: error_code, data_check }
+    }
+
+    /// Analyzes a statement, and completes its facts for policy.
+    fn analyze_for_policy(&self, text: &[u8]) -> StatementAnalysis {
+        let mut analysis = crate::analyze(text, &self.database.catalog, self.names, self.masks);
+
+        // A rename must not change the override of a sensitive column's classification.
+        if let Some(reason) = self.explain_lost_override(&analysis.facts) {
+            analysis.facts.opaque.insert(OpaqueReason::Rewrite(reason));
+            analysis.is_unmaskable = true;
+        }
+
+        writ_decision::wrong_analysis::falsify_in_test_build(&mut analysis.facts);
+        self.policy.context.channel.amend_facts(&mut analysis.facts);
+        self.make_calls_approvable(text, &mut analysis.facts);
+        analysis
     }
 
     /// Returns the SQLSTATE and the refusal of a statement that no policy can permit (E11).

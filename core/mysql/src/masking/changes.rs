@@ -8,7 +8,7 @@ use writ_model::{ColumnMasks, OpaqueReason, StatementFacts, StatementKind};
 use super::{Edit, StatementMasker, TableMasks, expressions, ignore_index_hint, refusal};
 use crate::analyzer::UsedTable;
 use crate::catalog::{ForeignKey, MysqlTable, TableIndex};
-use crate::column_uses::columns_named;
+use crate::column_uses::{columns_named, possible_column};
 use crate::syntax::scan::{ChangeParts, ChangeVerb, Clause};
 
 /// Returns true if a statement changes or copies existing rows that have masked columns. The server then converts their
@@ -71,7 +71,7 @@ impl StatementMasker<'_, '_> {
 
         // No qualifier and no alias is trusted here.
         let positions = (0..analyzer.tokens.len()).filter(may_name_column);
-        let names = positions.filter_map(|at| analyzer.possible_column(at));
+        let names = positions.filter_map(|at| possible_column(analyzer.tokens, at));
         let named_columns = names.flat_map(|name| columns_named(target.table, name));
         for column in named_columns.chain(&target.columns) {
             if masks.contains_key(column) {

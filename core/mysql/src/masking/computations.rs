@@ -157,7 +157,7 @@ impl StatementMasker<'_, '_> {
         keeps_null: bool,
         search: &mut ComputationSearch,
     ) -> bool {
-        let StatementAnalyzer { tokens, scan, tables, .. } = self.analyzer;
+        let StatementAnalyzer { tokens, tables, .. } = self.analyzer;
 
         // A natural join compares the columns that have the same name in two tables.
         if search.comparisons.has_natural_join {
@@ -175,22 +175,8 @@ impl StatementMasker<'_, '_> {
             }
 
             let previous_name_count = names.len();
-            for at in scan.start..tokens.len() {
-                let Some(column_use) = self.column_use_at(at, used, &names) else { continue };
-                let is_computed = match column_use {
-                    ColumnPosition::Selected(alias) => {
-                        names.extend(alias);
-                        self.is_selection_computed_on(at, used, search)
-                    }
-                    // Beside the primary key, the column does not affect the groups.
-                    ColumnPosition::Grouped => !self.lists_primary_key(at, used, search),
-                    ColumnPosition::NullTest => !keeps_null,
-                    ColumnPosition::Harmless => false,
-                    ColumnPosition::Computed => true,
-                };
-                if is_computed {
-                    return true;
-                }
+            if self.finds_computation(used, &mut names, keeps_null, search) {
+                return true;
             }
 
             // Without a new alias, every use of the column has been examined.
@@ -201,6 +187,35 @@ impl StatementMasker<'_, '_> {
 
         // The aliases are nested too deeply to follow.
         true
+    }
+
+    /// Makes one pass over the statement, and returns true if it computes on a column of `used`
+    /// that has one of `names`. Adds the aliases that the pass finds to `names`.
+    fn finds_computation(
+        &self,
+        used: &UsedTable<'_>,
+        names: &mut BTreeSet<String>,
+        keeps_null: bool,
+        search: &mut ComputationSearch,
+    ) -> bool {
+        for at in self.analyzer.scan.start..self.analyzer.tokens.len() {
+            let Some(column_use) = self.column_use_at(at, used, names) else { continue };
+            let is_computed = match column_use {
+                ColumnPosition::Selected(alias) => {
+                    names.extend(alias);
+                    self.is_selection_computed_on(at, used, search)
+                }
+                // Beside the primary key, the column does not affect the groups.
+                ColumnPosition::Grouped => !self.lists_primary_key(at, used, search),
+                ColumnPosition::NullTest => !keeps_null,
+                ColumnPosition::Harmless => false,
+                ColumnPosition::Computed => true,
+            };
+            if is_computed {
+                return true;
+            }
+        }
+        false
     }
 
     /// Returns how the token at `at` uses the column of `used` that has these names, or `None` if

@@ -16,7 +16,7 @@ use writ_model::{ColumnMasks, OpaqueReason};
 
 use crate::StatementAnalysis;
 use crate::analyzer::{IndirectUse, StatementAnalyzer, UsedTable};
-use crate::catalog::MysqlTable;
+use crate::catalog::{MysqlTable, TableColumn};
 use crate::column_uses::is_wildcard;
 use crate::syntax::lexer::TokenKind;
 use crate::syntax::scan::{Clause, QueryOutput, TableReference};
@@ -85,16 +85,14 @@ pub(crate) fn apply_masks(
     let masked_sql = if has_edits { Some(splice(&analyzer.tokens.sql, edits)) } else { None };
 
     // Analyze the new SQL too, so that a fault in the rewrite cannot leak a value.
-    let mut mask_reads_real_values = false;
-    let mut rewrite_fault = None;
-    if let Some(sql) = &masked_sql
-        && !is_unmaskable
-    {
-        match rewrite_check::check_rewrite(&analyzer, sql, masks) {
-            Ok(reads_real_values) => mask_reads_real_values = reads_real_values,
-            Err(fault) => rewrite_fault = Some(fault),
-        }
-    }
+    let check = match &masked_sql {
+        Some(sql) if !is_unmaskable => rewrite_check::check_rewrite(&analyzer, sql, masks),
+        _ => Ok(false),
+    };
+    let (mask_reads_real_values, rewrite_fault) = match check {
+        Ok(reads_real_values) => (reads_real_values, None),
+        Err(fault) => (false, Some(fault)),
+    };
 
     // In these cases the server handles real values, so its messages could quote them.
     let changes_masked_rows = changes::changes_masked_rows(&analyzer.facts, masks);
@@ -131,6 +129,8 @@ struct StatementMasker<'m, 'a> {
     /// See [`StatementAnalysis::insertable_masks`].
     insertable_masks: BTreeSet<String>,
     has_window_function: bool,
+    /// True if the statement only asks for the plan of a query.
+    is_plan: bool,
 }
 
 fn refusal(table: &MysqlTable, reason: &str) -> OpaqueReason {
@@ -169,6 +169,7 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
     fn new(analyzer: &'m StatementAnalyzer<'a>, masks: &'m ColumnMasks) -> Self {
         let tokens = analyzer.tokens;
         Self {
+            is_plan: analyzer.indirect.iter().any(|it| matches!(it, IndirectUse::Plan(_))),
             analyzer,
             masks,
             edits: Vec::new(),
@@ -423,47 +424,47 @@ impl<'m, 'a> StatementMasker<'m, 'a> {
 
     /// Returns a select list of the table's columns, with a mask in place of each masked column.
     fn masked_select_list(&self, used: &UsedTable<'_>, masks: &TableMasks) -> String {
-        let UsedTable { reference, table, .. } = used;
         let tokens = self.analyzer.tokens;
-        let version = self.analyzer.catalog.version;
-        let has_wildcard =
-            || reference.is_table_statement || (0..tokens.len()).any(|at| is_wildcard(tokens, at));
-        // mysqldump marks its queries with this option.
-        let is_dump = tokens.has_keywords(0, &["select", "sql_no_cache"]);
-        let is_plan =
-            self.analyzer.indirect.iter().any(|indirect| matches!(indirect, IndirectUse::Plan(_)));
+        let has_wildcard = || {
+            used.reference.is_table_statement || (0..tokens.len()).any(|at| is_wildcard(tokens, at))
+        };
 
         let mut items: Vec<String> = Vec::new();
-        for column in &table.columns {
+        for column in &used.table.columns {
             // A `*` would select an invisible column from the derived table. Such a column is
             // therefore listed only if the statement names it, and has no `*`.
             let is_listed =
                 !column.is_invisible || (used.columns.contains(&column.name) && !has_wildcard());
-            if !is_listed {
-                continue;
+            if is_listed {
+                items.push(self.select_item(used.table, column, masks));
             }
-
-            let name = quote_name(&column.name);
-            let Some(mask) = masks.get(&column.name) else {
-                items.push(name);
-                continue;
-            };
-
-            let expression = if is_plan {
-                // A plan can show the values that an expression reads, so it gets a constant.
-                let constant = expressions::redacted_constant(column, mask, version);
-                constant.unwrap_or_else(|| "NULL".to_owned())
-            } else if is_dump
-                && let Some(unique_mask) = expressions::unique_mask_sql(table, column, masks)
-            {
-                // A dump with equal values in a unique index could not be restored.
-                unique_mask
-            } else {
-                expressions::mask_sql(column, mask, version)
-            };
-            items.push(format!("{expression} AS {name}"));
         }
         items.join(", ")
+    }
+
+    /// Returns the item that stands for `column` in a select list: its name, or its mask.
+    fn select_item(&self, table: &MysqlTable, column: &TableColumn, masks: &TableMasks) -> String {
+        let name = quote_name(&column.name);
+        let Some(mask) = masks.get(&column.name) else { return name };
+
+        let analyzer = self.analyzer;
+        let version = analyzer.catalog.version;
+        // mysqldump marks its queries with this option.
+        let is_dump = analyzer.tokens.has_keywords(0, &["select", "sql_no_cache"]);
+
+        let expression = if self.is_plan {
+            // A plan can show the values that an expression reads, so it gets a constant.
+            let constant = expressions::redacted_constant(column, mask, version);
+            constant.unwrap_or_else(|| "NULL".to_owned())
+        } else if is_dump
+            && let Some(unique_mask) = expressions::unique_mask_sql(table, column, masks)
+        {
+            // A dump with equal values in a unique index could not be restored.
+            unique_mask
+        } else {
+            expressions::mask_sql(column, mask, version)
+        };
+        format!("{expression} AS {name}")
     }
 
     /// Changes `database.table.column` to `table.column`, because a derived table belongs to no database.

@@ -10,7 +10,7 @@ use writ_model::{ColumnMasks, OpaqueReason};
 
 use super::{TableMasks, expressions};
 use crate::analyzer::{IndirectUse, StatementAnalyzer, UsedTable};
-use crate::column_uses::{columns_named, is_wildcard};
+use crate::column_uses::{columns_named, is_wildcard, possible_column};
 use crate::syntax::lexer::{TokenKind, tokenize};
 use crate::syntax::tokens::{before, quote_name};
 
@@ -43,13 +43,22 @@ pub(crate) fn check_rewrite(
         return Err("it names other tables".to_owned());
     }
 
+    check_masked_tables(&rewritten, masks)
+}
+
+/// Checks that the rewritten statement reads each masked table only through its masks. Returns
+/// true if a mask is computed from the real value.
+fn check_masked_tables(
+    rewritten: &StatementAnalyzer<'_>,
+    masks: &ColumnMasks,
+) -> Result<bool, String> {
     let mut reads_real_values = false;
     for used in &rewritten.tables {
         let table = used.table;
         let Some(table_masks) = masks.masks_of_relation(&table.schema, &table.name) else {
             continue;
         };
-        let reference = MaskedReference { analyzer: &rewritten, used, masks: table_masks };
+        let reference = MaskedReference { analyzer: rewritten, used, masks: table_masks };
 
         if used.is_target {
             // The target of a change is not replaced, so its masked columns must not be read.
@@ -151,7 +160,7 @@ impl MaskedReference<'_, '_> {
         }
 
         // An item is safe if none of its identifiers can name a masked column.
-        let identifiers = item.clone().filter_map(|at| analyzer.possible_column(at));
+        let identifiers = item.clone().filter_map(|at| possible_column(tokens, at));
         let mut named_columns = identifiers.flat_map(|name| columns_named(used.table, name));
         let may_read_masked_column = named_columns.any(|name| masks.contains_key(name));
         if !may_read_masked_column {

@@ -9,11 +9,13 @@ use super::triggers::{TriggerChange, TriggerEffects};
 use crate::analyzer::{
     IndirectUse, ResolvedName, StatementAnalyzer, UsedTable, merge_use, relation_use,
 };
-use crate::catalog::MysqlTable;
+use crate::catalog::{ForeignKey, MysqlCatalog, MysqlTable};
 use crate::column_uses::{columns_named, qualifier};
 use crate::extent::ConditionReader;
-use crate::syntax::lexer::syntax_error;
-use crate::syntax::scan::{CHANGE_QUERY, ChangeParts, ChangeVerb, TableReference};
+use crate::syntax::lexer::{Tokens, syntax_error};
+use crate::syntax::scan::{
+    CHANGE_QUERY, ChangeParts, ChangeVerb, Clause, QueryScan, TableReference,
+};
 
 /// The deepest chain of foreign key actions that InnoDB follows.
 const CASCADE_DEPTH_MAX: usize = 15;
@@ -77,7 +79,7 @@ impl<'a> StatementAnalyzer<'a> {
 
     /// Returns true if the change's own list of tables has a temporary table.
     fn lists_temporary_table(&self) -> bool {
-        self.own_references()
+        own_references(&self.scan)
             .any(|reference| matches!(self.resolve(&reference.name), ResolvedName::Temporary))
     }
 
@@ -115,7 +117,7 @@ impl<'a> StatementAnalyzer<'a> {
         if reference.query != CHANGE_QUERY {
             return false;
         }
-        let is_only_table = self.own_references().count() == 1;
+        let is_only_table = own_references(&self.scan).count() == 1;
         if is_only_table {
             return true;
         }
@@ -130,7 +132,9 @@ impl<'a> StatementAnalyzer<'a> {
             ChangeVerb::Delete => {
                 let targets = &change.delete_targets;
                 targets.is_empty()
-                    || targets.iter().any(|target| self.may_be_alias_of(&target.name, reference))
+                    || targets
+                        .iter()
+                        .any(|target| may_be_alias_of(&self.scan, &target.name, reference))
             }
         }
     }
@@ -143,7 +147,7 @@ impl<'a> StatementAnalyzer<'a> {
         table: Option<&MysqlTable>,
     ) -> bool {
         match (qualifier(self.tokens, at), table) {
-            (Some(alias), _) => self.may_be_alias_of(alias, reference),
+            (Some(alias), _) => may_be_alias_of(&self.scan, alias, reference),
             (None, Some(table)) => {
                 let name = self.tokens.identifier(at).unwrap_or_default();
                 columns_named(table, name).next().is_some()
@@ -153,24 +157,11 @@ impl<'a> StatementAnalyzer<'a> {
         }
     }
 
-    /// Returns true if `name` may stand for `reference`. The server's case folding outside ASCII is
-    /// not known, and neither is an alias after a period clause.
-    fn may_be_alias_of(&self, name: &str, reference: &TableReference) -> bool {
-        !name.is_ascii()
-            || !reference.alias.is_ascii()
-            || self.scan.has_period_clause
-            || reference.alias.eq_ignore_ascii_case(name)
-    }
-
     fn is_column_of_own_table(&self, at: usize) -> bool {
         let name = self.tokens.identifier(at).unwrap_or_default();
         self.tables
             .iter()
             .any(|it| it.reference.query == CHANGE_QUERY && it.table.column(name).is_some())
-    }
-
-    fn own_references(&self) -> impl Iterator<Item = &TableReference> {
-        self.scan.tables.iter().filter(|it| it.query == CHANGE_QUERY)
     }
 
     /// Returns the columns of a target that are named at these positions.
@@ -184,30 +175,15 @@ impl<'a> StatementAnalyzer<'a> {
 
     /// Records a write to `target`, with its effects through views, triggers and foreign keys.
     fn write_table(&mut self, change: &ChangeParts, target: &UsedTable<'a>) {
-        // An UPDATE, or an INSERT with a column list, writes only the columns that it names.
         let assigned = self.columns_at(target, &change.assigned);
-        let written_columns = match (change.verb, &change.inserted) {
-            (ChangeVerb::Update, _) => assigned.clone(),
-            (ChangeVerb::Insert, Some(positions)) => {
-                let inserted = self.columns_at(target, positions);
-                inserted.union(&assigned).cloned().collect()
-            }
-            (ChangeVerb::Insert, None) | (ChangeVerb::Replace | ChangeVerb::Delete, _) => {
-                target.table.column_names()
-            }
-        };
+        let written_columns = self.written_columns(change, target, &assigned);
         merge_use(&mut self.facts.writes, relation_use(target.table, written_columns));
 
         let is_view = target.table.definition.is_some();
         let written_tables =
             if is_view { self.write_tables_of_views() } else { vec![target.table] };
 
-        // The changes count as measured only if they reach known tables that can all roll back.
-        let has_only_views = written_tables.iter().all(|table| table.definition.is_some());
-        let has_nontransactional_table = written_tables
-            .iter()
-            .any(|table| table.definition.is_none() && !table.is_transactional);
-        self.facts.uncounted_changes |= has_only_views || has_nontransactional_table;
+        self.facts.uncounted_changes |= !can_measure_changes(&written_tables);
 
         for table in written_tables {
             self.add_trigger_effects(table);
@@ -221,6 +197,25 @@ impl<'a> StatementAnalyzer<'a> {
         }
     }
 
+    /// Returns the columns of `target` that the change writes. An UPDATE, or an INSERT with a
+    /// column list, writes only the columns that it names.
+    fn written_columns(
+        &self,
+        change: &ChangeParts,
+        target: &UsedTable<'_>,
+        assigned: &BTreeSet<String>,
+    ) -> BTreeSet<String> {
+        match (change.verb, &change.inserted) {
+            (ChangeVerb::Update, _) => assigned.clone(),
+            (ChangeVerb::Insert, Some(positions)) => {
+                self.columns_at(target, positions).union(assigned).cloned().collect()
+            }
+            (ChangeVerb::Insert, None) | (ChangeVerb::Replace | ChangeVerb::Delete, _) => {
+                target.table.column_names()
+            }
+        }
+    }
+
     /// Records a write to each table that the statement reads through a view, and returns them.
     /// Any table that a view reads may be the one that it writes.
     fn write_tables_of_views(&mut self) -> Vec<&'a MysqlTable> {
@@ -228,7 +223,7 @@ impl<'a> StatementAnalyzer<'a> {
         let mut tables = Vec::new();
         for read in &self.facts.reads {
             if let Some(table) = catalog.table(&read.schema, &read.name)
-                && self.is_read_by_view(table)
+                && is_read_by_view(&self.indirect, table)
             {
                 tables.push(table);
             }
@@ -253,76 +248,20 @@ impl<'a> StatementAnalyzer<'a> {
         }
     }
 
-    /// Calls [`Self::add_cascades`] for a table that no other cascade has led to.
+    /// Records the tables that foreign key actions change when rows of `table` are deleted, or its
+    /// `assigned` columns are set. Returns their estimated rows for each row of `table`.
     fn start_cascades(
         &mut self,
         table: &'a MysqlTable,
         deletes: bool,
         assigned: &BTreeSet<String>,
     ) -> u32 {
-        self.add_cascades(table, deletes, assigned, &mut BTreeSet::new(), &[])
-    }
-
-    fn is_read_by_view(&self, table: &MysqlTable) -> bool {
-        self.indirect
-            .iter()
-            .any(|it| matches!(it, IndirectUse::View(_, read, _) if read.oid == table.oid))
-    }
-
-    /// Adds the tables that foreign key actions change. Returns their estimated rows for each row
-    /// of `parent`.
-    ///
-    /// The change deletes rows of `parent` if `deletes` is true, and sets its `assigned` columns.
-    /// `seen` has the keys already followed, and `ancestors` has the tables that led to `parent`.
-    fn add_cascades(
-        &mut self,
-        parent: &'a MysqlTable,
-        deletes: bool,
-        assigned: &BTreeSet<String>,
-        seen: &mut BTreeSet<(u32, &'a str, bool)>,
-        ancestors: &[u32],
-    ) -> u32 {
-        let path = [ancestors, &[parent.oid]].concat();
-        let mut total_rows = 0_u32;
-        for (child, key) in self.catalog.references_to(parent) {
-            // The child changes only if the key has an ON DELETE or ON UPDATE action that applies.
-            let changes_key =
-                key.parent_columns.iter().any(|column| may_change(parent, column, assigned));
-            let has_action = (deletes && key.acts_on_delete) || (changes_key && key.acts_on_update);
-            if !has_action {
-                continue;
-            }
-
-            let key_columns: BTreeSet<String> = key.columns.iter().cloned().collect();
-            let written_columns = if deletes { BTreeSet::new() } else { key_columns.clone() };
-            let write = RelationUse { through_view: true, ..relation_use(child, written_columns) };
-            merge_use(&mut self.facts.writes, write);
-
-            // A delete that returns to a table on its path can remove that whole table. In a tree,
-            // the average is one child for each row, but one row can have all others below it.
-            let deletes_children = deletes && key.deletes_rows;
-            if deletes_children && path.contains(&child.oid) {
-                total_rows = total_rows.saturating_add(clamp_row_count(child.row_estimate));
-                continue;
-            }
-
-            // Follow each key once, and no deeper than the server does.
-            let mut rows_per_child = 1_u32;
-            if path.len() <= CASCADE_DEPTH_MAX {
-                let is_new = seen.insert((child.oid, &key.name, deletes_children));
-                if is_new {
-                    let rows_below =
-                        self.add_cascades(child, deletes_children, &key_columns, seen, &path);
-                    rows_per_child = rows_below.saturating_add(1);
-                }
-            }
-
-            // The estimate assumes that the child's rows are spread evenly over the parent's.
-            let average_children = child.row_estimate.div_ceil(parent.row_estimate.max(1));
-            let rows = clamp_row_count(average_children).saturating_mul(rows_per_child);
-            total_rows = total_rows.saturating_add(rows);
-        }
-        total_rows
+        let mut search = CascadeSearch {
+            catalog: self.catalog,
+            writes: &mut self.facts.writes,
+            followed: BTreeSet::new(),
+        };
+        search.follow_keys_to(table, deletes, assigned, &[])
     }
 
     /// Removes the read of a table that the change only writes, so that it needs no permission to read.
@@ -383,18 +322,106 @@ impl<'a> StatementAnalyzer<'a> {
 
         let tables = self.tables.iter().filter(|used| used.reference.query == CHANGE_QUERY);
         let reader = ConditionReader { tokens, tables: tables.collect() };
-        let is_single_table =
-            self.own_references().count() == 1 && !self.has_derived_table(where_at);
+        let is_single_table = own_references(&self.scan).count() == 1
+            && !has_derived_table(tokens, &self.scan, where_at);
         let (extent, rows) = reader.extent(condition, is_single_table);
         self.changes_one_row = rows == 1;
         extent
     }
+}
 
-    /// Returns true if the change joins something that is not a table. Its columns could pass for the table's key.
-    fn has_derived_table(&self, end: usize) -> bool {
-        use crate::syntax::scan::Clause;
-        self.tokens.top_level(0..end).any(|at| self.scan.place(at).clause == Clause::TableList)
+/// A search for the tables that foreign key actions change.
+struct CascadeSearch<'a, 'w> {
+    catalog: &'a MysqlCatalog,
+    writes: &'w mut BTreeSet<RelationUse>,
+    /// Each key already followed: its table, its name, and whether it deleted rows.
+    followed: BTreeSet<(u32, &'a str, bool)>,
+}
+
+impl<'a> CascadeSearch<'a, '_> {
+    /// Adds the tables whose foreign keys act on a change to `parent`. Returns their estimated
+    /// rows for each row of `parent`.
+    ///
+    /// The change deletes rows if `deletes` is true, and sets the `assigned` columns. `ancestors`
+    /// has the tables that led to `parent`.
+    fn follow_keys_to(
+        &mut self,
+        parent: &'a MysqlTable,
+        deletes: bool,
+        assigned: &BTreeSet<String>,
+        ancestors: &[u32],
+    ) -> u32 {
+        let path = [ancestors, &[parent.oid]].concat();
+        let mut total_rows = 0_u32;
+        for (child, key) in self.catalog.references_to(parent) {
+            // The child changes only if the key has an ON DELETE or ON UPDATE action that applies.
+            let changes_key =
+                key.parent_columns.iter().any(|column| may_change(parent, column, assigned));
+            let has_action = (deletes && key.acts_on_delete) || (changes_key && key.acts_on_update);
+            if has_action {
+                let rows = self.follow_key(parent, (child, key), deletes, &path);
+                total_rows = total_rows.saturating_add(rows);
+            }
+        }
+        total_rows
     }
+
+    /// Adds the write that the action of `key` makes to `child`, and the cascades below it. Returns
+    /// their estimated rows for each row of `parent`, which is the last table of `path`.
+    fn follow_key(
+        &mut self,
+        parent: &MysqlTable,
+        (child, key): (&'a MysqlTable, &'a ForeignKey),
+        deletes: bool,
+        path: &[u32],
+    ) -> u32 {
+        let key_columns: BTreeSet<String> = key.columns.iter().cloned().collect();
+        let written_columns = if deletes { BTreeSet::new() } else { key_columns.clone() };
+        let write = RelationUse { through_view: true, ..relation_use(child, written_columns) };
+        merge_use(self.writes, write);
+
+        // A delete that returns to a table on its path can remove that whole table. In a tree,
+        // the average is one child for each row, but one row can have all others below it.
+        let deletes_children = deletes && key.deletes_rows;
+        if deletes_children && path.contains(&child.oid) {
+            return clamp_row_count(child.row_estimate);
+        }
+
+        // Follow each key once, and no deeper than the server does.
+        let goes_deeper = path.len() <= CASCADE_DEPTH_MAX
+            && self.followed.insert((child.oid, &key.name, deletes_children));
+        let rows_below = if goes_deeper {
+            self.follow_keys_to(child, deletes_children, &key_columns, path)
+        } else {
+            0
+        };
+
+        // The estimate assumes that the child's rows are spread evenly over the parent's.
+        let average_children = child.row_estimate.div_ceil(parent.row_estimate.max(1));
+        clamp_row_count(average_children).saturating_mul(rows_below.saturating_add(1))
+    }
+}
+
+/// Returns true if `name` may stand for `reference`. The server's case folding outside ASCII is
+/// not known, and neither is an alias after a period clause.
+fn may_be_alias_of(scan: &QueryScan, name: &str, reference: &TableReference) -> bool {
+    !name.is_ascii()
+        || !reference.alias.is_ascii()
+        || scan.has_period_clause
+        || reference.alias.eq_ignore_ascii_case(name)
+}
+
+fn own_references(scan: &QueryScan) -> impl Iterator<Item = &TableReference> {
+    scan.tables.iter().filter(|it| it.query == CHANGE_QUERY)
+}
+
+fn is_read_by_view(indirect: &[IndirectUse<'_>], table: &MysqlTable) -> bool {
+    indirect.iter().any(|it| matches!(it, IndirectUse::View(_, read, _) if read.oid == table.oid))
+}
+
+/// Returns true if the change joins something that is not a table. Its columns could pass for the table's key.
+fn has_derived_table(tokens: &Tokens, scan: &QueryScan, end: usize) -> bool {
+    tokens.top_level(0..end).any(|at| scan.place(at).clause == Clause::TableList)
 }
 
 /// Returns the kinds of statement that a change counts as.
@@ -406,6 +433,14 @@ fn kinds_of_change(change: &ChangeParts) -> &'static [StatementKind] {
         ChangeVerb::Update => &[StatementKind::Update],
         ChangeVerb::Delete => &[StatementKind::Delete],
     }
+}
+
+/// Returns true if the written `tables` include a real table, and all real ones can roll back.
+fn can_measure_changes(tables: &[&MysqlTable]) -> bool {
+    let has_only_views = tables.iter().all(|table| table.definition.is_some());
+    let has_nontransactional_table =
+        tables.iter().any(|table| table.definition.is_none() && !table.is_transactional);
+    !has_only_views && !has_nontransactional_table
 }
 
 /// Limits an estimated number of rows to the range from 1 to `u32::MAX`.

@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use writ_model::facts::{RenamedRelation, SessionEffect, TEMPORARY_SCHEMA, ValueRetention};
-use writ_model::{OpaqueReason, StatementKind};
+use writ_model::{OpaqueReason, StatementFacts, StatementKind};
 
-use super::ReadResult;
+use super::discards::{discard, discards_named_tables, find_discards_of_alter};
+use super::{ReadResult, unsupported};
 use crate::analyzer::{
-    IndirectUse, ResolvedName, StatementAnalyzer, merge_use, relation_use, system_schema,
+    IndirectUse, ResolvedName, StatementAnalyzer, merge_use, relation_use, shadows_table,
+    system_schema,
 };
 use crate::catalog::MysqlTable;
 use crate::column_uses::{collect_calls_in_definition, columns_named, is_wildcard};
@@ -33,8 +35,8 @@ impl<'a> StatementAnalyzer<'a> {
         };
 
         // The statement has the form `verb [options] kind [IF [NOT] EXISTS] name ...`.
-        let kind_at = self.skip_definition_options();
-        let name_at = self.skip_existence_test(kind_at + 1);
+        let kind_at = skip_definition_options(tokens);
+        let name_at = skip_existence_test(tokens, kind_at + 1);
         let has_option = |word| (1..kind_at).any(|at| tokens.keyword(at) == word);
         let object_kind = match tokens.keyword(kind_at) {
             // Accounts are not objects in a schema, so they have no DDL facts.
@@ -64,7 +66,7 @@ impl<'a> StatementAnalyzer<'a> {
                 self.read_drop_tables(name_at, is_temporary)
             }
             ("sequence", _) if !is_temporary => {
-                let sequence = self.name_at(name_at)?;
+                let sequence = expect_name(tokens, name_at)?;
                 self.define_table(verb, &sequence)?;
                 Ok(())
             }
@@ -76,58 +78,9 @@ impl<'a> StatementAnalyzer<'a> {
             // Any other definition counts as a change to the server.
             _ => {
                 self.add_kind(StatementKind::Server);
-                Err(self.unsupported(1))
+                Err(unsupported(tokens, 1))
             }
         }
-    }
-
-    /// Returns the position of the word that names the kind of object.
-    fn skip_definition_options(&self) -> usize {
-        let tokens = self.tokens;
-        let mut at = 1;
-        loop {
-            at += match tokens.keyword(at) {
-                "or" | "replace" | "temporary" | "unique" | "fulltext" | "spatial" | "online" => 1,
-                "algorithm" | "sql" => 3,
-                "definer" if tokens.kind(at + 3) == TokenKind::UserVariable => 4,
-                "definer" if tokens.is_symbol(at + 3, b'(') && tokens.is_symbol(at + 4, b')') => 5,
-                "definer" => 3,
-                _ => return at,
-            };
-        }
-    }
-
-    /// Returns the position of the column's name in the action of `ALTER TABLE` that starts at `at`.
-    pub(super) fn column_after(&self, at: usize) -> usize {
-        self.tokens
-            .skip_qualifiers(self.skip_existence_test(self.tokens.skip_phrase(at + 1, &["column"])))
-    }
-
-    fn skip_existence_test(&self, at: usize) -> usize {
-        self.tokens
-            .skip_phrase(self.tokens.skip_phrase(at, &["if", "exists"]), &["if", "not", "exists"])
-    }
-
-    fn name_at(&self, at: usize) -> Result<ObjectName, OpaqueReason> {
-        self.tokens.object_name(at).ok_or_else(|| syntax_error("a name was expected"))
-    }
-
-    /// Records the definition of a permanent object.
-    fn define(&mut self, kind: StatementKind, (schema, name): (String, String)) {
-        self.add_kind(if system_schema(&schema).is_some() { StatementKind::Server } else { kind });
-        self.facts.defines.insert(if name.is_empty() {
-            schema.clone()
-        } else {
-            format!("{schema}.{name}")
-        });
-        self.facts.ddl.schemas.insert(Some(schema).filter(|it| !it.is_empty()));
-        self.facts.session.extend([SessionEffect::Definitions, SessionEffect::TransactionEnd]);
-    }
-
-    fn define_temporary(&mut self, kind: StatementKind, name: &ObjectName) {
-        self.add_kind(if kind == StatementKind::Create { kind } else { StatementKind::AlterNew });
-        self.facts.defines.insert(format!("{TEMPORARY_SCHEMA}.{}", name.name));
-        self.facts.ddl.schemas.insert(Some(TEMPORARY_SCHEMA.to_owned()));
     }
 
     /// Records DDL on a table or a view, and returns it if it is in the catalog.
@@ -139,18 +92,18 @@ impl<'a> StatementAnalyzer<'a> {
         let full_name = self.full_name(name);
         match self.resolve(name) {
             ResolvedName::Table(table) => {
-                self.define(kind, full_name);
+                define(&mut self.facts, kind, full_name);
                 merge_use(&mut self.facts.writes, relation_use(table, BTreeSet::new()));
 
                 // DDL that discards the rows counts as writing every column.
-                if self.discards_named_tables() {
+                if discards_named_tables(&self.facts) {
                     merge_use(&mut self.facts.writes, relation_use(table, table.column_names()));
-                    self.discard(table, None);
+                    discard(&mut self.discards, table, None);
                 }
                 return Ok(Some(table));
             }
             ResolvedName::Unknown => {
-                self.define(kind, full_name);
+                define(&mut self.facts, kind, full_name);
 
                 // A table that the catalog lacks could have masked columns.
                 let uses_rows = matches!(kind, StatementKind::Alter | StatementKind::Maintenance);
@@ -161,10 +114,10 @@ impl<'a> StatementAnalyzer<'a> {
             }
             // CREATE makes a permanent table even if a temporary one has the same name.
             ResolvedName::Temporary if kind == StatementKind::Create => {
-                self.define(kind, full_name)
+                define(&mut self.facts, kind, full_name)
             }
-            ResolvedName::Temporary => self.define_temporary(kind, name),
-            ResolvedName::System(..) => self.define(kind, full_name),
+            ResolvedName::Temporary => define_temporary(&mut self.facts, kind, name),
+            ResolvedName::System(..) => define(&mut self.facts, kind, full_name),
         }
         Ok(None)
     }
@@ -229,9 +182,9 @@ impl<'a> StatementAnalyzer<'a> {
                     return Err(OpaqueReason::UnknownNode("a table's DIRECTORY".into()));
                 }
                 // These forms take rows from another table or from a file.
-                "union" | "select" | "table" => return Err(self.unsupported(2)),
+                "union" | "select" | "table" => return Err(unsupported(tokens, 2)),
                 "import" if tokens.keyword(at + 1) == "tablespace" => {
-                    return Err(self.unsupported(2));
+                    return Err(unsupported(tokens, 2));
                 }
                 "references" => self.read_referenced_table(table, at + 1)?,
                 _ => {}
@@ -242,7 +195,7 @@ impl<'a> StatementAnalyzer<'a> {
 
     /// Records the columns that a foreign key of `child` uses in the parent named at `at`.
     fn read_referenced_table(&mut self, child: &ObjectName, at: usize) -> ReadResult {
-        let mut parent_name = self.name_at(at)?;
+        let mut parent_name = expect_name(self.tokens, at)?;
         parent_name.schema = parent_name.schema.or_else(|| child.schema.clone());
         if let ResolvedName::Table(parent) = self.resolve(&parent_name) {
             let key_start = parent_name.tokens.end;
@@ -257,7 +210,7 @@ impl<'a> StatementAnalyzer<'a> {
     /// Reads `CREATE TABLE`, whose table is named at `at`.
     fn read_create_table(&mut self, at: usize, is_temporary: bool) -> ReadResult {
         let tokens = self.tokens;
-        let name = self.name_at(at)?;
+        let name = expect_name(tokens, at)?;
         if is_temporary {
             self.create_temporary_table(&name)?;
         } else {
@@ -293,12 +246,12 @@ impl<'a> StatementAnalyzer<'a> {
             let description = "a temporary table with a name outside ASCII";
             return Err(OpaqueReason::UnknownNode(description.into()));
         }
-        if self.shadows_table(schema, table) {
+        if shadows_table(self.catalog, schema, table) {
             let description = "a temporary table with the name of another table";
             return Err(OpaqueReason::UnknownNode(description.into()));
         }
 
-        self.define_temporary(StatementKind::Create, name);
+        define_temporary(&mut self.facts, StatementKind::Create, name);
         // OR REPLACE drops the old table even if the statement then fails.
         if self.tokens.keyword(1) == "or" {
             self.session.drops.push(full_name.clone());
@@ -311,12 +264,12 @@ impl<'a> StatementAnalyzer<'a> {
     /// Reads `ALTER TABLE`, whose table is named at `at`.
     fn read_alter_table(&mut self, at: usize) -> ReadResult {
         let tokens = self.tokens;
-        let name = self.name_at(at)?;
+        let name = expect_name(tokens, at)?;
         let body = name.tokens.end..tokens.len();
 
         let catalog_table = self.define_table(StatementKind::Alter, &name)?;
         if let Some(table) = catalog_table {
-            self.find_discards_of_alter(table, body.clone());
+            find_discards_of_alter(tokens, &mut self.discards, table, body.clone());
         }
         self.read_table_body(&name, body.clone())?;
 
@@ -325,7 +278,7 @@ impl<'a> StatementAnalyzer<'a> {
         let Some(table) = catalog_table else {
             let has_rename = body.clone().any(|at| tokens.keyword(at) == "rename");
             if has_rename && self.facts.opaque.is_empty() {
-                return Err(self.unsupported(2));
+                return Err(unsupported(tokens, 2));
             }
             return Ok(());
         };
@@ -350,33 +303,15 @@ impl<'a> StatementAnalyzer<'a> {
         let mut renamed_columns = BTreeMap::new();
 
         for at in tokens.top_level(body) {
-            let old_column_at = self.column_after(at);
-            let new_column_at = match (tokens.keyword(at), tokens.keyword(at + 1)) {
-                // CHANGE [COLUMN] old new
-                ("change", _) => tokens.skip_qualifiers(old_column_at + 1),
-                // RENAME COLUMN old TO new
-                ("rename", "column") => old_column_at + 2,
-                ("rename", "index" | "key") => continue,
-                // RENAME [TO | AS | =] table
-                ("rename", _) => {
-                    let mut target_at = tokens.skip_keywords(at + 1, &["to", "as"]);
-                    if tokens.is_symbol(target_at, b'=') {
-                        target_at += 1;
+            if let Some(name_at) = find_new_table_name(tokens, at) {
+                table_name = self.full_name(&expect_name(tokens, name_at)?);
+                define(&mut self.facts, StatementKind::Alter, table_name.clone());
+            } else if let Some((written_name, new_name)) = read_column_rename(tokens, at) {
+                // The written name can match several columns. CHANGE can also keep a column's name.
+                for old_name in columns_named(table, written_name) {
+                    if *old_name != new_name {
+                        renamed_columns.insert(old_name.clone(), new_name.clone());
                     }
-                    let target = self.name_at(target_at)?;
-                    table_name = self.full_name(&target);
-                    self.define(StatementKind::Alter, table_name.clone());
-                    continue;
-                }
-                _ => continue,
-            };
-
-            // The written name can match several columns. CHANGE can also keep a column's name.
-            let written_name = tokens.identifier(old_column_at).unwrap_or_default();
-            let Some(new_name) = tokens.exact_identifier(new_column_at) else { continue };
-            for old_name in columns_named(table, written_name) {
-                if *old_name != new_name {
-                    renamed_columns.insert(old_name.clone(), new_name.clone());
                 }
             }
         }
@@ -407,15 +342,15 @@ impl<'a> StatementAnalyzer<'a> {
         let mut introduced_names = BTreeSet::new();
         for item in tokens.split_at_commas(at..tokens.len()) {
             // Each item must be exactly `old TO new`.
-            let old_name = self.name_at(item.start)?;
+            let old_name = expect_name(tokens, item.start)?;
             let to_at = old_name.tokens.end;
-            let new_name = self.name_at(to_at + 1)?;
+            let new_name = expect_name(tokens, to_at + 1)?;
             if tokens.keyword(to_at) != "to" || new_name.tokens.end != item.end {
-                return Err(self.unsupported(2));
+                return Err(unsupported(tokens, 2));
             }
 
             let new_full_name = self.full_name(&new_name);
-            self.define(StatementKind::Alter, new_full_name.clone());
+            define(&mut self.facts, StatementKind::Alter, new_full_name.clone());
             match self.resolve(&old_name) {
                 ResolvedName::Table(table) => {
                     self.define_table(StatementKind::Alter, &old_name)?;
@@ -426,7 +361,7 @@ impl<'a> StatementAnalyzer<'a> {
                 ResolvedName::Unknown if introduced_names.contains(&self.full_name(&old_name)) => {}
                 ResolvedName::Unknown => self.add_unknown_table(&old_name),
                 ResolvedName::Temporary | ResolvedName::System(..) => {
-                    return Err(self.unsupported(2));
+                    return Err(unsupported(tokens, 2));
                 }
             }
             introduced_names.insert(new_full_name);
@@ -436,9 +371,9 @@ impl<'a> StatementAnalyzer<'a> {
 
     fn read_drop_tables(&mut self, at: usize, is_temporary: bool) -> ReadResult {
         for item in self.tokens.split_at_commas(at..self.tokens.len()) {
-            let name = self.name_at(item.start)?;
+            let name = expect_name(self.tokens, item.start)?;
             match is_temporary {
-                true => self.define_temporary(StatementKind::Drop, &name),
+                true => define_temporary(&mut self.facts, StatementKind::Drop, &name),
                 false => drop(self.define_table(StatementKind::Drop, &name)?),
             }
             self.session.drops.push(self.full_name(&name));
@@ -447,7 +382,7 @@ impl<'a> StatementAnalyzer<'a> {
     }
 
     fn read_truncate(&mut self) -> ReadResult {
-        let name = self.name_at(self.tokens.skip_phrase(1, &["table"]))?;
+        let name = expect_name(self.tokens, self.tokens.skip_phrase(1, &["table"]))?;
         self.define_table(StatementKind::Truncate, &name)?;
         self.facts.uncounted_changes = self.facts.kinds.contains(&StatementKind::Truncate);
         Ok(())
@@ -458,7 +393,7 @@ impl<'a> StatementAnalyzer<'a> {
         let on = (at..tokens.len())
             .find(|at| tokens.keyword(*at) == "on")
             .ok_or_else(|| syntax_error("ON was expected"))?;
-        let name = self.name_at(on + 1)?;
+        let name = expect_name(tokens, on + 1)?;
         collect_calls_in_definition(tokens, name.tokens.end..tokens.len(), &mut self.facts);
 
         match (self.resolve(&name), self.define_table(verb, &name)?) {
@@ -486,10 +421,10 @@ impl<'a> StatementAnalyzer<'a> {
         if verb == StatementKind::Drop || self.facts.kinds.contains(&StatementKind::Drop) {
             for table in self.catalog.tables_of(&name) {
                 self.facts.writes.insert(relation_use(table, table.column_names()));
-                self.discard(table, None);
+                discard(&mut self.discards, table, None);
             }
         }
-        self.define(verb, (name, String::new()));
+        define(&mut self.facts, verb, (name, String::new()));
         self.facts.session.insert(SessionEffect::Names);
         Ok(())
     }
@@ -498,7 +433,7 @@ impl<'a> StatementAnalyzer<'a> {
     /// `at` is the position of its name.
     fn read_stored_code(&mut self, verb: StatementKind, kind: &str, at: usize) -> ReadResult {
         let tokens = self.tokens;
-        let written_name = self.name_at(at)?;
+        let written_name = expect_name(tokens, at)?;
         let body = written_name.tokens.end..tokens.len();
         let (schema, name) = self.full_name(&written_name);
         let has_definition = verb != StatementKind::Drop;
@@ -515,7 +450,7 @@ impl<'a> StatementAnalyzer<'a> {
             self.add_kind(StatementKind::Server);
         }
 
-        let named_tables = self.tables_named_in(body.clone(), &schema);
+        let named_tables = self.tables_named_in(body, &schema);
         for &table in &named_tables {
             let reason = "stored code that names it would see its real values";
             self.indirect.push(IndirectUse::Whole(reason, table));
@@ -523,21 +458,10 @@ impl<'a> StatementAnalyzer<'a> {
 
         // Rules on reads apply to the author of a view.
         if has_definition && is_view {
-            let selects_all = (at..tokens.len())
-                .any(|at| is_wildcard(tokens, at) || tokens.keyword(at) == "table");
-            let distinct_tables: BTreeMap<u32, &MysqlTable> =
-                named_tables.into_iter().map(|table| (table.oid, table)).collect();
-            for table in distinct_tables.into_values() {
-                let columns = if selects_all {
-                    table.column_names()
-                } else {
-                    named_columns(tokens, table, body.clone())
-                };
-                merge_use(&mut self.facts.reads, relation_use(table, columns));
-            }
+            add_reads_of_view(tokens, &written_name, named_tables, &mut self.facts);
         }
 
-        self.define(verb, (schema, name));
+        define(&mut self.facts, verb, (schema, name));
         Ok(())
     }
 
@@ -566,9 +490,9 @@ impl<'a> StatementAnalyzer<'a> {
 
         let start = tokens.skip_keywords(1, &["local", "no_write_to_binlog"]) + 1;
         for item in tokens.split_at_commas(start..tokens.len()) {
-            let name = self.name_at(item.start)?;
+            let name = expect_name(tokens, item.start)?;
             if name.tokens.end != item.end {
-                return Err(self.unsupported(1));
+                return Err(unsupported(tokens, 1));
             }
             self.define_table(StatementKind::Maintenance, &name)?;
         }
@@ -576,9 +500,96 @@ impl<'a> StatementAnalyzer<'a> {
     }
 }
 
+/// Returns the position of the word that names the kind of object.
+fn skip_definition_options(tokens: &Tokens) -> usize {
+    let mut at = 1;
+    loop {
+        at += match tokens.keyword(at) {
+            "or" | "replace" | "temporary" | "unique" | "fulltext" | "spatial" | "online" => 1,
+            "algorithm" | "sql" => 3,
+            "definer" if tokens.kind(at + 3) == TokenKind::UserVariable => 4,
+            "definer" if tokens.is_symbol(at + 3, b'(') && tokens.is_symbol(at + 4, b')') => 5,
+            "definer" => 3,
+            _ => return at,
+        };
+    }
+}
+
+/// Returns the position of the column's name in the action of `ALTER TABLE` that starts at `at`.
+pub(super) fn column_after(tokens: &Tokens, at: usize) -> usize {
+    tokens.skip_qualifiers(skip_existence_test(tokens, tokens.skip_phrase(at + 1, &["column"])))
+}
+
+/// If `RENAME [TO | AS | =] table` starts at `at`, returns the position of the table's new name.
+fn find_new_table_name(tokens: &Tokens, at: usize) -> Option<usize> {
+    let renames_part = matches!(tokens.keyword(at + 1), "column" | "index" | "key");
+    if tokens.keyword(at) != "rename" || renames_part {
+        return None;
+    }
+    let name_at = tokens.skip_keywords(at + 1, &["to", "as"]);
+    Some(if tokens.is_symbol(name_at, b'=') { name_at + 1 } else { name_at })
+}
+
+/// If an action that renames a column starts at `at`, returns the old name and the new one.
+fn read_column_rename(tokens: &Tokens, at: usize) -> Option<(&str, String)> {
+    let old_at = column_after(tokens, at);
+    let new_at = match (tokens.keyword(at), tokens.keyword(at + 1)) {
+        // CHANGE [COLUMN] old new
+        ("change", _) => tokens.skip_qualifiers(old_at + 1),
+        // RENAME COLUMN old TO new
+        ("rename", "column") => old_at + 2,
+        _ => return None,
+    };
+    Some((tokens.identifier(old_at).unwrap_or_default(), tokens.exact_identifier(new_at)?))
+}
+
+fn skip_existence_test(tokens: &Tokens, at: usize) -> usize {
+    tokens.skip_phrase(tokens.skip_phrase(at, &["if", "exists"]), &["if", "not", "exists"])
+}
+
+fn expect_name(tokens: &Tokens, at: usize) -> Result<ObjectName, OpaqueReason> {
+    tokens.object_name(at).ok_or_else(|| syntax_error("a name was expected"))
+}
+
+/// Records the definition of a permanent object.
+fn define(facts: &mut StatementFacts, kind: StatementKind, (schema, name): (String, String)) {
+    facts.kinds.insert(if system_schema(&schema).is_some() { StatementKind::Server } else { kind });
+    facts.defines.insert(if name.is_empty() { schema.clone() } else { format!("{schema}.{name}") });
+    facts.ddl.schemas.insert(Some(schema).filter(|it| !it.is_empty()));
+    facts.session.extend([SessionEffect::Definitions, SessionEffect::TransactionEnd]);
+}
+
+fn define_temporary(facts: &mut StatementFacts, kind: StatementKind, name: &ObjectName) {
+    facts.kinds.insert(if kind == StatementKind::Create { kind } else { StatementKind::AlterNew });
+    facts.defines.insert(format!("{TEMPORARY_SCHEMA}.{}", name.name));
+    facts.ddl.schemas.insert(Some(TEMPORARY_SCHEMA.to_owned()));
+}
+
 fn named_columns(tokens: &Tokens, table: &MysqlTable, range: Range<usize>) -> BTreeSet<String> {
     let names = range.filter_map(|at| tokens.identifier(at));
     names.flat_map(|name| columns_named(table, name)).cloned().collect()
+}
+
+/// Records the columns of `tables` that the definition of `view` may read.
+fn add_reads_of_view(
+    tokens: &Tokens,
+    view: &ObjectName,
+    tables: Vec<&MysqlTable>,
+    facts: &mut StatementFacts,
+) {
+    let selects_all = (view.tokens.start..tokens.len())
+        .any(|at| is_wildcard(tokens, at) || tokens.keyword(at) == "table");
+    let distinct_tables: BTreeMap<u32, &MysqlTable> =
+        tables.into_iter().map(|table| (table.oid, table)).collect();
+
+    for table in distinct_tables.into_values() {
+        let columns = if selects_all {
+            table.column_names()
+        } else {
+            named_columns(tokens, table, view.tokens.end..tokens.len())
+        };
+        merge_use(&mut facts.reads, relation_use(table, columns));
+    }
 }
 
 /// Returns true if the word at `at` in a table's `body` is an option with a value, and not the name

@@ -13,6 +13,7 @@ use writ_model::{OpaqueReason, StatementKind};
 
 pub use self::session::{BEHAVIOR_VARIABLES, SUPPORTED_SQL_MODES, UTF8_CHARACTER_SETS};
 use crate::analyzer::{IndirectUse, StatementAnalyzer, mark_unknown};
+use crate::column_uses::check_server_files;
 use crate::syntax::lexer::{TokenKind, Tokens, syntax_error};
 
 /// The result of reading a statement. An error makes all of it opaque.
@@ -29,7 +30,7 @@ pub(crate) fn analyze_statement(analyzer: &mut StatementAnalyzer<'_>) {
     if tokens.limits_examined_rows() {
         mark_unknown(&mut analyzer.facts, OpaqueReason::UnknownNode("LIMIT ROWS EXAMINED".into()));
     }
-    analyzer.check_server_files();
+    check_server_files(tokens, &mut analyzer.facts);
     record_session_state_uses(analyzer);
 
     let parameter_count = count_tokens(tokens, TokenKind::Symbol(b'?'));
@@ -80,21 +81,6 @@ fn count_tokens(tokens: &Tokens, kind: TokenKind) -> usize {
 }
 
 impl StatementAnalyzer<'_> {
-    /// Returns the reason for a statement that is not supported. It quotes no literal and no quoted name.
-    fn unsupported(&self, word_count: usize) -> OpaqueReason {
-        let words =
-            (0..word_count).map(|at| self.tokens.keyword(at)).take_while(|it| !it.is_empty());
-        match words.collect::<Vec<_>>().join(" ").to_uppercase() {
-            words if words.is_empty() => syntax_error("a statement must start with a keyword"),
-            words => OpaqueReason::UnknownNode(format!("this form of {words}")),
-        }
-    }
-
-    fn starts_query_or_change(&self, at: usize) -> bool {
-        let words = ["select", "with", "table", "values", "insert", "replace", "update", "delete"];
-        words.contains(&self.tokens.keyword(at)) || self.tokens.is_symbol(at, b'(')
-    }
-
     /// Reads the statement according to its first word. An error makes all of it opaque.
     fn read_statement(&mut self) -> ReadResult {
         let tokens = self.tokens;
@@ -115,7 +101,7 @@ impl StatementAnalyzer<'_> {
         let is_table_maintenance = matches!(tokens.keyword(object_at), "table" | "tables");
 
         match verb {
-            _ if self.starts_query_or_change(0) => self.read_query_or_change(0),
+            _ if starts_query_or_change(tokens, 0) => self.read_query_or_change(0),
             "do" => self.read_expressions(StatementKind::Select, 1),
             "analyze" | "optimize" | "check" | "repair" if is_table_maintenance => {
                 self.read_maintenance()?
@@ -145,13 +131,13 @@ impl StatementAnalyzer<'_> {
             "flush" | "reset" | "purge" | "install" | "uninstall" | "shutdown" | "restart"
             | "change" | "stop" | "clone" | "binlog" => {
                 self.add_kind(StatementKind::Server);
-                return Err(self.unsupported(1));
+                return Err(unsupported(tokens, 1));
             }
 
             // These are valid statements that the analysis does not support.
             "load" => return Err(OpaqueReason::UnknownNode("LOAD DATA".into())),
             "handler" | "xa" | "checksum" | "help" | "signal" | "get" | "import" | "cache"
-            | "backup" => return Err(self.unsupported(1)),
+            | "backup" => return Err(unsupported(tokens, 1)),
 
             _ => return Err(syntax_error("the statement does not start with a supported keyword")),
         }
@@ -203,27 +189,27 @@ impl StatementAnalyzer<'_> {
     /// Reads `EXPLAIN`, `DESCRIBE`, or `ANALYZE` before a statement.
     fn read_explain(&mut self) -> ReadResult {
         let tokens = self.tokens;
-
-        // Skip the options. With ANALYZE, the server runs the statement that it explains.
-        let options_end = tokens.skip_keywords(1, &["analyze", "extended", "partitions"]);
-        let executes = (0..options_end).any(|at| tokens.keyword(at) == "analyze");
-        let has_format =
-            tokens.keyword(options_end) == "format" && tokens.is_symbol(options_end + 1, b'=');
-        // `FORMAT = name` has three tokens.
-        let statement_start = if has_format { options_end + 3 } else { options_end };
+        let ExplainOptions { executes, statement_start } = ExplainOptions::read(tokens);
 
         // Without a statement, only `DESCRIBE table [column]` is supported. It shows a definition.
-        if !self.starts_query_or_change(statement_start) {
+        if !starts_query_or_change(tokens, statement_start) {
             self.add_kind(StatementKind::Select);
             let has_options = statement_start > 1 || executes;
-            if has_options || !self.is_table_description() {
-                return Err(self.unsupported(1));
+            if has_options || !is_table_description(tokens) {
+                return Err(unsupported(tokens, 1));
             }
             return Ok(());
         }
 
         self.add_kind(StatementKind::Explain);
         self.read_query_or_change(statement_start);
+        self.adjust_facts_for_explain(executes);
+        Ok(())
+    }
+
+    /// Corrects the facts of a statement for being under `EXPLAIN`, which runs it only if
+    /// `executes` is true.
+    fn adjust_facts_for_explain(&mut self, executes: bool) {
         let is_change = self.scan.change.is_some();
         if executes {
             // The result is a plan, so the server does not report the changed rows.
@@ -245,14 +231,46 @@ impl StatementAnalyzer<'_> {
             };
             self.indirect.push(indirect);
         }
-        Ok(())
     }
+}
 
-    /// Returns true if only `table [column]` follows the first word. `EXPLAIN FOR CONNECTION` is
-    /// not of that form.
-    fn is_table_description(&self) -> bool {
-        let tokens = self.tokens;
-        tokens.keyword(1) != "for"
-            && tokens.object_name(1).is_some_and(|table| tokens.len() <= table.tokens.end + 1)
+/// The options between `EXPLAIN` and the statement that it explains.
+struct ExplainOptions {
+    /// True for `ANALYZE`, with which the server runs the statement.
+    executes: bool,
+    /// The position after the options.
+    statement_start: usize,
+}
+
+impl ExplainOptions {
+    fn read(tokens: &Tokens) -> Self {
+        let options_end = tokens.skip_keywords(1, &["analyze", "extended", "partitions"]);
+        let executes = (0..options_end).any(|at| tokens.keyword(at) == "analyze");
+        let has_format =
+            tokens.keyword(options_end) == "format" && tokens.is_symbol(options_end + 1, b'=');
+        // `FORMAT = name` has three tokens.
+        let statement_start = if has_format { options_end + 3 } else { options_end };
+        Self { executes, statement_start }
     }
+}
+
+/// Returns the reason for a statement that is not supported. It quotes no literal and no quoted name.
+fn unsupported(tokens: &Tokens, word_count: usize) -> OpaqueReason {
+    let words = (0..word_count).map(|at| tokens.keyword(at)).take_while(|it| !it.is_empty());
+    match words.collect::<Vec<_>>().join(" ").to_uppercase() {
+        words if words.is_empty() => syntax_error("a statement must start with a keyword"),
+        words => OpaqueReason::UnknownNode(format!("this form of {words}")),
+    }
+}
+
+fn starts_query_or_change(tokens: &Tokens, at: usize) -> bool {
+    let words = ["select", "with", "table", "values", "insert", "replace", "update", "delete"];
+    words.contains(&tokens.keyword(at)) || tokens.is_symbol(at, b'(')
+}
+
+/// Returns true if only `table [column]` follows the first word. `EXPLAIN FOR CONNECTION` is
+/// not of that form.
+fn is_table_description(tokens: &Tokens) -> bool {
+    tokens.keyword(1) != "for"
+        && tokens.object_name(1).is_some_and(|table| tokens.len() <= table.tokens.end + 1)
 }

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use writ_model::facts::{MYSQL_BUILT_IN_SCHEMA, SessionEffect};
-use writ_model::{OpaqueReason, StatementKind};
+use writ_model::{OpaqueReason, StatementFacts, StatementKind};
 
-use super::ReadResult;
-use crate::analyzer::{ResolvedName, StatementAnalyzer, merge_use, relation_use};
-use crate::syntax::lexer::{TokenKind, syntax_error};
+use super::{ReadResult, unsupported};
+use crate::analyzer::{ResolvedName, StatementAnalyzer, add_system_read, merge_use, relation_use};
+use crate::syntax::lexer::{TokenKind, Tokens, syntax_error};
 use crate::{EdgeCall, KillStatement, SERVER_COUNTERS_COLUMN, SERVER_DATA_COLUMN};
 
 /// The variables that change how the server reads SQL or encodes results. The edge checks their new values.
@@ -126,18 +126,6 @@ const SHOWN_COUNTERS: [&str; 4] = ["status", "open", "master", "binary"];
 const SHOWN_ACTIVITY: [&str; 5] = ["processlist", "engine", "replica", "slave", "replicas"];
 
 impl StatementAnalyzer<'_> {
-    /// Returns true if the tokens from `start` are only names and commas.
-    fn has_only_words(&self, start: usize) -> bool {
-        (start..self.tokens.len())
-            .all(|at| self.tokens.identifier(at).is_some() || self.tokens.is_symbol(at, b','))
-    }
-
-    fn note_read_write_option(&mut self) {
-        if (0..self.tokens.len()).any(|at| self.tokens.has_keywords(at, &["read", "write"])) {
-            self.facts.session.insert(SessionEffect::ReadWrite);
-        }
-    }
-
     pub(super) fn read_transaction(&mut self) -> ReadResult {
         let tokens = self.tokens;
         let is_known = match tokens.keyword(0) {
@@ -145,12 +133,12 @@ impl StatementAnalyzer<'_> {
             "start" => tokens.keyword(1) == "transaction",
             _ => true,
         };
-        if !is_known || !self.has_only_words(1) {
-            return Err(self.unsupported(1));
+        if !is_known || !has_only_words(tokens, 1) {
+            return Err(unsupported(tokens, 1));
         }
         self.add_kind(StatementKind::Transaction);
         self.facts.session.insert(SessionEffect::TransactionEnd);
-        self.note_read_write_option();
+        note_read_write_option(tokens, &mut self.facts);
         Ok(())
     }
 
@@ -161,7 +149,7 @@ impl StatementAnalyzer<'_> {
         let tokens = self.tokens;
         let verb = tokens.keyword(0);
         if !matches!(tokens.keyword(1), "table" | "tables") {
-            return Err(self.unsupported(1));
+            return Err(unsupported(tokens, 1));
         }
         self.session.has_table_locks = Some(verb == "lock");
 
@@ -169,7 +157,7 @@ impl StatementAnalyzer<'_> {
         if verb == "unlock" {
             self.add_kind(StatementKind::Transaction);
             if tokens.len() != LIST_START {
-                return Err(self.unsupported(1));
+                return Err(unsupported(tokens, 1));
             }
             return Ok(());
         }
@@ -220,24 +208,24 @@ impl StatementAnalyzer<'_> {
 
         match tokens.keyword(subject_at) {
             // SET TRANSACTION takes only keywords, such as READ ONLY.
-            "transaction" if self.has_only_words(subject_at) => {
+            "transaction" if has_only_words(tokens, subject_at) => {
                 self.add_kind(StatementKind::Set);
-                self.note_read_write_option();
+                note_read_write_option(tokens, &mut self.facts);
                 Ok(())
             }
             "role" => {
                 self.add_kind(StatementKind::SetRole);
-                Err(self.unsupported(2))
+                Err(unsupported(tokens, 2))
             }
             // SET PASSWORD and SET DEFAULT ROLE change an account.
             "password" | "default" => {
                 self.add_kind(StatementKind::Role);
-                Err(self.unsupported(2))
+                Err(unsupported(tokens, 2))
             }
             // Any other form is a list of assignments, whose values are expressions.
             _ => {
                 for assignment in tokens.split_at_commas(AFTER_SET..tokens.len()) {
-                    self.read_assignment(assignment)?;
+                    read_assignment(tokens, assignment, &mut self.facts)?;
                 }
                 self.read_expressions(StatementKind::Set, AFTER_SET);
 
@@ -250,66 +238,6 @@ impl StatementAnalyzer<'_> {
         }
     }
 
-    /// Reads one item of `SET`. Fails unless a client may set that variable for its own session.
-    fn read_assignment(&mut self, item: Range<usize>) -> ReadResult {
-        let tokens = self.tokens;
-
-        // The `@@` before a system variable is a token of its own.
-        let has_prefix = tokens.kind(item.start) == TokenKind::SystemVariable;
-        let start = if has_prefix { item.start + 1 } else { item.start };
-
-        // A client may set any user variable.
-        if tokens.kind(start) == TokenKind::UserVariable {
-            return Ok(());
-        }
-
-        // A scope can precede the name, as in `SESSION name` or `@@session.name`.
-        let name_at = match tokens.identifier(start) {
-            Some("global" | "persist" | "persist_only") => {
-                self.add_kind(StatementKind::Server);
-                return Err(OpaqueReason::UnknownNode("SET GLOBAL".into()));
-            }
-            Some("session" | "local") if tokens.is_symbol(start + 1, b'.') => start + 2,
-            Some("session" | "local") => start + 1,
-            _ => start,
-        };
-        let name = tokens.identifier(name_at).unwrap_or_default();
-        let operator_at = name_at + 1;
-
-        let assignment = tokens.text(operator_at..item.end);
-        if let Some(description) = unsupported_literal(name, &assignment) {
-            return Err(OpaqueReason::UnknownNode(description));
-        }
-
-        let has_operator = matches!(tokens.kind(operator_at), TokenKind::Symbol(b'=' | b':'));
-        match name {
-            // Only SET NAMES and SET CHARACTER SET have no `=` or `:=`.
-            "names" | "charset" | "character" if !has_operator => {
-                self.facts.session.insert(SessionEffect::Names);
-            }
-            _ if !has_operator => return Err(self.unsupported(2)),
-            // Any value that is not plainly true may make the session read-write.
-            "transaction_read_only" | "tx_read_only" => {
-                let value = tokens.text(operator_at + 1..item.end).to_ascii_lowercase();
-                let is_read_only = matches!(value.as_str(), "1" | "on" | "true");
-                if !is_read_only {
-                    self.facts.session.insert(SessionEffect::ReadWrite);
-                }
-            }
-            _ if HARMLESS_VARIABLES.contains(&name) => {}
-            // The edge does not offer session tracking, so these have no effect.
-            _ if name.starts_with("session_track_") => {}
-            // The edge must query the new values of these variables.
-            _ if CHECKED_VARIABLES.contains(&name) || BEHAVIOR_VARIABLES.contains(&name) => {
-                self.facts.session.insert(SessionEffect::Names);
-            }
-            _ => return Err(OpaqueReason::UnknownNode(format!("the variable {name}"))),
-        }
-
-        self.facts.settings.insert(name.to_owned());
-        Ok(())
-    }
-
     /// Reads `SHOW [modifiers] subject ... [WHERE filter]`.
     pub(super) fn read_show(&mut self) -> ReadResult {
         let tokens = self.tokens;
@@ -317,7 +245,7 @@ impl StatementAnalyzer<'_> {
         let subject_at = tokens.skip_keywords(1, &modifiers);
         let where_at = (subject_at..tokens.len()).find(|at| tokens.keyword(*at) == "where");
         let filter_start = where_at.unwrap_or(tokens.len());
-        self.check_show_expressions(subject_at, filter_start)?;
+        check_show_expressions(tokens, subject_at, filter_start)?;
 
         let subject = tokens.keyword(subject_at);
         match subject {
@@ -329,12 +257,12 @@ impl StatementAnalyzer<'_> {
 
             // Definitions, settings and a few counters reveal nothing about any row.
             "create" if can_show_create(tokens.keyword(subject_at + 1)) => {}
-            "status" if self.has_harmless_status_pattern(subject_at) => {}
+            "status" if has_harmless_status_pattern(tokens, subject_at) => {}
             _ if SHOWN_DEFINITIONS.contains(&subject) => {}
 
             _ if SHOWN_COUNTERS.contains(&subject) => self.read_show_counters(subject_at),
             _ if SHOWN_ACTIVITY.contains(&subject) => self.read_show_activity(subject_at),
-            _ => return Err(self.unsupported(subject_at + 1)),
+            _ => return Err(unsupported(tokens, subject_at + 1)),
         }
 
         // The edge runs a listing of triggers on the main login, but only if it has no filter.
@@ -346,40 +274,12 @@ impl StatementAnalyzer<'_> {
         Ok(())
     }
 
-    /// Fails if `SHOW` has a parenthesis before its filter, or a subquery in its filter.
-    fn check_show_expressions(&self, subject_at: usize, filter_start: usize) -> ReadResult {
-        let tokens = self.tokens;
-
-        // `COUNT(*) WARNINGS`, which has five tokens, is the only form with a parenthesis.
-        let is_count = tokens.keyword(subject_at) == "count"
-            && tokens.is_symbol(subject_at + 2, b'*')
-            && tokens.len() == subject_at + 5;
-        if !is_count && (subject_at..filter_start).any(|at| tokens.is_symbol(at, b'(')) {
-            return Err(self.unsupported(subject_at + 1));
-        }
-
-        // Some of these crash MariaDB.
-        let starts_query =
-            |at: usize| matches!(tokens.keyword(at), "select" | "with" | "table" | "values");
-        if (filter_start..tokens.len()).any(starts_query) {
-            return Err(OpaqueReason::UnknownNode("a subquery in SHOW".into()));
-        }
-        Ok(())
-    }
-
-    /// Returns true if `STATUS` at `at` is followed only by a pattern for TLS or for the uptime.
-    fn has_harmless_status_pattern(&self, at: usize) -> bool {
-        let tokens = self.tokens;
-        let pattern = tokens.text(at + 1..tokens.len()).to_ascii_lowercase();
-        tokens.len() == at + 3 && (pattern.starts_with("like 'ssl_") || pattern == "like 'uptime'")
-    }
-
     /// Records a `SHOW` of the server's counters, whose subject is at `at`.
     fn read_show_counters(&mut self, at: usize) {
         let tokens = self.tokens;
         let subject = tokens.keyword(at);
         self.server_counters = Some(format!("SHOW {}", subject.to_uppercase()));
-        self.add_system_read(SERVER_COUNTERS_COLUMN.0, SERVER_COUNTERS_COLUMN.1);
+        add_system_read(&mut self.facts, SERVER_COUNTERS_COLUMN.0, SERVER_COUNTERS_COLUMN.1);
 
         // Masking can restrict only `STATUS` and `STATUS LIKE 'pattern'`.
         let has_pattern =
@@ -399,7 +299,7 @@ impl StatementAnalyzer<'_> {
         } else {
             self.server_data = Some(format!("SHOW {}", subject.to_uppercase()));
         }
-        self.add_system_read(SERVER_DATA_COLUMN.0, SERVER_DATA_COLUMN.1);
+        add_system_read(&mut self.facts, SERVER_DATA_COLUMN.0, SERVER_DATA_COLUMN.1);
     }
 
     /// Returns true if the statement is a call that the edge answers.
@@ -433,6 +333,104 @@ impl StatementAnalyzer<'_> {
         self.facts.functions.insert(format!("{MYSQL_BUILT_IN_SCHEMA}.kill"));
         Ok(())
     }
+}
+
+/// Reads one item of `SET`. Fails unless a client may set that variable for its own session.
+fn read_assignment(tokens: &Tokens, item: Range<usize>, facts: &mut StatementFacts) -> ReadResult {
+    // The `@@` before a system variable is a token of its own.
+    let has_prefix = tokens.kind(item.start) == TokenKind::SystemVariable;
+    let start = if has_prefix { item.start + 1 } else { item.start };
+
+    // A client may set any user variable.
+    if tokens.kind(start) == TokenKind::UserVariable {
+        return Ok(());
+    }
+
+    // A scope can precede the name, as in `SESSION name` or `@@session.name`.
+    let name_at = match tokens.identifier(start) {
+        Some("global" | "persist" | "persist_only") => {
+            facts.kinds.insert(StatementKind::Server);
+            return Err(OpaqueReason::UnknownNode("SET GLOBAL".into()));
+        }
+        Some("session" | "local") if tokens.is_symbol(start + 1, b'.') => start + 2,
+        Some("session" | "local") => start + 1,
+        _ => start,
+    };
+
+    let name = tokens.identifier(name_at).unwrap_or_default();
+    let assignment = name_at + 1..item.end;
+
+    if let Some(description) = unsupported_literal(name, &tokens.text(assignment.clone())) {
+        return Err(OpaqueReason::UnknownNode(description));
+    }
+    facts.session.extend(effect_of_setting(tokens, name, assignment)?);
+    facts.settings.insert(name.to_owned());
+    Ok(())
+}
+
+/// Returns the effect on the session of setting the system variable `name`. `assignment` has the
+/// tokens after the name. Fails if a client may not set that variable.
+fn effect_of_setting(
+    tokens: &Tokens,
+    name: &str,
+    assignment: Range<usize>,
+) -> Result<Option<SessionEffect>, OpaqueReason> {
+    let has_operator = matches!(tokens.kind(assignment.start), TokenKind::Symbol(b'=' | b':'));
+    match name {
+        // Only SET NAMES and SET CHARACTER SET have no `=` or `:=`.
+        "names" | "charset" | "character" if !has_operator => Ok(Some(SessionEffect::Names)),
+        _ if !has_operator => Err(unsupported(tokens, 2)),
+        // Any value that is not plainly true may make the session read-write.
+        "transaction_read_only" | "tx_read_only" => {
+            let value = tokens.text(assignment.start + 1..assignment.end).to_ascii_lowercase();
+            let is_read_only = matches!(value.as_str(), "1" | "on" | "true");
+            Ok(if is_read_only { None } else { Some(SessionEffect::ReadWrite) })
+        }
+        _ if HARMLESS_VARIABLES.contains(&name) => Ok(None),
+        // The edge does not offer session tracking, so these have no effect.
+        _ if name.starts_with("session_track_") => Ok(None),
+        // The edge must query the new values of these variables.
+        _ if CHECKED_VARIABLES.contains(&name) || BEHAVIOR_VARIABLES.contains(&name) => {
+            Ok(Some(SessionEffect::Names))
+        }
+        _ => Err(OpaqueReason::UnknownNode(format!("the variable {name}"))),
+    }
+}
+
+/// Returns true if the tokens from `start` are only names and commas.
+fn has_only_words(tokens: &Tokens, start: usize) -> bool {
+    (start..tokens.len()).all(|at| tokens.identifier(at).is_some() || tokens.is_symbol(at, b','))
+}
+
+fn note_read_write_option(tokens: &Tokens, facts: &mut StatementFacts) {
+    if (0..tokens.len()).any(|at| tokens.has_keywords(at, &["read", "write"])) {
+        facts.session.insert(SessionEffect::ReadWrite);
+    }
+}
+
+/// Fails if `SHOW` has a parenthesis before its filter, or a subquery in its filter.
+fn check_show_expressions(tokens: &Tokens, subject_at: usize, filter_start: usize) -> ReadResult {
+    // `COUNT(*) WARNINGS`, which has five tokens, is the only form with a parenthesis.
+    let is_count = tokens.keyword(subject_at) == "count"
+        && tokens.is_symbol(subject_at + 2, b'*')
+        && tokens.len() == subject_at + 5;
+    if !is_count && (subject_at..filter_start).any(|at| tokens.is_symbol(at, b'(')) {
+        return Err(unsupported(tokens, subject_at + 1));
+    }
+
+    // Some of these crash MariaDB.
+    let starts_query =
+        |at: usize| matches!(tokens.keyword(at), "select" | "with" | "table" | "values");
+    if (filter_start..tokens.len()).any(starts_query) {
+        return Err(OpaqueReason::UnknownNode("a subquery in SHOW".into()));
+    }
+    Ok(())
+}
+
+/// Returns true if `STATUS` at `at` is followed only by a pattern for TLS or for the uptime.
+fn has_harmless_status_pattern(tokens: &Tokens, at: usize) -> bool {
+    let pattern = tokens.text(at + 1..tokens.len()).to_ascii_lowercase();
+    tokens.len() == at + 3 && (pattern.starts_with("like 'ssl_") || pattern == "like 'uptime'")
 }
 
 /// Describes the literal in `assignment` if the edge would refuse it as the value of `variable`. The edge checks the result

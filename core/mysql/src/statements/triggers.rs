@@ -41,42 +41,40 @@ impl<'a> TriggerEffects<'a> {
     ) {
         for [name, event, body] in &table.triggers {
             let is_fired = kinds.iter().any(|kind| kind.as_str().eq_ignore_ascii_case(event));
-            if !is_fired {
-                continue;
-            }
-
             // Each trigger is examined once, which also ends a cycle of triggers.
-            let is_new = self.fired.insert((&table.schema, name));
-            if !is_new {
-                continue;
+            if is_fired && self.fired.insert((&table.schema, name)) {
+                self.read_body(body, &table.schema, catalog);
+            }
+        }
+    }
+
+    /// Adds the writes in the body of a trigger in `schema`, and the triggers that they fire.
+    fn read_body(&mut self, body: &str, schema: &str, catalog: &'a MysqlCatalog) {
+        // A body that cannot be read may write any table, also one that cannot roll back.
+        let is_latin1 = false;
+        let Ok(tokens) = tokenize(body.as_bytes(), catalog.version, is_latin1) else {
+            self.may_outlast_rollback = true;
+            return;
+        };
+        let Some(writes) = find_writes(&tokens, schema, catalog) else {
+            self.may_outlast_rollback = true;
+            return;
+        };
+
+        for (target, kinds) in writes {
+            self.may_outlast_rollback |= !target.is_transactional;
+
+            let only_adds_rows = kinds.iter().all(|kind| *kind == StatementKind::Insert);
+            if only_adds_rows {
+                self.inserts.insert(indirect_write(target));
+            } else {
+                let deletes = kinds.contains(&StatementKind::Delete);
+                let assigned = assigned_names(&tokens);
+                self.changes.push(TriggerChange { table: target, deletes, assigned });
             }
 
-            // A body that cannot be read may write any table, also one that cannot roll back.
-            let is_latin1 = false;
-            let Ok(tokens) = tokenize(body.as_bytes(), catalog.version, is_latin1) else {
-                self.may_outlast_rollback = true;
-                continue;
-            };
-            let Some(writes) = find_writes(&tokens, &table.schema, catalog) else {
-                self.may_outlast_rollback = true;
-                continue;
-            };
-
-            for (target, target_kinds) in writes {
-                self.may_outlast_rollback |= !target.is_transactional;
-
-                let only_adds_rows = target_kinds.iter().all(|kind| *kind == StatementKind::Insert);
-                if only_adds_rows {
-                    self.inserts.insert(indirect_write(target));
-                } else {
-                    let deletes = target_kinds.contains(&StatementKind::Delete);
-                    let assigned = assigned_names(&tokens);
-                    self.changes.push(TriggerChange { table: target, deletes, assigned });
-                }
-
-                // The write fires the target's own triggers.
-                self.collect(target, &target_kinds, catalog);
-            }
+            // The write fires the target's own triggers.
+            self.collect(target, &kinds, catalog);
         }
     }
 
@@ -133,7 +131,7 @@ fn find_writes<'a>(
     default_schema: &str,
     catalog: &'a MysqlCatalog,
 ) -> Option<Vec<(&'a MysqlTable, ChangeKinds)>> {
-    // The first can end a change halfway, and the second can hide one from the loop below.
+    // LIMIT ROWS EXAMINED can end a change halfway, and a string can hide one from this search.
     if tokens.limits_examined_rows() || may_hide_change_in_string(tokens) {
         return None;
     }
@@ -146,27 +144,32 @@ fn find_writes<'a>(
         }
         let Some((target_tokens, kinds)) = read_change_head(tokens, at) else { continue };
 
-        // Every name of a table among these tokens counts as a target.
-        let mut has_target = false;
-        for name_start in target_tokens {
-            let is_inside_name = tokens.is_symbol(before(name_start), b'.');
-            if is_inside_name {
-                continue;
-            }
-            let Some(name) = tokens.object_name(name_start) else { continue };
-            let schema = name.schema.as_deref().unwrap_or(default_schema);
-            if let Some(table) = catalog.table(schema, &name.name) {
-                writes.push((table, kinds.iter().copied().collect()));
-                has_target = true;
-            }
-        }
-
-        // The change writes a table that the catalog lacks.
-        if !has_target {
+        // Without a known target, the change writes a table that the catalog lacks.
+        let targets = tables_named_in(tokens, target_tokens, default_schema, catalog);
+        if targets.is_empty() {
             return None;
+        }
+        for table in targets {
+            writes.push((table, kinds.iter().copied().collect()));
         }
     }
     Some(writes)
+}
+
+/// Returns every table of the catalog whose name is among the tokens in `range`.
+fn tables_named_in<'a>(
+    tokens: &Tokens,
+    range: Range<usize>,
+    default_schema: &str,
+    catalog: &'a MysqlCatalog,
+) -> Vec<&'a MysqlTable> {
+    let name_starts = range.filter(|at| !tokens.is_symbol(before(*at), b'.'));
+    name_starts
+        .filter_map(|at| {
+            let name = tokens.object_name(at)?;
+            catalog.table(name.schema.as_deref().unwrap_or(default_schema), &name.name)
+        })
+        .collect()
 }
 
 /// If a change starts at `at`, returns the tokens that can name its targets, and its kinds.

@@ -308,41 +308,17 @@ impl TableFinder<'_> {
     fn open_frame(&mut self) {
         let tokens = self.tokens;
         let at = self.position();
-        let previous_word = tokens.keyword(before(at));
         let outer = self.frame;
-
-        // The place of the parenthesis determines the clause in which its content starts, and what
-        // becomes of the result of a query there.
-        let (clause, mut output) = match outer.place.clause {
-            // This is a derived table or a nested join.
-            Clause::TableList if outer.expects_table => {
-                (Clause::TableList, QueryOutput::OuterQuery)
-            }
-            // This is the definition of a CTE.
-            Clause::With if previous_word == "as" => (Clause::Start, QueryOutput::OuterQuery),
-            // Parentheses around a whole query do not change its use.
-            Clause::Start | Clause::With => (Clause::Start, outer.place.output),
-            _ if previous_word == "exists" => (Clause::Other, QueryOutput::Existence),
-            Clause::SelectList if is_whole_select_item(tokens, at) => {
-                (Clause::Other, outer.place.output.of_select_item())
-            }
-            _ => (Clause::Other, QueryOutput::Operand),
-        };
-
-        // The rows of a derived table inside an operand are operands too.
-        let is_inside_operand = outer.is_query && outer.place.output == QueryOutput::Operand;
-        if is_inside_operand && output != QueryOutput::Existence {
-            output = QueryOutput::Operand;
-        }
+        let place = place_inside_parenthesis(tokens, at, &outer);
 
         // If the outer frame expected a table, this parenthesis is that table.
         self.advance();
         self.outer.push(Frame { expects_table: false, ..outer });
 
-        let is_table = clause == Clause::TableList;
+        let is_table = place.clause == Clause::TableList;
         let closing_parenthesis = tokens.skip_group(at) - 1;
         self.frame = Frame {
-            place: TokenPlace { clause, output, ..outer.place },
+            place,
             is_query: false,
             expects_table: is_table,
             is_table,
@@ -654,4 +630,30 @@ impl TableFinder<'_> {
         let columns: Vec<usize> = (start..self.position()).filter(is_column).collect();
         Ok(if columns.is_empty() { None } else { Some(columns) })
     }
+}
+
+/// Returns the clause in which the content of the parenthesis at `at` starts, and what becomes of
+/// the result of a query there. `outer` is the frame around the parenthesis.
+fn place_inside_parenthesis(tokens: &Tokens, at: usize, outer: &Frame) -> TokenPlace {
+    let previous_word = tokens.keyword(before(at));
+    let (clause, mut output) = match outer.place.clause {
+        // This is a derived table or a nested join.
+        Clause::TableList if outer.expects_table => (Clause::TableList, QueryOutput::OuterQuery),
+        // This is the definition of a CTE.
+        Clause::With if previous_word == "as" => (Clause::Start, QueryOutput::OuterQuery),
+        // Parentheses around a whole query do not change its use.
+        Clause::Start | Clause::With => (Clause::Start, outer.place.output),
+        _ if previous_word == "exists" => (Clause::Other, QueryOutput::Existence),
+        Clause::SelectList if is_whole_select_item(tokens, at) => {
+            (Clause::Other, outer.place.output.of_select_item())
+        }
+        _ => (Clause::Other, QueryOutput::Operand),
+    };
+
+    // The rows of a derived table inside an operand are operands too.
+    let is_inside_operand = outer.is_query && outer.place.output == QueryOutput::Operand;
+    if is_inside_operand && output != QueryOutput::Existence {
+        output = QueryOutput::Operand;
+    }
+    TokenPlace { clause, output, ..outer.place }
 }

@@ -286,28 +286,10 @@ impl<'t> Lexer<'t> {
     /// Reads a comment that starts with `/*`. If the server would execute its content, skips only
     /// its opening marker, so that the content is read as SQL.
     fn read_block_comment(&mut self) -> Result<(), OpaqueReason> {
-        // `/*!` starts an executable comment. MariaDB also has a marker of its own.
-        let has_common_marker = self.rest.starts_with(b"/*!");
-        let has_mariadb_marker = self.version.is_mariadb && self.rest.starts_with(b"/*M!");
-
-        if has_common_marker || has_mariadb_marker {
-            if self.is_in_comment {
-                return Err(syntax_error("executable comments cannot be nested"));
-            }
-
-            // The marker can be followed by the lowest version that executes the comment.
-            let marker_length = if has_common_marker { b"/*!".len() } else { b"/*M!".len() };
-            let (needed_version, version_length) = parse_comment_version(self.after(marker_length));
-
-            // MariaDB skips the comments that refer to MySQL 5.7 and later.
-            let is_only_for_mysql = self.version.is_mariadb
-                && has_common_marker
-                && MYSQL_ONLY_VERSIONS.contains(&needed_version);
-            if needed_version <= self.version.number && !is_only_for_mysql {
-                self.is_in_comment = true;
-                self.skip_comment(marker_length + version_length);
-                return Ok(());
-            }
+        if let Some(opening_length) = self.executed_comment_opening()? {
+            self.is_in_comment = true;
+            self.skip_comment(opening_length);
+            return Ok(());
         }
 
         // Any other comment is skipped up to its first `*/`.
@@ -317,6 +299,31 @@ impl<'t> Lexer<'t> {
         };
         self.skip_comment(content_length + b"/**/".len());
         Ok(())
+    }
+
+    /// If the server would execute the comment that starts here, returns the length of its opening
+    /// marker and its version number.
+    fn executed_comment_opening(&self) -> Result<Option<usize>, OpaqueReason> {
+        // `/*!` starts an executable comment. MariaDB also has a marker of its own.
+        let has_common_marker = self.rest.starts_with(b"/*!");
+        let has_mariadb_marker = self.version.is_mariadb && self.rest.starts_with(b"/*M!");
+        if !has_common_marker && !has_mariadb_marker {
+            return Ok(None);
+        }
+        if self.is_in_comment {
+            return Err(syntax_error("executable comments cannot be nested"));
+        }
+
+        // The marker can be followed by the lowest version that executes the comment.
+        let marker_length = if has_common_marker { b"/*!".len() } else { b"/*M!".len() };
+        let (needed_version, version_length) = parse_comment_version(self.after(marker_length));
+
+        // MariaDB skips the comments that refer to MySQL 5.7 and later.
+        let is_only_for_mysql = self.version.is_mariadb
+            && has_common_marker
+            && MYSQL_ONLY_VERSIONS.contains(&needed_version);
+        let is_executed = needed_version <= self.version.number && !is_only_for_mysql;
+        Ok(is_executed.then_some(marker_length + version_length))
     }
 
     fn read_variable(&mut self) -> Result<(), OpaqueReason> {

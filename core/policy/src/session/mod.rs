@@ -101,27 +101,35 @@ impl PolicyContext<'_> {
             delegation::add_budget(&mut decision, self.subject.actor, delegated, facts);
         }
 
-        // The channel's refusal replaces even an earlier denial. The role and the limits are
-        // checked only for a statement that could otherwise run.
-        let channel = self.context.channel;
-        let is_denied = matches!(decision.verdict, Verdict::Deny(_));
-        let mut refusal = channels::channel_denial(channel, facts);
-        if refusal.is_none() && !is_denied {
-            refusal = roles::role_change_denial(self.session.role, role, facts);
-            if refusal.is_none() {
-                let read_only = self.session.read_only;
-                refusal = limit_checks::session_limit_denial(facts, &decision.limits, read_only);
-            }
-        }
-
-        // The decision then names only the built-in rule that refused the statement.
-        if let Some((rule, denial)) = refusal {
+        // If a built-in rule refuses the statement, the decision names only that rule.
+        if let Some((rule, denial)) = self.find_broken_session_rule(&decision, facts, role) {
             decision.rules = rule.parse::<RuleId>().into_iter().collect();
             decision.verdict = Verdict::Deny(denial);
         }
 
-        channels::deny_hold_in_mcp_query_tool(channel, &mut decision);
+        channels::deny_hold_in_mcp_query_tool(self.context.channel, &mut decision);
         decision
+    }
+
+    /// Returns the id and the denial of the first session rule that the statement breaks.
+    fn find_broken_session_rule(
+        &self,
+        decision: &Decision,
+        facts: &StatementFacts,
+        role: &str,
+    ) -> Option<(&'static str, Denial)> {
+        // The channel's refusal replaces even an earlier denial.
+        if let Some(refusal) = channels::channel_denial(self.context.channel, facts) {
+            return Some(refusal);
+        }
+
+        // The role and the limits are checked only for a statement that could otherwise run.
+        if matches!(decision.verdict, Verdict::Deny(_)) {
+            return None;
+        }
+        roles::role_change_denial(self.session.role, role, facts).or_else(|| {
+            limit_checks::session_limit_denial(facts, &decision.limits, self.session.read_only)
+        })
     }
 }
 

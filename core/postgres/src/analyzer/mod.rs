@@ -85,38 +85,20 @@ impl<'a> Analyzer<'a> {
     /// `only` is true if the statement excludes the descendants with `ONLY`.
     pub(crate) fn record_write(&mut self, relation: &Relation, columns: &[String], only: bool) {
         let Self { resolver, script, collector, rewriter, clause, .. } = self;
-        // EXPLAIN without ANALYZE only plans the write.
-        let is_executed = !clause.is_plan_only;
 
-        // A write to a system relation can change the session: UPDATE pg_settings acts as SET.
-        if is_executed && relation.is_system() {
-            collector.mark_opaque(OpaqueReason::Session(format!(
-                "{}.{} is a system relation and cannot be written directly; use SET, ALTER or GRANT",
-                relation.schema, relation.name
-            )));
-            collector.invalidate_name_resolution(script);
-        }
+        // The triggers of all relatives matter: a write to a parent fires those of its partitions,
+        // and partitions inherit the parent's. They can be analysed only if the snapshot has them.
+        let relatives = relatives_sharing_rows(resolver.catalog, relation, only);
+        let is_code_unknown = !resolver.catalog.is_implicit_code_loaded();
 
-        // A write to a parent fires the triggers of its partitions, and partitions inherit the
-        // parent's triggers.
-        for member in relatives_sharing_rows(resolver.catalog, relation, only) {
-            if is_executed {
-                add_column_uses(&mut collector.writes, member, columns);
+        // EXPLAIN without ANALYZE only plans the write, so it counts as a read without any column.
+        if clause.is_plan_only {
+            for member in relatives {
+                // Rules affect even a statement that is only planned.
+                if member.has_triggers && (is_code_unknown || resolver.has_rules(member)) {
+                    collector.mark_opaque(unanalyzed_triggers(member));
+                }
             }
-
-            // `implicit_code` analyses the triggers and rules, provided that the snapshot has them.
-            // Rules affect even a statement that is only planned.
-            let is_code_unknown = !resolver.catalog.is_implicit_code_loaded();
-            let has_unanalyzed_code =
-                is_code_unknown || (!is_executed && resolver.has_rules(member));
-            if member.has_triggers && has_unanalyzed_code {
-                let name = format!("triggers of {}.{}", member.schema, member.name);
-                collector.mark_opaque(OpaqueReason::UntrustedFunction(name));
-            }
-        }
-
-        // A write that is only planned counts as a read of the relation, without any column.
-        if !is_executed {
             collector.record_read(relation, &[], only, resolver, clause);
             let is_rewriting = rewriter.masks.is_some();
             if !is_rewriting {
@@ -125,6 +107,21 @@ impl<'a> Analyzer<'a> {
             return;
         }
 
+        // A write to a system relation can change the session: UPDATE pg_settings acts as SET.
+        if relation.is_system() {
+            collector.mark_opaque(OpaqueReason::Session(format!(
+                "{}.{} is a system relation and cannot be written directly; use SET, ALTER or GRANT",
+                relation.schema, relation.name
+            )));
+            collector.invalidate_name_resolution(script);
+        }
+
+        for member in relatives {
+            add_column_uses(&mut collector.writes, member, columns);
+            if member.has_triggers && is_code_unknown {
+                collector.mark_opaque(unanalyzed_triggers(member));
+            }
+        }
         if relation.kind == writ_model::RelationKind::View {
             self.record_base_writes(relation, columns);
         }
@@ -144,24 +141,14 @@ impl<'a> Analyzer<'a> {
         let Self { resolver, collector, clause, .. } = self;
         // The reads of a subquery, CTE or function were recorded where it was defined.
         let RangeSource::Relation { schema, name, columns, only } = &entry.source else { return };
-
-        // The snapshot omits some system relations. Only their sensitive columns are known.
         let Some(relation) = resolver.catalog.relation(schema, name) else {
-            update_relation_uses(&mut collector.reads, schema, name, |used| {
-                if let Some(column) = column {
-                    used.columns.insert(column.to_owned());
-                } else {
-                    let sensitive = system_catalogs::sensitive_columns_of(schema, name);
-                    used.columns.extend(sensitive.map(str::to_owned));
-                }
-            });
+            add_unlisted_relation_read(&mut collector.reads, schema, name, column);
             return;
         };
 
-        let read_columns = match (column, columns) {
-            (Some(column), _) => vec![column.to_owned()],
-            (None, Some(columns)) => columns.to_vec(),
-            (None, None) => Vec::new(),
+        let read_columns = match column {
+            Some(column) => vec![column.to_owned()],
+            None => columns.as_deref().unwrap_or_default().to_vec(),
         };
         collector.record_read(relation, &read_columns, *only, resolver, clause);
 
@@ -570,4 +557,27 @@ fn flatten_relation_uses(by_schema: ColumnsByRelation) -> BTreeSet<RelationUse> 
         }
     }
     uses
+}
+
+/// Returns the reason for which a write to `table` is opaque if its triggers cannot be analysed.
+fn unanalyzed_triggers(table: &Relation) -> OpaqueReason {
+    OpaqueReason::UntrustedFunction(format!("triggers of {}.{}", table.schema, table.name))
+}
+
+/// Records a read of a system relation that the catalog snapshot omits. Without `column`, the read
+/// covers the relation's sensitive columns, because the others are not known.
+fn add_unlisted_relation_read(
+    reads: &mut ColumnsByRelation,
+    schema: &str,
+    name: &str,
+    column: Option<&str>,
+) {
+    update_relation_uses(reads, schema, name, |used| {
+        if let Some(column) = column {
+            used.columns.insert(column.to_owned());
+        } else {
+            let sensitive = system_catalogs::sensitive_columns_of(schema, name);
+            used.columns.extend(sensitive.map(str::to_owned));
+        }
+    });
 }

@@ -117,37 +117,29 @@ impl Analyzer<'_> {
         collector.add_kind(Kind::Alter, clause);
 
         // The snapshot does not include indexes, so only an index's name is recorded.
-        let object_type = alter.objtype();
-        let relation = alter.relation.as_ref();
-        let is_index = collector.record_name_if_alter_index(object_type, relation, resolver);
+        let table_name = alter.relation.as_ref();
+        let is_index = collector.record_name_if_alter_index(alter.objtype(), table_name, resolver);
         if is_index {
             collector.record_additive_ddl(clause);
             return;
         }
-
-        let is_composite_type = object_type == pb::ObjectType::ObjectType;
-        if is_composite_type && alter.cmds.iter().any(has_cascade) {
-            let why = "ALTER TYPE … CASCADE changes tables that it does not name";
-            collector.mark_opaque(OpaqueReason::DynamicSql(why.to_owned()));
-        }
+        check_type_cascade(alter, collector);
 
         let renames_columns = false;
-        let altered = self.record_altered_relation(relation, renames_columns);
-        let table = altered.as_ref();
+        let table = self.record_altered_relation(table_name, renames_columns);
+        let table = table.as_ref();
 
         let mut added_columns: Vec<String> = Vec::new();
         for command in &mut alter.cmds {
             let Some(NodeEnum::AlterTableCmd(command)) = command.node.as_mut() else { continue };
-            if let Some(name) = added_column_name(command) {
-                added_columns.push(name.to_owned());
-            }
+            added_columns.extend(added_column_name(command).map(str::to_owned));
 
             // Record what the subcommand reads from existing rows.
             let retention = subcommand_retention(command);
             self.with_retention(retention, |walk| walk.record_subcommand_reads(table, command));
 
             // Analyse the column or constraint that the subcommand defines.
-            self.with_relation_scope(relation, retention, |walk| {
+            self.with_relation_scope(table_name, retention, |walk| {
                 // A constraint may name columns that the same or an earlier subcommand adds.
                 if !added_columns.is_empty() {
                     let source = RangeSource::Known(added_columns.clone());
@@ -172,19 +164,13 @@ impl Analyzer<'_> {
 
             // Record how the subcommand changes the catalog.
             let Self { resolver, script, collector, clause, .. } = self;
-            if let Some(relation) = relation {
-                script.record_implicit_names(relation, command, resolver, collector, clause);
+            if let Some(table_name) = table_name {
+                script.record_implicit_names(table_name, command, resolver, collector, clause);
             }
             script.record_subcommand_change(command, collector, clause);
         }
 
-        // With IF EXISTS, an unknown table is accepted if no subcommand could reveal its rows.
-        if let Some(relation) = relation
-            && alter.missing_ok
-            && alter.cmds.iter().all(is_independent_of_rows)
-        {
-            self.collector.accept_missing_table(relation);
-        }
+        apply_if_exists(alter, &mut self.collector);
     }
 
     /// Records the reads of ATTACH PARTITION. The parent's indexes, keys and bounds are built and
@@ -315,5 +301,24 @@ impl ScriptEffects {
                 resolver,
             );
         }
+    }
+}
+
+/// Marks ALTER TYPE with CASCADE as opaque.
+fn check_type_cascade(alter: &pb::AlterTableStmt, collector: &mut FactCollector) {
+    let is_composite_type = alter.objtype() == pb::ObjectType::ObjectType;
+    if is_composite_type && alter.cmds.iter().any(has_cascade) {
+        let why = "ALTER TYPE … CASCADE changes tables that it does not name";
+        collector.mark_opaque(OpaqueReason::DynamicSql(why.to_owned()));
+    }
+}
+
+/// Accepts an unknown table in ALTER TABLE IF EXISTS, if no subcommand could reveal its rows.
+fn apply_if_exists(alter: &pb::AlterTableStmt, collector: &mut FactCollector) {
+    if let Some(relation) = &alter.relation
+        && alter.missing_ok
+        && alter.cmds.iter().all(is_independent_of_rows)
+    {
+        collector.accept_missing_table(relation);
     }
 }

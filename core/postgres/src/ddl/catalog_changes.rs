@@ -27,8 +27,7 @@ impl ScriptEffects {
         clause: &ClauseContext,
     ) {
         let name = &relation.relname;
-        let is_unqualified = relation.schemaname.is_empty();
-        let dot = if is_unqualified { "" } else { "." };
+        let dot = if relation.schemaname.is_empty() { "" } else { "." };
         collector.facts.defines.insert(format!("{}{dot}{name}", relation.schemaname));
 
         // EXPLAIN without ANALYZE creates nothing.
@@ -36,33 +35,12 @@ impl ScriptEffects {
             return;
         }
         collector.add_session_effect(SessionEffect::Definitions);
-        qualify::refuse_numbered_temp_schema(collector, &relation.schemaname);
-
-        // The schema is empty if the search path has none in which to create the relation.
-        let schema = resolver.names.schema_of_new_relation(relation).to_owned();
-        let has_schema = !schema.is_empty();
-        let is_temporary = schema == "pg_temp";
-        let is_permanent = has_schema && !is_temporary;
-
-        // A qualifier makes the server use the schema that was determined here.
-        let has_temporary_keyword = relation.relpersistence == "t";
-        if is_unqualified && !has_temporary_keyword {
-            qualify::add_qualifier(resolver, relation.location, &schema, self, clause);
-        }
-
-        if !is_permanent {
-            collector.add_session_effect(SessionEffect::Names);
-        }
-        if is_temporary {
-            check_temporary_name(name, resolver, collector);
-        } else {
-            self.changes_permanent = true;
-        }
+        let schema = self.record_schema_of_new_relation(relation, resolver, collector, clause);
 
         // IF NOT EXISTS does nothing if the relation exists.
         let existing = resolver.names.resolve_relation_name(resolver.catalog, &schema, name);
         let exists = existing != ResolvedRelation::Unknown;
-        if if_not_exists && exists && has_schema {
+        if if_not_exists && exists && !schema.is_empty() {
             return;
         }
 
@@ -72,10 +50,41 @@ impl ScriptEffects {
 
         // With IF NOT EXISTS, success does not prove that this statement created the relation.
         let is_certainly_new = !if_not_exists && !exists;
+        let is_permanent = !schema.is_empty() && schema != "pg_temp";
         if is_certainly_new && is_permanent {
             collector.facts.ddl.creates.insert((schema.clone(), name.clone()));
         }
         self.new_relation = Some((schema, name.clone()));
+    }
+
+    /// Returns the schema in which a relation is created, and records the effects of creating it
+    /// there. The schema is empty if the search path has none in which to create the relation.
+    fn record_schema_of_new_relation(
+        &mut self,
+        relation: &pb::RangeVar,
+        resolver: &mut NameResolver<'_>,
+        collector: &mut FactCollector,
+        clause: &ClauseContext,
+    ) -> String {
+        qualify::refuse_numbered_temp_schema(collector, &relation.schemaname);
+        let schema = resolver.names.schema_of_new_relation(relation).to_owned();
+
+        // A qualifier makes the server use the schema that was determined here.
+        let has_temporary_keyword = relation.relpersistence == "t";
+        if relation.schemaname.is_empty() && !has_temporary_keyword {
+            qualify::add_qualifier(resolver, relation.location, &schema, self, clause);
+        }
+
+        let is_temporary = schema == "pg_temp";
+        if is_temporary || schema.is_empty() {
+            collector.add_session_effect(SessionEffect::Names);
+        }
+        if is_temporary {
+            check_temporary_name(&relation.relname, resolver, collector);
+        } else {
+            self.changes_permanent = true;
+        }
+        schema
     }
 
     /// Records a new view.
@@ -178,27 +187,13 @@ impl ScriptEffects {
         collector.add_kind(statement_kind, clause);
 
         // PostgreSQL resolves all names before it drops anything.
+        let resolved_schemas = self.resolve_drop_targets(drop, resolver, collector, clause);
         let object_type = drop.remove_type();
-        let mut resolved_schemas = Vec::with_capacity(drop.objects.len());
-        for (index, object) in drop.objects.iter().enumerate() {
-            let schema = qualify::qualify_drop_or_comment_target(
-                resolver,
-                index,
-                object_type,
-                Some(object),
-                self,
-                collector,
-                clause,
-            );
-            resolved_schemas.push(schema);
-        }
-
         for (object, resolved_schema) in drop.objects.iter().zip(resolved_schemas) {
             collector.record_object_name(Some(object));
             match &object.node {
                 Some(NodeEnum::List(list)) if is_relation_kind(object_type) => {
                     let name_parts = parse::strings(&list.items);
-                    let resolved_schema = resolved_schema.unwrap_or_default();
                     let (schema, name) = match name_parts.as_slice() {
                         [name] => (&resolved_schema, name),
                         [.., schema, name] => (schema, name),
@@ -206,13 +201,8 @@ impl ScriptEffects {
                     };
                     self.record_relation_drop(schema, name, resolver, collector);
                 }
-                // The relations of a schema are dropped with it.
                 Some(NodeEnum::String(schema)) if object_type == pb::ObjectType::ObjectSchema => {
-                    for relation in resolver.catalog.relations() {
-                        if relation.schema == schema.sval {
-                            self.changed_names.insert(relation.name.clone());
-                        }
-                    }
+                    self.record_relations_of_dropped_schema(&schema.sval, resolver);
                 }
                 _ => {}
             }
@@ -220,6 +210,36 @@ impl ScriptEffects {
 
         collector.add_session_effect(SessionEffect::Names);
         self.record_redefinition(collector, clause);
+    }
+
+    /// Qualifies the objects that DROP names. Returns the schema that was found for each one, or
+    /// an empty string.
+    fn resolve_drop_targets(
+        &self,
+        drop: &pb::DropStmt,
+        resolver: &mut NameResolver<'_>,
+        collector: &mut FactCollector,
+        clause: &ClauseContext,
+    ) -> Vec<String> {
+        let kind = drop.remove_type();
+        let mut schemas = Vec::with_capacity(drop.objects.len());
+        for (index, object) in drop.objects.iter().enumerate() {
+            let object = Some(object);
+            let schema = qualify::qualify_drop_or_comment_target(
+                resolver, index, kind, object, self, collector, clause,
+            );
+            schemas.push(schema.unwrap_or_default());
+        }
+        schemas
+    }
+
+    /// Marks the names of a schema's relations as changed, because they are dropped with it.
+    fn record_relations_of_dropped_schema(&mut self, schema: &str, resolver: &NameResolver<'_>) {
+        for relation in resolver.catalog.relations() {
+            if relation.schema == schema {
+                self.changed_names.insert(relation.name.clone());
+            }
+        }
     }
 
     fn record_relation_drop(

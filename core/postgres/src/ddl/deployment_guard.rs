@@ -315,37 +315,45 @@ impl<'c> GuardScan<'c> {
                 // A temporary table of this name no longer hides a permanent one.
                 self.temporary.remove(name);
             }
-            // CASCADE drops the schema's tables, and every column that has one of its types.
-            ObjectType::ObjectSchema if cascades => {
-                let tables = self.catalog.relations().iter().filter(is_table);
-                for table in tables.filter(|table| table.schema == name) {
-                    self.record_destroyed_data(table, None);
-                }
-                self.record_columns_of_dropped_type(|type_schema, _| type_schema == name);
-
-                // An earlier statement may have moved other tables into the schema.
-                self.effects.is_unbounded |= !self.renamed.is_empty();
-            }
-            // CASCADE drops every column of the type. An unqualified name matches in any schema.
-            ObjectType::ObjectType | ObjectType::ObjectDomain if cascades => {
-                self.record_columns_of_dropped_type(|type_schema, type_name| {
-                    type_name == name && (schema.is_empty() || type_schema == schema)
-                });
-
-                // The catalog does not say which tables and domains are built on these.
-                let is_domain = drop.remove_type() == ObjectType::ObjectDomain;
-                let is_composite = self
-                    .catalog
-                    .relations_named(name)
-                    .any(|relation| relation.kind == RelationKind::CompositeType);
-                self.effects.is_unbounded |= is_domain || is_composite;
+            ObjectType::ObjectSchema if cascades => self.scan_schema_cascade(name),
+            ObjectType::ObjectType if cascades => self.scan_type_cascade(schema, name),
+            ObjectType::ObjectDomain if cascades => {
+                self.scan_type_cascade(schema, name);
+                // The catalog does not say which tables and domains are built on a domain.
+                self.effects.is_unbounded = true;
             }
             // The catalog does not say which columns depend on these.
-            ObjectType::ObjectExtension | ObjectType::ObjectCollation => {
-                self.effects.is_unbounded |= cascades;
+            ObjectType::ObjectExtension | ObjectType::ObjectCollation if cascades => {
+                self.effects.is_unbounded = true;
             }
             _ => {}
         }
+    }
+
+    /// Records the loss of a schema's tables, and of every column that has one of its types.
+    fn scan_schema_cascade(&mut self, schema: &str) {
+        let tables = self.catalog.relations().iter().filter(is_table);
+        for table in tables.filter(|table| table.schema == schema) {
+            self.record_destroyed_data(table, None);
+        }
+        self.record_columns_of_dropped_type(|type_schema, _| type_schema == schema);
+
+        // An earlier statement may have moved other tables into the schema.
+        self.effects.is_unbounded |= !self.renamed.is_empty();
+    }
+
+    /// Records the loss of every column of a type. An empty `schema` matches any schema.
+    fn scan_type_cascade(&mut self, schema: &str, name: &str) {
+        self.record_columns_of_dropped_type(|type_schema, type_name| {
+            type_name == name && (schema.is_empty() || type_schema == schema)
+        });
+
+        // The catalog does not say which tables and domains are built on a composite type.
+        let is_composite = self
+            .catalog
+            .relations_named(name)
+            .any(|relation| relation.kind == RelationKind::CompositeType);
+        self.effects.is_unbounded |= is_composite;
     }
 
     /// Records the columns whose type is dropped. `is_dropped` gets the schema and the name of a type.

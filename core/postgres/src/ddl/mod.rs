@@ -182,20 +182,7 @@ impl Analyzer<'_> {
             }
             Some(NodeEnum::CommentStmt(comment)) => {
                 let Self { resolver, script, collector, clause, .. } = self;
-                collector.add_kind(Kind::Alter, clause);
-                collector.record_object_name(comment.object.as_deref());
-
-                // Unlike DROP, COMMENT names exactly one object.
-                let object_index = 0;
-                let _ = qualify::qualify_drop_or_comment_target(
-                    resolver,
-                    object_index,
-                    comment.objtype(),
-                    comment.object.as_deref(),
-                    script,
-                    collector,
-                    clause,
-                );
+                analyze_comment(comment, resolver, script, collector, clause);
             }
             Some(NodeEnum::SecLabelStmt(label)) => {
                 self.collector.add_kind(Kind::Alter, &self.clause);
@@ -674,4 +661,24 @@ fn index_expressions(index: &pb::IndexStmt) -> impl Iterator<Item = &Node> {
         _ => None,
     });
     computed_keys.chain(index.where_clause.as_deref())
+}
+
+/// Analyses COMMENT, which counts as altering the object that it names.
+fn analyze_comment(
+    comment: &pb::CommentStmt,
+    resolver: &mut NameResolver<'_>,
+    script: &ScriptEffects,
+    collector: &mut FactCollector,
+    clause: &ClauseContext,
+) {
+    let object = comment.object.as_deref();
+    collector.add_kind(Kind::Alter, clause);
+    collector.record_object_name(object);
+
+    // Unlike DROP, COMMENT names exactly one object.
+    let index = 0;
+    let kind = comment.objtype();
+    let _ = qualify::qualify_drop_or_comment_target(
+        resolver, index, kind, object, script, collector, clause,
+    );
 }

@@ -68,22 +68,25 @@ pub(super) fn analyze_and_record_stored_code<'a>(
     let used_types = replace(&mut walk.code.implicit_uses.types, earlier_types);
     walk.resolver.views_seen.extend(earlier_views);
 
-    let catalog = walk.resolver.catalog;
-    let stored_code = &mut walk.collector.facts.ddl.code;
-    for name in used_functions.iter().chain(&copied_functions) {
-        if !is_allowlisted_function(catalog, name) {
-            stored_code.insert(format!("{name} in {relation}"));
-        }
-    }
-    for name in &used_types {
-        if type_can_run_user_code(catalog, name) {
-            stored_code.insert(format!("{name} in {relation}"));
-        }
+    let functions = used_functions.iter().chain(&copied_functions);
+    for name in names_that_count_as_code(functions, &used_types, walk.resolver.catalog) {
+        walk.collector.facts.ddl.code.insert(format!("{name} in {relation}"));
     }
 
     // This statement's uses also belong to the facts of the whole query string.
     walk.collector.facts.functions.extend(used_functions);
     walk.code.implicit_uses.types.extend(used_types);
+}
+
+/// Returns the `functions` that are not allowlisted, and the `types` that can run user code.
+fn names_that_count_as_code<'n>(
+    functions: impl Iterator<Item = &'n String>,
+    types: &'n BTreeSet<String>,
+    catalog: &Catalog,
+) -> Vec<&'n String> {
+    let unlisted_functions = functions.filter(|name| !is_allowlisted_function(catalog, name));
+    let types_with_code = types.iter().filter(|name| type_can_run_user_code(catalog, name));
+    unlisted_functions.chain(types_with_code).collect()
 }
 
 fn classify_stored_code(catalog: &Catalog, statement: &NodeEnum) -> StoredContent {

@@ -49,12 +49,25 @@ impl DecisionRequest<'_> {
             renamed_columns.push(ColumnSensitivity { column: new_column, tag });
         }
 
-        // Policy can depend on names, so it must still mask each column under the new one.
-        let masks_after_rename = match self.masks_for_columns(&renamed_columns) {
+        self.explain_unmasking_by_policy(relation, rename, &renamed_columns)
+    }
+
+    /// Policy can depend on names. Returns why it would not mask every masked column of `relation`
+    /// after the rename, or `None` if it would. `renamed_columns` have the new names and the tags.
+    fn explain_unmasking_by_policy(
+        &self,
+        relation: &Relation,
+        rename: &RenamedRelation,
+        renamed_columns: &[ColumnSensitivity],
+    ) -> Option<String> {
+        let Relation { schema, name, .. } = relation;
+        let old_masks = self.masks.masks_of_relation(schema, name)?;
+        let masks_after_rename = match self.masks_for_columns(renamed_columns) {
             Ok(masks) => masks,
             Err(denial) => return Some(denial.reason),
         };
         let new_masks = masks_after_rename.masks_of_relation(&rename.schema, &rename.name);
+
         for column in old_masks.keys() {
             let renamed = renamed_column_ref(rename, column);
             let is_still_masked =

@@ -289,7 +289,7 @@ impl DecisionRequest<'_> {
                 return self.refuse_unmaskable(analysis, facts, evaluate_policy);
             }
         };
-        let defines_over_masks = !findings.masked_definitions.is_empty();
+        let masking = Self::masking_effect_of(&findings);
         facts.opaque.extend(findings.masked_definitions);
 
         // Filtering, joining, grouping or aggregating a masked column needs its own permission.
@@ -298,21 +298,11 @@ impl DecisionRequest<'_> {
             return mask_computations::computation_denial(self, facts, column);
         }
 
-        let computed_columns: Arc<[_]> =
-            computations.into_iter().map(|computation| computation.column).collect();
-        let masking = MaskingEffect {
-            defines_over_masks,
-            is_precaution: findings.is_precaution,
-            costs_disabled: findings.costs_disabled,
-            computed_on: if computed_columns.is_empty() { None } else { Some(computed_columns) },
-            ..MaskingEffect::default()
-        };
+        // A query that sets `application_name` is also rewritten, to add the session's label.
         let (masked_sql, mask_write_backs) = match findings.rewrite {
             Rewrite::Unchanged => (None, Vec::new()),
             Rewrite::Text(sql) => (Some(sql), findings.write_backs),
         };
-
-        // A query that sets `application_name` is also rewritten, to add the session's label.
         let labeled_sql = match self.label_application_name_in_sql(analysis, masked_sql) {
             Ok(sql) => sql,
             Err(denial) => {
@@ -337,6 +327,20 @@ impl DecisionRequest<'_> {
             masking,
             qualified,
             mask_write_backs,
+        }
+    }
+
+    /// Summarizes how a rewrite affects the query's result.
+    fn masking_effect_of(findings: &crate::RewriteOutcome) -> MaskingEffect {
+        let computations = findings.mask_computations.iter();
+        let computed_columns: Arc<[_]> =
+            computations.map(|computation| computation.column.clone()).collect();
+        MaskingEffect {
+            defines_over_masks: !findings.masked_definitions.is_empty(),
+            is_precaution: findings.is_precaution,
+            costs_disabled: findings.costs_disabled,
+            computed_on: if computed_columns.is_empty() { None } else { Some(computed_columns) },
+            ..MaskingEffect::default()
         }
     }
 

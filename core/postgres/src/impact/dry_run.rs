@@ -61,41 +61,45 @@ impl DryRunScope {
     /// system catalogs, and the dry run is skipped if one returns a row.
     #[must_use]
     pub fn obstacles_to_check(&self) -> Vec<DryRunObstacle> {
-        let written = any_oid_sql(&self.written);
+        vec![
+            DryRunObstacle {
+                query: self.triggers_seeing_masked_data_sql(),
+                reason: "a trigger may use data that is masked for the requester",
+            },
+            DryRunObstacle {
+                query: self.sequence_uses_sql(),
+                reason: "it may advance a sequence, which a rollback does not undo",
+            },
+        ]
+    }
+
+    /// Returns a query for the triggers that can see masked values through their WHEN condition or
+    /// their transition tables.
+    fn triggers_seeing_masked_data_sql(&self) -> String {
         let masked = any_oid_sql(&self.masked);
-        let defaulted = any_oid_sql(&self.default_tables);
         let fired = any_oid_sql(&self.trigger_functions);
-
-        // On a table with masks, a trigger can see masked values through its WHEN condition or its
-        // transition tables.
-        let trigger_sees_masked_data = format!(
+        format!(
             "SELECT FROM pg_trigger WHERE tgrelid = {masked} AND tgfoid = {fired} AND num_nonnulls(tgqual, tgoldtable, tgnewtable) > 0"
-        );
+        )
+    }
 
+    /// Returns a query for the definitions through which the statement may advance a sequence.
+    fn sequence_uses_sql(&self) -> String {
+        let written = any_oid_sql(&self.written);
+        let defaulted = any_oid_sql(&self.default_tables);
         // This matches a stored expression that calls nextval or setval, by the functions' OIDs.
         let advances = "::text ~ ':funcid (1574|1576|1765) '";
 
         // The branches cover, in order: trigger conditions, table constraints, column defaults,
         // domain defaults, domain constraints and identity columns.
-        let uses_sequence = format!(
+        format!(
             "SELECT FROM pg_trigger WHERE tgrelid = {written} AND tgqual{advances} \
              UNION ALL SELECT FROM pg_constraint WHERE conrelid = {written} AND conbin{advances} \
              UNION ALL SELECT FROM pg_attrdef WHERE adrelid = {defaulted} AND adbin{advances} \
              UNION ALL SELECT FROM pg_attribute JOIN pg_type t ON t.oid = atttypid WHERE attrelid = {defaulted} AND typdefaultbin{advances} \
              UNION ALL SELECT FROM pg_attribute JOIN pg_constraint ON contypid = atttypid WHERE attrelid = {written} AND NOT attisdropped AND conbin{advances} \
              UNION ALL SELECT FROM pg_attribute WHERE attrelid = {defaulted} AND attidentity <> ''"
-        );
-
-        vec![
-            DryRunObstacle {
-                query: trigger_sees_masked_data,
-                reason: "a trigger may use data that is masked for the requester",
-            },
-            DryRunObstacle {
-                query: uses_sequence,
-                reason: "it may advance a sequence, which a rollback does not undo",
-            },
-        ]
+        )
     }
 }
 
@@ -474,8 +478,6 @@ impl<'c> RollbackCheck<'c> {
         function: &Function,
         trigger_table: Option<&Relation>,
     ) -> Result<(), String> {
-        let CodeContext { catalog, names, .. } = self.context;
-
         // Functions can be recursive, so each is checked only once per table.
         let table_oid = trigger_table.map_or(0, |table| table.oid);
         let is_new = self.seen.insert((function.oid, table_oid));
@@ -494,24 +496,10 @@ impl<'c> RollbackCheck<'c> {
             return Err(format!("a rollback may not undo {name}()"));
         }
 
-        // The analysis of the body is limited in its total work and by the size of the stack.
-        let cannot_analyze =
-            || format!("Writ cannot analyze the function {}", function_display_name(function));
-        if self.seen.len() >= CHECKED_OBJECTS_MAX {
-            return Err(cannot_analyze());
-        }
-        let source = catalog.function_body(function.oid).and_then(|code| code.body.as_deref());
-        let body = source.ok_or_else(cannot_analyze)?;
-        let depth = limits::check_and_estimate_depth(body).map_err(|_| cannot_analyze())?;
-        self.is_too_deep |= !parse::fits_on_stack(depth);
-        if self.is_too_deep {
-            return Err(cannot_analyze());
-        }
-
-        let facts = analyze_body(function, body, catalog, names).ok_or_else(cannot_analyze)?;
-        if !self.is_body_understood(&facts, body) {
-            return Err(cannot_analyze());
-        }
+        let Some((body, facts)) = self.analyze_body_within_limits(function) else {
+            let name = function_display_name(function);
+            return Err(format!("Writ cannot analyze the function {name}"));
+        };
         if self.may_body_use_masked_data(&facts, body, trigger_table) {
             let subject = format!("the function {}", function_display_name(function));
             return Err(masked_data_refusal_message(&subject));
@@ -519,6 +507,28 @@ impl<'c> RollbackCheck<'c> {
 
         // The body's own reads, writes and calls are checked like those of a statement.
         self.check_statement(&facts, None)
+    }
+
+    /// Returns the source and the facts of a function's body. Returns `None` if the body is not
+    /// fully understood, or if it exceeds the limit on total work or the size of the stack.
+    fn analyze_body_within_limits(
+        &mut self,
+        function: &Function,
+    ) -> Option<(&'c str, StatementFacts)> {
+        let CodeContext { catalog, names, .. } = self.context;
+        if self.seen.len() >= CHECKED_OBJECTS_MAX {
+            return None;
+        }
+
+        let body = catalog.function_body(function.oid)?.body.as_deref()?;
+        let depth = limits::check_and_estimate_depth(body).ok()?;
+        self.is_too_deep |= !parse::fits_on_stack(depth);
+        if self.is_too_deep {
+            return None;
+        }
+
+        let facts = analyze_body(function, body, catalog, names)?;
+        self.is_body_understood(&facts, body).then_some((body, facts))
     }
 
     /// Returns true if `facts` describe everything that a function's body does, and the body has

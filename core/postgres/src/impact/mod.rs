@@ -94,35 +94,57 @@ impl<'c> ReachedTable<'c> {
 ///
 /// The search is breadth-first, so each table is reported with the shortest way to it.
 fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec<ReachedTable<'c>> {
-    let ImpactContext { catalog, names, .. } = context;
-    let has_kind = |kinds: &[Kind]| kinds.iter().any(|kind| facts.kinds.contains(kind));
-    let removes_rows = has_kind(&[Kind::Delete, Kind::Merge, Kind::Truncate]);
-    let changes_existing_rows = removes_rows || has_kind(&[Kind::Update]) || facts.rows.upserts;
-    let fires_triggers = changes_existing_rows || has_kind(&[Kind::Insert, Kind::CopyIn]);
+    let catalog = context.catalog;
 
     // Each table comes with its written columns, or with `None` if any column counts as written.
     let mut queue: VecDeque<(ReachedTable<'c>, Option<&BTreeSet<String>>)> = VecDeque::new();
     for write in &facts.writes {
         let Some(table) = catalog.relation_by_oid(write.oid) else { continue };
-        let columns = if removes_rows { None } else { Some(&write.columns) };
+        let columns = if removes_rows(facts) { None } else { Some(&write.columns) };
         queue.push_back((ReachedTable::direct(table), columns));
     }
 
-    let mut written: Vec<ReachedTable<'c>> = Vec::new();
-    let mut seen_oids = BTreeSet::new();
+    let mut search =
+        WriteSearch { facts, context, written: Vec::new(), seen_oids: BTreeSet::new() };
     while let Some((reached, columns)) = queue.pop_front() {
         let table = reached.table;
-        if written.len() > ENTRIES_MAX || seen_oids.contains(&table.oid) {
+        if search.written.len() > ENTRIES_MAX || search.seen_oids.contains(&table.oid) {
             continue;
         }
-        written.push(reached);
+        for (oid, cause) in search.visit_table(reached, columns) {
+            let Some(target) = catalog.relation_by_oid(oid) else { continue };
+            queue.push_back((ReachedTable { table: target, cause, via: Some(table) }, None));
+        }
+    }
+    search.written
+}
+
+/// The state of the search in [`written_tables`].
+struct WriteSearch<'f, 'c> {
+    facts: &'f StatementFacts,
+    context: ImpactContext<'c>,
+    written: Vec<ReachedTable<'c>>,
+    /// The written tables and their descendants.
+    seen_oids: BTreeSet<u32>,
+}
+
+impl<'c> WriteSearch<'_, 'c> {
+    /// Records a write of `columns`, or of any column if that is `None`. Returns the OIDs of the
+    /// tables that this write changes in turn, each with the cause.
+    fn visit_table(
+        &mut self,
+        reached: ReachedTable<'c>,
+        columns: Option<&BTreeSet<String>>,
+    ) -> Vec<(u32, WriteCause)> {
+        let catalog = self.context.catalog;
+        let table = reached.table;
         let members = relation_and_descendants(catalog, table.oid);
-        seen_oids.insert(table.oid);
-        seen_oids.extend(&members);
+        self.written.push(reached);
+        self.seen_oids.insert(table.oid);
+        self.seen_oids.extend(&members);
 
         // An indirect write may change existing rows even if the statement only inserts.
-        let can_cascade = changes_existing_rows || reached.cause != WriteCause::Direct;
-        let has_trigger_write = written.iter().any(|other| other.cause == WriteCause::Trigger);
+        let can_cascade = changes_existing_rows(self.facts) || reached.cause != WriteCause::Direct;
 
         let mut indirect_writes = Vec::new();
         for member in members {
@@ -131,28 +153,45 @@ fn written_tables<'c>(facts: &StatementFacts, context: ImpactContext<'c>) -> Vec
                     indirect_writes.push((target, WriteCause::ForeignKey));
                 }
             }
-
-            if fires_triggers {
-                // Once a trigger writes a table, any kind of write is assumed.
-                let events = if has_trigger_write {
-                    WriteEvents::ANY
-                } else {
-                    let statement_events = WriteEvents::from_facts(facts, catalog);
-                    statement_events.events_reaching_table(member, catalog, &seen_oids)
-                };
-                for target in relations_written_by_triggers(member, events, catalog, names) {
-                    indirect_writes.push((target, WriteCause::Trigger));
-                }
+            for target in self.trigger_targets(member) {
+                indirect_writes.push((target, WriteCause::Trigger));
             }
         }
-
-        for (oid, cause) in indirect_writes {
-            let Some(target) = catalog.relation_by_oid(oid) else { continue };
-            queue.push_back((ReachedTable { table: target, cause, via: Some(table) }, None));
-        }
+        indirect_writes
     }
 
-    written
+    /// Returns the OIDs of the relations that the triggers of the table `oid` may write.
+    fn trigger_targets(&self, oid: u32) -> Vec<u32> {
+        let ImpactContext { catalog, names, .. } = self.context;
+        let inserts_rows = has_any_kind(self.facts, &[Kind::Insert, Kind::CopyIn]);
+        if !inserts_rows && !changes_existing_rows(self.facts) {
+            return Vec::new();
+        }
+
+        // Once a trigger writes a table, any kind of write is assumed.
+        let events = if self.written.iter().any(|other| other.cause == WriteCause::Trigger) {
+            WriteEvents::ANY
+        } else {
+            let statement_events = WriteEvents::from_facts(self.facts, catalog);
+            statement_events.events_reaching_table(oid, catalog, &self.seen_oids)
+        };
+        relations_written_by_triggers(oid, events, catalog, names)
+    }
+}
+
+/// Returns true if a statement may update or remove rows.
+fn changes_existing_rows(facts: &StatementFacts) -> bool {
+    removes_rows(facts) || has_any_kind(facts, &[Kind::Update]) || facts.rows.upserts
+}
+
+/// Returns true if a statement may remove rows.
+fn removes_rows(facts: &StatementFacts) -> bool {
+    has_any_kind(facts, &[Kind::Delete, Kind::Merge, Kind::Truncate])
+}
+
+/// Returns true if a statement has one of `kinds`.
+fn has_any_kind(facts: &StatementFacts, kinds: &[Kind]) -> bool {
+    kinds.iter().any(|kind| facts.kinds.contains(kind))
 }
 
 /// Returns the OIDs of the tables that foreign key actions change when `table` is written. `member`
@@ -234,38 +273,19 @@ fn find_sensitive_data_flows(
     facts: &StatementFacts,
     context: ImpactContext<'_>,
 ) -> Vec<SensitiveFlow> {
-    let ImpactContext { catalog, names, masks, .. } = context;
+    let ImpactContext { catalog, masks, .. } = context;
     let sensitive_reads = sensitive_columns_read(facts, context);
     if sensitive_reads.is_empty() || !facts.may_write() {
         return Vec::new();
     }
 
-    // List each stored value with the name of its destination and, if known, the target column.
-    let lineage = analyze(text, catalog, names).lineage(catalog, names);
-    let mut stored_values = Vec::new();
-    for (target, value) in &lineage.assignments {
-        if let Some(table) = catalog.relation_by_oid(target.relation) {
-            stored_values.push((qualified_name(table), Some(*target), value));
-        }
-    }
-
-    // If values are kept without a known assignment, any changed object may receive any of them.
-    let unknown_value = ValueLineage { derivation: Derivation::Unknown, sources: Vec::new() };
-    let keeps_values =
-        facts.rows.retention != ValueRetention::No && !facts.kinds.contains(&Kind::Delete);
-    if stored_values.is_empty() && keeps_values {
-        for object in facts.changed_objects() {
-            stored_values.push((object, None, &unknown_value));
-        }
-    }
-
     let mut flows = Vec::new();
-    for (destination, target, value) in stored_values {
-        let is_untraceable = has_unknown_sources(value, catalog);
+    for stored in find_stored_values(text, facts, context) {
+        let is_untraceable = has_unknown_sources(&stored.value, catalog);
         for (relation, column, tag) in &sensitive_reads {
             let source = SourceColumn { relation: relation.oid, column: column.number };
-            let may_be_copied = is_untraceable || value.sources.contains(&source);
-            let stays_in_column = target == Some(source);
+            let may_be_copied = is_untraceable || stored.value.sources.contains(&source);
+            let stays_in_column = stored.target == Some(source);
             if !may_be_copied || stays_in_column {
                 continue;
             }
@@ -274,13 +294,50 @@ fn find_sensitive_data_flows(
             flows.push(SensitiveFlow {
                 column: format!("{}.{}", qualified_name(relation), column.name),
                 tag: tag.clone(),
-                into: destination.clone(),
+                into: stored.destination.clone(),
                 masked: column_masks.contains_key(&column.name),
             });
         }
     }
 
     flows
+}
+
+/// A value that a statement stores.
+struct StoredValue {
+    /// The name of the object that receives the value.
+    destination: String,
+    /// The column that receives the value, if it is known.
+    target: Option<SourceColumn>,
+    value: ValueLineage,
+}
+
+/// Returns the values that a statement stores.
+fn find_stored_values(
+    text: &str,
+    facts: &StatementFacts,
+    context: ImpactContext<'_>,
+) -> Vec<StoredValue> {
+    let ImpactContext { catalog, names, .. } = context;
+    let lineage = analyze(text, catalog, names).lineage(catalog, names);
+
+    let mut stored = Vec::new();
+    for (target, value) in lineage.assignments {
+        let Some(table) = catalog.relation_by_oid(target.relation) else { continue };
+        let destination = qualified_name(table);
+        stored.push(StoredValue { destination, target: Some(target), value });
+    }
+
+    // If values are kept without a known assignment, any changed object may receive any of them.
+    let keeps_values =
+        facts.rows.retention != ValueRetention::No && !facts.kinds.contains(&Kind::Delete);
+    if stored.is_empty() && keeps_values {
+        for destination in facts.changed_objects() {
+            let value = ValueLineage { derivation: Derivation::Unknown, sources: Vec::new() };
+            stored.push(StoredValue { destination, target: None, value });
+        }
+    }
+    stored
 }
 
 /// Returns the sensitive columns that a statement reads, each with its relation and its tag.

@@ -266,13 +266,31 @@ pub(super) fn expand_aliases(
 
 /// Returns the assignments of one statement whose values come from columns.
 fn statement_assignments(statement: NodeEnum) -> Vec<ColumnAssignment> {
-    let mut names = NameCollector::default();
+    if let NodeEnum::DoStmt(block) = &statement {
+        return super::blocks::block_assignments(block).unwrap_or_default();
+    }
 
-    // Each arm records what the statement assigns, and yields the table that receives the values.
-    let target = match statement {
-        NodeEnum::DoStmt(block) => {
-            return super::blocks::block_assignments(&block).unwrap_or_default();
+    let mut names = NameCollector::default();
+    let Some(target) = record_assigned_values(&mut names, statement) else { return Vec::new() };
+
+    let mut assignments = Vec::new();
+    for (column, sources) in names.assigned {
+        if sources.is_empty() {
+            continue;
         }
+        assignments.push(ColumnAssignment {
+            table: target.relname.clone(),
+            column,
+            source_tables: names.tables.clone(),
+            source_columns: expand_aliases(&names.aliases, sources),
+        });
+    }
+    assignments
+}
+
+/// Records in `names` what a statement assigns. Returns the table that receives the values.
+fn record_assigned_values(names: &mut NameCollector, statement: NodeEnum) -> Option<pb::RangeVar> {
+    match statement {
         NodeEnum::UpdateStmt(mut update) => {
             names.collect_sources(&mut update.with_clause);
             names.collect_sources(&mut update.from_clause);
@@ -311,20 +329,5 @@ fn statement_assignments(statement: NodeEnum) -> Vec<ColumnAssignment> {
             Some(pb::RangeVar { relname: rename.newname, ..Default::default() })
         }
         _ => None,
-    };
-    let Some(target) = target else { return Vec::new() };
-
-    let mut assignments = Vec::new();
-    for (column, sources) in names.assigned {
-        if sources.is_empty() {
-            continue;
-        }
-        assignments.push(ColumnAssignment {
-            table: target.relname.clone(),
-            column,
-            source_tables: names.tables.clone(),
-            source_columns: expand_aliases(&names.aliases, sources),
-        });
     }
-    assignments
 }

@@ -289,16 +289,20 @@ impl<'a> LineagePass<'a> {
 
         // The columns that filter the subquery's rows also determine its value. The pass that looks
         // for computations on masks needs them only as uses, which are already recorded.
-        if is_mask_pass {
-            return;
+        if !is_mask_pass {
+            self.add_uses_as_sources(earlier_use_count, sum);
         }
-        let new_use_count = self.lineage.uses.len() - earlier_use_count;
-        if !self.charge_budget(new_use_count) {
+    }
+
+    /// Adds the columns of the recorded uses, from index `first_use` on, to `sum`.
+    fn add_uses_as_sources(&mut self, first_use: usize, sum: &mut LineageAccumulator) {
+        let use_count = self.lineage.uses.len() - first_use;
+        if !self.charge_budget(use_count) {
             sum.unknown = true;
             return;
         }
-        if let Some(new_uses) = self.lineage.uses.get(earlier_use_count..) {
-            sum.sources.extend(new_uses.iter().map(|(_, source)| *source));
+        if let Some(uses) = self.lineage.uses.get(first_use..) {
+            sum.sources.extend(uses.iter().map(|(_, source)| *source));
         }
     }
 
@@ -348,33 +352,14 @@ impl<'a> LineagePass<'a> {
         }
 
         // The name belongs to the innermost query level that has a match.
-        let mut next_level = Some(scope);
-        while let Some(level) = next_level {
-            let mut is_resolved = false;
-            for item in &level.items {
-                let is_candidate = match qualifier {
-                    Some(alias) => item.alias == alias,
-                    None => item.unqualified,
-                };
-                if !is_candidate {
-                    continue;
-                }
-
-                let has_column = self.trace_from_item_column(item, name, sum);
-                if has_column {
-                    is_resolved = true;
-                } else if qualifier.is_some() {
-                    // `t.f` can mean `f(t)`. A row's masks stay visible in such a call.
-                    if self.masks.is_none() {
-                        self.trace_whole_row(qualifier, level, sum);
-                    }
-                    is_resolved = true;
-                }
-            }
+        for level in std::iter::successors(Some(scope), |level| level.outer) {
+            let is_resolved = match qualifier {
+                Some(alias) => self.trace_qualified_column(alias, name, level, sum),
+                None => self.trace_unqualified_column(name, level, sum),
+            };
             if is_resolved {
                 return;
             }
-            next_level = level.outer;
         }
 
         if qualifier.is_none() {
@@ -382,6 +367,41 @@ impl<'a> LineagePass<'a> {
             return self.trace_whole_row(Some(name), scope, sum);
         }
         sum.unknown = true;
+    }
+
+    /// Adds the sources of `alias.name` to `sum`. Returns false if `level` has no such alias.
+    fn trace_qualified_column(
+        &mut self,
+        alias: &str,
+        name: &str,
+        level: &LineageScope<'a, '_>,
+        sum: &mut LineageAccumulator,
+    ) -> bool {
+        let mut has_alias = false;
+        for item in level.items.iter().filter(|item| item.alias == alias) {
+            has_alias = true;
+            let has_column = self.trace_from_item_column(item, name, sum);
+            // `t.f` can mean `f(t)`. A row's masks stay visible in such a call.
+            if !has_column && self.masks.is_none() {
+                self.trace_whole_row(Some(alias), level, sum);
+            }
+        }
+        has_alias
+    }
+
+    /// Adds the sources of the column `name` to `sum`. Returns false if no FROM item of `level` is
+    /// known to have that column.
+    fn trace_unqualified_column(
+        &mut self,
+        name: &str,
+        level: &LineageScope<'a, '_>,
+        sum: &mut LineageAccumulator,
+    ) -> bool {
+        let mut has_column = false;
+        for item in level.items.iter().filter(|item| item.unqualified) {
+            has_column |= self.trace_from_item_column(item, name, sum);
+        }
+        has_column
     }
 
     fn trace_whole_row(

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::implicit_code::{RelationConstraint, RelationConstraintKind};
-use writ_model::lineage::{Derivation, IndirectUse, SourceColumn};
+use writ_model::lineage::{Derivation, IndirectUse, SourceColumn, ValueLineage};
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, Column, ColumnMasks, ColumnRef, Relation};
 
@@ -205,25 +205,7 @@ pub(super) fn trace_call<'a>(
     sum: &mut LineageAccumulator,
 ) {
     let name = call.funcname.last().and_then(parse::as_string).unwrap_or_default();
-
-    let mut inputs = LineageAccumulator::new();
-    match call.args.as_slice() {
-        // A plain `count` only tests its argument for NULL.
-        [counted] if name == "count" && !call.agg_distinct => {
-            trace_null_test(pass, Some(counted), scope, &mut inputs);
-            // `count(t.*)` and `count(t)` count rows, whatever their columns hold.
-            let is_whole_row =
-                is_column(Some(counted)) && inputs.sources.len() > 1 && !inputs.is_transformed;
-            if is_whole_row {
-                inputs.sources.clear();
-            }
-        }
-        arguments => pass.trace_exprs(arguments, scope, &mut inputs),
-    }
-    // WITHIN GROUP (ORDER BY …) lists the values that are aggregated.
-    if call.agg_within_group {
-        pass.trace_exprs(&call.agg_order, scope, &mut inputs);
-    }
+    let mut inputs = trace_call_inputs(pass, name, call, scope);
 
     // DISTINCT compares the masks, even in a function that otherwise preserves them.
     if !preserves_masks(name, call) || call.agg_distinct {
@@ -246,6 +228,35 @@ pub(super) fn trace_call<'a>(
             pass.trace_indirect_use(IndirectUse::Group, Some(key), scope);
         }
     }
+}
+
+/// Returns the lineage of the values that a call of the function `name` receives.
+fn trace_call_inputs<'a>(
+    pass: &mut LineagePass<'a>,
+    name: &str,
+    call: &'a pb::FuncCall,
+    scope: &LineageScope<'a, '_>,
+) -> LineageAccumulator {
+    let mut inputs = LineageAccumulator::new();
+    match call.args.as_slice() {
+        // A plain `count` only tests its argument for NULL.
+        [counted] if name == "count" && !call.agg_distinct => {
+            trace_null_test(pass, Some(counted), scope, &mut inputs);
+            // `count(t.*)` and `count(t)` count rows, whatever their columns hold.
+            let is_whole_row =
+                is_column(Some(counted)) && inputs.sources.len() > 1 && !inputs.is_transformed;
+            if is_whole_row {
+                inputs.sources.clear();
+            }
+        }
+        arguments => pass.trace_exprs(arguments, scope, &mut inputs),
+    }
+
+    // WITHIN GROUP (ORDER BY …) lists the values that are aggregated.
+    if call.agg_within_group {
+        pass.trace_exprs(&call.agg_order, scope, &mut inputs);
+    }
+    inputs
 }
 
 /// Returns true if masks stay visible in the result of `call`, whose function is named `name`.
@@ -288,25 +299,9 @@ pub(super) fn drop_uses_if_grouped_by_key<'a>(
         return;
     }
 
-    // Find the values by which the rows are grouped.
-    let mut grouped_values = Vec::new();
-    for item in items {
-        if item.node.is_none() {
-            // An empty item is a plain DISTINCT, which groups by all output columns.
-            grouped_values.extend(columns.iter().map(|column| column.value.clone()));
-        } else if let Some(column) = output_at_position(item, columns) {
-            grouped_values.push(column.value.clone());
-        } else if is_column(Some(item)) {
-            let mut reference = LineageAccumulator::new();
-            pass.trace_expr(item, scope, &mut reference);
-            let is_identity = true;
-            grouped_values.push(reference.into_lineage(is_identity));
-        }
-    }
-
     // A key column keeps the rows apart only if it is neither transformed nor masked.
     let mut grouped_columns: BTreeSet<SourceColumn> = BTreeSet::new();
-    for value in &grouped_values {
+    for value in trace_grouped_values(pass, items, scope, columns) {
         if value.derivation != Derivation::Identity {
             continue;
         }
@@ -321,6 +316,30 @@ pub(super) fn drop_uses_if_grouped_by_key<'a>(
     let mut new_uses = pass.lineage.uses.split_off(first_use);
     new_uses.retain(|(_, source)| !covers_primary_key(catalog, source.relation, &grouped_columns));
     pass.lineage.uses.extend(new_uses);
+}
+
+/// Returns the lineage of the grouping `items` that refer to `outputs` or to input columns.
+fn trace_grouped_values<'a>(
+    pass: &mut LineagePass<'a>,
+    items: &'a [Node],
+    scope: &LineageScope<'a, '_>,
+    outputs: &[TracedColumn],
+) -> Vec<ValueLineage> {
+    let mut values = Vec::new();
+    for item in items {
+        if item.node.is_none() {
+            // An empty item is a plain DISTINCT, which groups by all output columns.
+            values.extend(outputs.iter().map(|output| output.value.clone()));
+        } else if let Some(output) = output_at_position(item, outputs) {
+            values.push(output.value.clone());
+        } else if is_column(Some(item)) {
+            let mut reference = LineageAccumulator::new();
+            pass.trace_expr(item, scope, &mut reference);
+            let is_identity = true;
+            values.push(reference.into_lineage(is_identity));
+        }
+    }
+    values
 }
 
 /// Returns true if `columns` include the whole primary key of the relation with this oid.

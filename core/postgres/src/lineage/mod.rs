@@ -337,31 +337,10 @@ impl<'a> LineagePass<'a> {
         outputs: &[TracedColumn],
     ) {
         match &node.node {
-            Some(NodeEnum::AConst(_)) => {
-                // A position counts as every output, so that statements which differ only in
-                // integers have the same facts. Only the search for computations on masks is exact.
-                let used_outputs = match masked::output_at_position(node, outputs) {
-                    Some(output) if self.masks.is_some() => std::slice::from_ref(output),
-                    _ => outputs,
-                };
-                for output in used_outputs {
-                    self.record_indirect_value_uses(usage, &output.value);
-                }
-            }
+            Some(NodeEnum::AConst(_)) => self.trace_output_position(usage, node, outputs),
             Some(NodeEnum::ColumnRef(reference)) => {
                 // An unqualified name can mean an output or an input column, so both are recorded.
-                let unqualified_name = match reference.fields.as_slice() {
-                    [name] => parse::as_string(name),
-                    _ => None,
-                };
-                let mut names_output = false;
-                for output in outputs {
-                    if unqualified_name == Some(output.name.as_str()) {
-                        self.record_indirect_value_uses(usage, &output.value);
-                        names_output = true;
-                    }
-                }
-
+                let names_output = self.trace_output_name(usage, reference, outputs);
                 let mut input = LineageAccumulator::new();
                 self.trace_expr(node, scope, &mut input);
                 // The name of an output need not also resolve to an input column.
@@ -382,6 +361,42 @@ impl<'a> LineagePass<'a> {
             }
             _ => self.trace_indirect_use(usage, Some(node), scope),
         }
+    }
+
+    /// Records the uses of a key that is the position of an output, as in `ORDER BY 2`.
+    fn trace_output_position(
+        &mut self,
+        usage: IndirectUse,
+        position: &Node,
+        outputs: &[TracedColumn],
+    ) {
+        // A position counts as every output, so that statements which differ only in integers have
+        // the same facts. Only the search for computations on masks is exact.
+        let used_outputs = match masked::output_at_position(position, outputs) {
+            Some(output) if self.masks.is_some() => std::slice::from_ref(output),
+            _ => outputs,
+        };
+        for output in used_outputs {
+            self.record_indirect_value_uses(usage, &output.value);
+        }
+    }
+
+    /// Records the uses of the `outputs` that `reference` names. Returns true if there are any.
+    fn trace_output_name(
+        &mut self,
+        usage: IndirectUse,
+        reference: &pb::ColumnRef,
+        outputs: &[TracedColumn],
+    ) -> bool {
+        let [field] = reference.fields.as_slice() else { return false };
+        let Some(name) = parse::as_string(field) else { return false };
+
+        let mut names_output = false;
+        for output in outputs.iter().filter(|output| output.name == name) {
+            self.record_indirect_value_uses(usage, &output.value);
+            names_output = true;
+        }
+        names_output
     }
 
     fn record_indirect_value_uses(&mut self, place: IndirectUse, value: &ValueLineage) {

@@ -148,26 +148,9 @@ impl MaskedSource<'_> {
 
         let mut select_list: Vec<String> = Vec::new();
         for column in &relation.columns {
-            let is_selected = self.selected.is_none_or(|names| names.contains(&column.name));
-            if !is_selected {
-                continue;
+            if self.selected.is_none_or(|names| names.contains(&column.name)) {
+                select_list.push(self.output_column_sql(column, &table, is_statistics));
             }
-            let name = quote_ident(&column.name);
-            let Some(mask) = self.masked.get(&column.name) else {
-                select_list.push(name);
-                continue;
-            };
-
-            let value = if is_statistics && !column.not_null {
-                // Even the presence of a statistic depends on the data, so show NULL.
-                let null_mask = ColumnMask { kind: MaskKind::Null, ..mask.clone() };
-                constant_mask_sql(column, &null_mask, &table)
-            } else if self.computed.contains(&column.name) {
-                mask_sql(relation, column, mask, &name)
-            } else {
-                constant_mask_sql(column, mask, &table)
-            };
-            select_list.push(format!("{value} AS {name}"));
         }
         select_list.extend(self.system_columns.iter().map(|name| (*name).to_owned()));
 
@@ -180,6 +163,23 @@ impl MaskedSource<'_> {
         let only = if self.only { "ONLY " } else { "" };
         let order_by = statistics_order_by(relation, sort_keys);
         format!("SELECT {} FROM {only}{table}{condition}{order_by}", select_list.join(", "))
+    }
+
+    /// Returns the select list item for a column of `table`: its name, or its mask under that name.
+    fn output_column_sql(&self, column: &Column, table: &str, is_statistics: bool) -> String {
+        let name = quote_ident(&column.name);
+        let Some(mask) = self.masked.get(&column.name) else { return name };
+
+        let value = if is_statistics && !column.not_null {
+            // Even the presence of a statistic depends on the data, so show NULL.
+            let null_mask = ColumnMask { kind: MaskKind::Null, ..mask.clone() };
+            constant_mask_sql(column, &null_mask, table)
+        } else if self.computed.contains(&column.name) {
+            mask_sql(self.relation, column, mask, &name)
+        } else {
+            constant_mask_sql(column, mask, table)
+        };
+        format!("{value} AS {name}")
     }
 }
 

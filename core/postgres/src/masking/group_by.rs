@@ -260,30 +260,42 @@ fn aggregate_ungroupable_column(
     let first_value_sql = format!("(pg_catalog.array_agg({reference}))[1]");
     let Some(first_value) = mask::parse_expression(&first_value_sql) else { return };
 
+    let is_reference = |node: &Node| referenced_column(entry, node).as_ref() == Some(&column.name);
     for target in targets {
-        let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
+        if let Some(NodeEnum::ResTarget(output)) = target.node.as_mut() {
+            replace_column_in_output(output, is_reference, &first_value, visible_name);
+        }
+    }
+}
 
-        // An output without an alias is named after its column, unless an operator is applied.
-        let mut is_named_after_column = true;
-        let mut pending: Vec<&mut Node> = target.val.as_deref_mut().into_iter().collect();
-        while let Some(operand) = pending.pop() {
-            if referenced_column(entry, operand).as_ref() == Some(&column.name) {
-                operand.node = Some(first_value.clone());
-                if is_named_after_column && target.name.is_empty() {
-                    visible_name.clone_into(&mut target.name);
-                }
-                continue;
+/// Replaces the references to a column in one output, also under casts and operators. If the
+/// output was named after that column, `column_name` becomes its alias.
+fn replace_column_in_output(
+    output: &mut pb::ResTarget,
+    is_reference: impl Fn(&Node) -> bool,
+    replacement: &NodeEnum,
+    column_name: &str,
+) {
+    // An output without an alias is named after its column, unless an operator is applied.
+    let mut is_named_after_column = true;
+    let mut pending: Vec<&mut Node> = output.val.as_deref_mut().into_iter().collect();
+    while let Some(operand) = pending.pop() {
+        if is_reference(&*operand) {
+            operand.node = Some(replacement.clone());
+            if is_named_after_column && output.name.is_empty() {
+                column_name.clone_into(&mut output.name);
             }
+            continue;
+        }
 
-            match operand.node.as_mut() {
-                Some(NodeEnum::TypeCast(cast)) => pending.extend(cast.arg.as_deref_mut()),
-                Some(NodeEnum::AExpr(operation)) => {
-                    is_named_after_column = false;
-                    pending.extend(operation.lexpr.as_deref_mut());
-                    pending.extend(operation.rexpr.as_deref_mut());
-                }
-                _ => {}
+        match operand.node.as_mut() {
+            Some(NodeEnum::TypeCast(cast)) => pending.extend(cast.arg.as_deref_mut()),
+            Some(NodeEnum::AExpr(operation)) => {
+                is_named_after_column = false;
+                pending.extend(operation.lexpr.as_deref_mut());
+                pending.extend(operation.rexpr.as_deref_mut());
             }
+            _ => {}
         }
     }
 }

@@ -52,6 +52,12 @@ impl NameResolver<'_> {
         }
 
         // No masked column may be read where the lineage does not show it, as in a function body.
+        self.base_columns_read(view, &facts).difference(&traced_sources).any(is_masked)
+    }
+
+    /// Returns the columns that the definition of `view` reads, according to its `facts`.
+    fn base_columns_read(&self, view: &Relation, facts: &StatementFacts) -> BTreeSet<SourceColumn> {
+        let mut columns = BTreeSet::new();
         for read in &facts.reads {
             let Some(relation) = self.catalog.relation_by_oid(read.oid) else { continue };
             // The base relations of a materialized view are followed instead of the view.
@@ -59,15 +65,12 @@ impl NameResolver<'_> {
                 continue;
             }
             for column in &relation.columns {
-                let source = SourceColumn { relation: relation.oid, column: column.number };
-                let is_untraced_read =
-                    read.columns.contains(&column.name) && !traced_sources.contains(&source);
-                if is_untraced_read && is_masked(&source) {
-                    return true;
+                if read.columns.contains(&column.name) {
+                    columns.insert(SourceColumn { relation: relation.oid, column: column.number });
                 }
             }
         }
-        false
+        columns
     }
 
     /// Returns the further relations that function bodies may have read when a materialized view

@@ -19,7 +19,7 @@ use crate::analyzer::{
     Analyzer, ClauseContext, FactCollector, MaskRewriter, NAME_COMPARISONS_MAX, NameResolver,
 };
 use crate::mask_sql::mask;
-use crate::names::scope::{ColumnLookup, RangeEntry, RangeSource, UNKNOWN_ALIAS};
+use crate::names::scope::{ColumnLookup, QueryLevel, RangeEntry, RangeSource, UNKNOWN_ALIAS};
 use crate::syntax_tree::parse;
 
 /// The work that the check of a rewrite may do, as a multiple of the limit for the client's SQL.
@@ -35,6 +35,27 @@ pub(crate) struct EntryMatches {
 }
 
 impl EntryMatches {
+    /// Returns the entries that a qualified reference counts as reading. `nearest` is the first
+    /// candidate.
+    ///
+    /// A mistake about scopes must not expose data (E7). A shadowed entry therefore counts as read
+    /// if the SQL cannot be rewritten, or if it is a write's target that could be reached.
+    fn counted_as_read(
+        &self,
+        nearest: &RangeEntry,
+        resolver: &NameResolver<'_>,
+        rewriter: &MaskRewriter<'_>,
+    ) -> Vec<&Rc<RangeEntry>> {
+        let mut read_entries: Vec<&Rc<RangeEntry>> = self.candidates.iter().collect();
+        for entry in &self.shadowed {
+            let exposes_target = rewriter.masks.is_some() && entry.target && !nearest.replaced;
+            if resolver.reads_all_scopes || exposes_target {
+                read_entries.push(entry);
+            }
+        }
+        read_entries
+    }
+
     pub(crate) fn all(&self) -> impl Iterator<Item = &Rc<RangeEntry>> {
         self.candidates.iter().chain(&self.shadowed)
     }
@@ -60,6 +81,50 @@ fn all_entries_have_column(entries: &EntryMatches, name: &str) -> bool {
         ColumnLookup::System(_) | ColumnLookup::Maybe | ColumnLookup::None => false,
     };
     entries.all().all(has_column)
+}
+
+impl ColumnMatches {
+    /// Adds the entries of `level` that have the column `name`, which an inner level shadows.
+    fn add_shadowed_level(&mut self, level: &QueryLevel, name: &str) {
+        for entry in level.entries.iter().filter(|entry| entry.unqualified) {
+            if !matches!(entry.look_up_column(name), ColumnLookup::None | ColumnLookup::Maybe) {
+                self.entries.shadowed.push(Rc::clone(entry));
+            }
+        }
+    }
+
+    /// Adds the entries of `level` that have the column `name` as candidates. Returns true if an
+    /// entry of this level may supply the column.
+    fn add_visible_level(
+        &mut self,
+        level: &QueryLevel,
+        name: &str,
+        is_rewritten_sql: bool,
+    ) -> bool {
+        self.has_other_source |= level.outputs_visible;
+
+        let mut may_have_column = false;
+        let mut has_ordinary_column = false;
+        for entry in level.entries.iter().filter(|entry| entry.unqualified) {
+            match entry.look_up_column(name) {
+                ColumnLookup::None => continue,
+                ColumnLookup::Maybe => self.has_other_source = true,
+                // A system column is not certain: joins hide them, and views have none.
+                ColumnLookup::System(_) => self.entries.candidates.push(Rc::clone(entry)),
+                ColumnLookup::Column(_) | ColumnLookup::Derived => {
+                    self.entries.candidates.push(Rc::clone(entry));
+                    has_ordinary_column = true;
+                }
+            }
+            may_have_column = true;
+        }
+
+        // In rewritten SQL, every masking subselect counts as another source, but it cannot make a
+        // name skip this level.
+        let is_certain = !self.has_other_source || is_rewritten_sql;
+        self.is_column |= has_ordinary_column && is_certain && !level.partly_visible;
+        may_have_column
+    }
 }
 
 impl Analyzer<'_> {
@@ -120,34 +185,19 @@ impl Analyzer<'_> {
         written: &[String],
     ) {
         let Some(nearest) = entries.candidates.first() else { return };
-
-        // PostgreSQL reads `x.f` as the call `f(x)` if x has no column f.
-        // PL/pgSQL does not: a variable has the field, or the function fails.
-        let is_variable = entries.all().all(|entry| self.resolver.is_plpgsql_variable(entry));
-        let mut is_function = false;
-        if let Some(name) = name
-            && !is_variable
-            && !all_entries_have_column(entries, name)
-        {
-            is_function = self.record_dot_notation_call(name);
-        }
-
-        // A mistake about scopes must not expose data (E7). A shadowed entry therefore counts as
-        // read if the SQL cannot be rewritten, or if it is a write's target that could be reached.
-        let mut read_entries: Vec<&Rc<RangeEntry>> = entries.candidates.iter().collect();
-        for entry in &entries.shadowed {
-            let exposes_target = self.rewriter.masks.is_some() && entry.target && !nearest.replaced;
-            if self.resolver.reads_all_scopes || exposes_target {
-                read_entries.push(entry);
-            }
-        }
-
+        let read_entries = entries.counted_as_read(nearest, &self.resolver, &self.rewriter);
         let Some(name) = name else {
             for entry in read_entries {
                 self.record_whole_row_read(entry);
             }
             return;
         };
+
+        // PostgreSQL reads `x.f` as the call `f(x)` if x has no column f.
+        // PL/pgSQL does not: a variable has the field, or the function fails.
+        let is_variable = entries.all().all(|entry| self.resolver.is_plpgsql_variable(entry));
+        let may_be_call = !is_variable && !all_entries_have_column(entries, name);
+        let is_function = may_be_call && self.record_dot_notation_call(name);
 
         for (index, entry) in read_entries.into_iter().enumerate() {
             let is_nearest = index == 0;
@@ -207,28 +257,14 @@ impl Analyzer<'_> {
     /// Resolves a name without a qualifier, which can mean a column or a whole row.
     fn resolve_unqualified_column(&mut self, reference: &mut pb::ColumnRef, name: &str) {
         let Self { resolver, collector, rewriter, .. } = self;
-        let columns = resolver.columns_named(name);
-        let mut rows = resolver.whole_rows_named(name);
-
-        // PostgreSQL looks for a column in all scopes first, and then for a whole row.
-        if columns.is_column {
-            rows.shadowed.append(&mut rows.candidates);
-        } else if !rows.candidates.is_empty() {
-            // This lookup marks the query as correlated if the row is from an enclosing query.
-            resolver.nearest_entry(None, name);
-        } else if columns.entries.candidates.is_empty() && !columns.has_other_source {
-            collector.mark_opaque(OpaqueReason::UnknownColumn(name.to_owned()));
-        }
+        let (columns, rows) = resolver.columns_and_rows_named(name, collector);
 
         // A mistake about scopes must not expose a masked write target (E7). Either the name is
         // bound to its inner entry, or the shadowed entries count as read too.
         let exposes_target =
             resolver.shadows_masked_target(name, &columns.entries, &rows, rewriter);
-        let mut reads_shadowed = resolver.reads_all_scopes;
-        if !reads_shadowed && exposes_target {
-            let is_bound = self.bind_to_inner_entry(reference, &columns, name);
-            reads_shadowed = !is_bound;
-        }
+        let reads_shadowed = resolver.reads_all_scopes
+            || (exposes_target && !self.bind_to_inner_entry(reference, &columns, name));
 
         let mut column_entries = columns.entries.candidates;
         let mut row_entries = rows.candidates;
@@ -246,14 +282,12 @@ impl Analyzer<'_> {
                     let nearest_reference = is_nearest.then_some(written.as_slice());
                     self.record_column_read(entry, &column, nearest_reference);
                 }
-                ColumnLookup::System(column) => self.resolver.resolve_system_column(
-                    entry,
-                    &column,
-                    is_nearest,
-                    &mut self.collector,
-                    &mut self.rewriter,
-                    &self.clause,
-                ),
+                ColumnLookup::System(column) => {
+                    let Self { resolver, collector, rewriter, clause, .. } = self;
+                    resolver.resolve_system_column(
+                        entry, &column, is_nearest, collector, rewriter, clause,
+                    );
+                }
                 ColumnLookup::Derived | ColumnLookup::Maybe | ColumnLookup::None => {}
             }
         }
@@ -446,40 +480,40 @@ impl NameResolver<'_> {
                 continue;
             }
             // Once an inner level certainly has the column, it shadows the outer levels.
-            let is_shadowed = matches.is_column;
-            if level.outputs_visible && !is_shadowed {
-                matches.has_other_source = true;
+            if matches.is_column {
+                matches.add_shadowed_level(level, name);
+                continue;
             }
-
-            let mut level_has_column = false;
-            for entry in level.entries.iter().filter(|entry| entry.unqualified) {
-                match entry.look_up_column(name) {
-                    ColumnLookup::None => {}
-                    ColumnLookup::Maybe if is_shadowed => {}
-                    _ if is_shadowed => matches.entries.shadowed.push(Rc::clone(entry)),
-                    ColumnLookup::Maybe => {
-                        matches.has_other_source = true;
-                        outermost_depth = depth;
-                    }
-                    lookup => {
-                        // A system column is not certain: joins hide them, and views have none.
-                        level_has_column |= !matches!(lookup, ColumnLookup::System(_));
-                        matches.entries.candidates.push(Rc::clone(entry));
-                        outermost_depth = depth;
-                    }
-                }
-            }
-
-            // In rewritten SQL, every masking subselect counts as another source, but it cannot
-            // make a name skip this level.
-            let is_certain = !matches.has_other_source || self.checks_rewrite;
-            if level_has_column && is_certain && !level.partly_visible {
-                matches.is_column = true;
+            let may_be_source = matches.add_visible_level(level, name, self.checks_rewrite);
+            if may_be_source {
+                outermost_depth = depth;
             }
         }
 
         self.mark_correlated(outermost_depth);
         matches
+    }
+
+    /// Returns the columns and the whole rows that an unqualified name can mean. Marks the
+    /// statement as opaque if the name has no meaning.
+    fn columns_and_rows_named(
+        &mut self,
+        name: &str,
+        collector: &mut FactCollector,
+    ) -> (ColumnMatches, EntryMatches) {
+        let columns = self.columns_named(name);
+        let mut rows = self.whole_rows_named(name);
+
+        // PostgreSQL looks for a column in all scopes first, and then for a whole row.
+        if columns.is_column {
+            rows.shadowed.append(&mut rows.candidates);
+        } else if !rows.candidates.is_empty() {
+            // This lookup marks the query as correlated if the row is from an enclosing query.
+            self.nearest_entry(None, name);
+        } else if columns.entries.candidates.is_empty() && !columns.has_other_source {
+            collector.mark_opaque(OpaqueReason::UnknownColumn(name.to_owned()));
+        }
+        (columns, rows)
     }
 
     /// Returns whether `entry` cannot be replaced and has the masked column `column`. `None` stands for any column.

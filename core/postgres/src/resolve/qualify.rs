@@ -354,17 +354,21 @@ impl PendingQualifiers {
         // A name in a DO block has an offset in the value of a string constant. Only between dollar
         // quotes is that value the same as its text. A `$` in the schema could end the quotes.
         for ((constant_start, offset), schema) in self.in_blocks {
-            let constant = text.get(constant_start..).unwrap_or_default();
-            let tag_length =
-                constant.strip_prefix('$').and_then(|after_dollar| after_dollar.find('$'));
-            let body_start = match tag_length {
-                Some(length) if !schema.contains('$') => constant_start + length + "$$".len(),
+            let body_start = match Self::dollar_quoted_body_start(text, constant_start) {
+                Some(body_start) if !schema.contains('$') => body_start,
                 _ => return Err(unplaced("an unqualified name in a DO block without $$")),
             };
             qualifiers.insert(body_start + offset, schema);
         }
 
         Ok(qualifiers)
+    }
+
+    /// Returns the offset after the `$tag$` that opens the string constant at `constant_start`, or
+    /// `None` if that constant is not in dollar quotes.
+    fn dollar_quoted_body_start(text: &str, constant_start: usize) -> Option<usize> {
+        let tag_length = text.get(constant_start..)?.strip_prefix('$')?.find('$')?;
+        Some(constant_start + tag_length + "$$".len())
     }
 
     /// Returns the byte offset of the statement with this `number`, which starts at 1.

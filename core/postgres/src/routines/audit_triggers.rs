@@ -196,39 +196,59 @@ impl<'t> TriggerBodyScan<'_, 't> {
         // Dynamic SQL has its values elsewhere in the statement.
         let is_dynamic = statement.iter().any(|token| token == "execute");
         let dynamic_source = if is_dynamic { Some(statement) } else { None };
-        let has_values = source.first().is_some_and(|token| token == "values");
-        let first_row = if has_values && !is_dynamic {
-            parse_paren_list(statement, source_start + 1)
-        } else {
-            None
-        };
+        let first_row =
+            if is_dynamic { None } else { Self::first_values_row(statement, source_start) };
 
         for relation in relations {
             let names: Vec<String> = match &column_list {
                 Some(listed) if !is_dynamic => listed.iter().map(|name| name.concat()).collect(),
                 _ => relation.columns.iter().map(|column| column.name.to_lowercase()).collect(),
             };
-
-            if let Some((values, _)) = &first_row
-                && values.len() <= names.len()
-                && !values.iter().any(|value| is_row_star(value))
-            {
-                // Each value fills the column at its position.
-                for (name, value) in names.iter().zip(values) {
-                    let columns = columns_matching(relation, |column| column == name);
-                    writes.push(StoredColumns { columns, source_tokens: value, by_name: false });
-                }
-            } else {
-                // The positions are unknown, so the whole statement is the source of every column.
-                let is_filled = |column: &str| names.iter().any(|name| name == column);
-                let columns = columns_matching(relation, is_filled);
-                writes.push(StoredColumns { columns, source_tokens: statement, by_name: true });
-            }
-
+            writes.extend(Self::inserted_columns(
+                relation,
+                &names,
+                first_row.as_deref(),
+                statement,
+            ));
             if let Some(set_clause) = set_clause {
                 writes.extend(set_clause_columns(relation, set_clause, dynamic_source));
             }
         }
+    }
+
+    /// Returns the values of the first row, if a VALUES list begins at token `start`.
+    fn first_values_row(statement: &'t [String], start: usize) -> Option<Vec<&'t [String]>> {
+        if statement.get(start)? != "values" {
+            return None;
+        }
+        let (values, _) = parse_paren_list(statement, start + 1)?;
+        Some(values)
+    }
+
+    /// Pairs the columns `names` of `relation` with the tokens from which an INSERT fills them.
+    fn inserted_columns(
+        relation: &Relation,
+        names: &[String],
+        first_row: Option<&[&'t [String]]>,
+        statement: &'t [String],
+    ) -> Vec<StoredColumns<'t>> {
+        if let Some(values) = first_row
+            && values.len() <= names.len()
+            && !values.iter().any(|value| is_row_star(value))
+        {
+            // Each value fills the column at its position.
+            let mut writes = Vec::new();
+            for (name, &value) in names.iter().zip(values) {
+                let columns = columns_matching(relation, |column| column == name);
+                writes.push(StoredColumns { columns, source_tokens: value, by_name: false });
+            }
+            return writes;
+        }
+
+        // The positions are unknown, so the whole statement is the source of every column.
+        let is_filled = |column: &str| names.iter().any(|name| name == column);
+        let columns = columns_matching(relation, is_filled);
+        vec![StoredColumns { columns, source_tokens: statement, by_name: true }]
     }
 
     /// Returns the tokens that follow the `DO UPDATE` of an upsert, if there is one.

@@ -61,33 +61,15 @@ impl Analyzer<'_> {
             }
         }
 
-        let Self { resolver, script, collector, rewriter, clause, .. } = self;
         let name = name_parts.last().map_or("", String::as_str);
-
-        // A temporary relation can take over a sequence name that a body leaves unqualified.
-        if clause.in_body
-            && matches!(name, "nextval" | "currval")
-            && let Some(argument) = call.args.first().and_then(parse::string_constant)
-            && !argument.contains('.')
-        {
-            let sequence = named_relations::normalize_identifier(argument);
-            if resolver.names.temp_relations.contains(&sequence) {
-                collector.record_stale_name(&sequence);
+        let Self { resolver, script, collector, rewriter, clause, .. } = self;
+        collector.record_effects_of_arguments(name, &call.args, resolver, clause);
+        match name {
+            "set_config" => collector.analyze_set_config(&call.args, resolver, script, clause),
+            "current_setting" => {
+                collector.analyze_current_setting_call(&mut call.args, resolver, rewriter, clause);
             }
-        }
-
-        // Constant arguments take one advisory lock, however many rows there are.
-        if !call.args.iter().all(is_const_or_param) {
-            collector.check_advisory_lock(name, resolver, clause);
-        }
-        let persists_data = persisted_reads::call_persists_data(name, &call.args);
-        collector.record_persisted_rows(persists_data, clause);
-
-        if name == "set_config" {
-            collector.analyze_set_config(&call.args, resolver, script, clause);
-        }
-        if name == "current_setting" {
-            collector.analyze_current_setting_call(&mut call.args, resolver, rewriter, clause);
+            _ => {}
         }
 
         call.children(self);
@@ -261,16 +243,8 @@ impl FactCollector {
             args.iter().any(|arg| matches!(arg.node, Some(NodeEnum::NamedArgExpr(_))));
         let name_arg = if has_named_args { None } else { args.first() };
 
-        // The name may be a bare parameter, but a cast could turn its value into another name. Only
-        // the parameters of the client's own SQL get their values from Bind.
-        let is_client_sql = !clause.in_body && !resolver.is_inside_view();
-        let parameter_index = match name_arg.and_then(|arg| arg.node.as_ref()) {
-            Some(NodeEnum::ParamRef(parameter)) if is_client_sql => {
-                usize::try_from(parameter.number - 1).ok()
-            }
-            _ => None,
-        };
-
+        let parameter_index =
+            name_arg.and_then(|arg| Self::bind_parameter_index(arg, resolver, clause));
         let bound_name = match (parameter_index, &resolver.names.hints.parameters) {
             // The statement is only prepared, and will be decided again with its values.
             (Some(_), ParameterValues::Unbound) => {
@@ -297,15 +271,64 @@ impl FactCollector {
         // Otherwise any setting may change, including the search path.
         self.rare_sql.insert(RareSql::ComputedSettingName);
         self.invalidate_name_resolution(script);
-        let reason = if parameter_index.is_some() {
+        let is_parameter = parameter_index.is_some();
+        self.mark_opaque(Self::unknown_setting_name_reason(is_parameter));
+    }
+
+    /// Returns the 0-based index of `arg` if it is a bare parameter that gets its value from Bind.
+    /// Only those of the client's own SQL do. A cast could turn the value into another one.
+    fn bind_parameter_index(
+        arg: &pg_query::Node,
+        resolver: &NameResolver<'_>,
+        clause: &ClauseContext,
+    ) -> Option<usize> {
+        let is_client_sql = !clause.in_body && !resolver.is_inside_view();
+        match &arg.node {
+            Some(NodeEnum::ParamRef(parameter)) if is_client_sql => {
+                usize::try_from(parameter.number - 1).ok()
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns why a call of `set_config` with an unknown setting name is opaque.
+    fn unknown_setting_name_reason(is_parameter: bool) -> OpaqueReason {
+        if is_parameter {
             // A newer catalog would not help, so this is not a reason about the session.
             OpaqueReason::UnknownNode(
                 "set_config with a parameter that is no setting's name, or beside a table,".into(),
             )
         } else {
             OpaqueReason::Session("set_config with a setting name that is not a constant".into())
-        };
-        self.mark_opaque(reason);
+        }
+    }
+
+    /// Records the effects that a call of the function `name` has because of its arguments.
+    fn record_effects_of_arguments(
+        &mut self,
+        name: &str,
+        args: &[pg_query::Node],
+        resolver: &mut NameResolver<'_>,
+        clause: &ClauseContext,
+    ) {
+        // A temporary relation can take over a sequence name that a body leaves unqualified.
+        if clause.in_body
+            && matches!(name, "nextval" | "currval")
+            && let Some(argument) = args.first().and_then(parse::string_constant)
+            && !argument.contains('.')
+        {
+            let sequence = named_relations::normalize_identifier(argument);
+            if resolver.names.temp_relations.contains(&sequence) {
+                self.record_stale_name(&sequence);
+            }
+        }
+
+        // Constant arguments take one advisory lock, however many rows there are.
+        if !args.iter().all(is_const_or_param) {
+            self.check_advisory_lock(name, resolver, clause);
+        }
+        let persists_data = persisted_reads::call_persists_data(name, args);
+        self.record_persisted_rows(persists_data, clause);
     }
 
     /// Records that a setting changes.

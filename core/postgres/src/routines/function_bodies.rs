@@ -4,6 +4,7 @@
 //! queries, an aggregate of harmless functions, and a C function that is known to only compute. The
 //! reads of a body count as reads of the calling statement.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
@@ -11,6 +12,7 @@ use writ_model::catalog::FIRST_USER_OID;
 use writ_model::implicit_code::FunctionBody;
 use writ_model::{Function, OpaqueReason, StatementFacts, StatementKind};
 
+use crate::analyzer::state::FunctionBodyCache;
 use crate::analyzer::{
     Analyzer, CodeTracker, FactCollector, MaskRewriter, NameResolver, ScriptEffects,
 };
@@ -94,6 +96,52 @@ impl Analyzer<'_> {
     }
 }
 
+/// The part of a [`FunctionBodyCache`] that is valid only under one name resolution state.
+struct CachedResults {
+    session: Option<NameContext>,
+    provisional: Vec<u32>,
+    facts_by_oid: BTreeMap<u32, Option<Rc<StatementFacts>>>,
+}
+
+impl FunctionBodyCache {
+    /// Caches the facts of the function `oid`. `cycle_start` is the number of provisional results
+    /// that existed before its analysis.
+    ///
+    /// While a cycle of calls is still being analysed, the cached facts are provisional. Once it is
+    /// complete, all of its functions get the facts of the first one.
+    fn cache_facts(&mut self, oid: u32, facts: Option<&Rc<StatementFacts>>, cycle_start: usize) {
+        self.facts_by_oid.insert(oid, facts.cloned());
+        let is_inside_cycle = !self.recursive.is_empty();
+        if is_inside_cycle {
+            self.provisional.push(oid);
+        } else {
+            for member in self.provisional.split_off(cycle_start) {
+                self.facts_by_oid.insert(member, facts.cloned());
+            }
+        }
+    }
+
+    /// Makes callees resolve names with `names`. If that is a change, the results that are cached
+    /// so far do not apply, so they are removed and returned.
+    fn switch_names(&mut self, names: &NameContext) -> Option<CachedResults> {
+        if self.session.as_ref() == Some(names) {
+            return None;
+        }
+        Some(CachedResults {
+            session: self.session.replace(names.clone()),
+            provisional: std::mem::take(&mut self.provisional),
+            facts_by_oid: std::mem::take(&mut self.facts_by_oid),
+        })
+    }
+
+    /// Puts back the results that [`Self::switch_names`] removed.
+    fn restore_results(&mut self, results: CachedResults) {
+        self.session = results.session;
+        self.provisional = results.provisional;
+        self.facts_by_oid = results.facts_by_oid;
+    }
+}
+
 impl CodeTracker {
     /// Returns the reads and calls of a function, or `None` if it may do anything else.
     pub(crate) fn function_facts_if_read_only(
@@ -127,9 +175,22 @@ impl CodeTracker {
         }
         let cost = usize::from(has_body);
 
-        // Enter the function. Its caller's state is restored after the analysis.
-        self.bodies.in_progress.insert(oid);
         let cycle_start = self.bodies.provisional.len();
+        let facts = self.analyze_callee(oid, cost, resolver, script);
+        self.bodies.cache_facts(oid, facts.as_ref(), cycle_start);
+        facts
+    }
+
+    /// Analyses a function while it is marked as in progress, and then restores its caller's state.
+    /// `cost` is charged to the limits on the depth and the number of bodies.
+    fn analyze_callee(
+        &mut self,
+        oid: u32,
+        cost: usize,
+        resolver: &mut NameResolver<'_>,
+        script: &ScriptEffects,
+    ) -> Option<Rc<StatementFacts>> {
+        self.bodies.in_progress.insert(oid);
         self.bodies.depth += cost;
         self.bodies.analyzed_count += cost;
         let allowed = compiled_functions::trusted_dynamic_sql_callees(resolver.catalog, oid);
@@ -141,19 +202,6 @@ impl CodeTracker {
         self.bodies.depth -= cost;
         self.bodies.in_progress.remove(&oid);
         self.bodies.recursive.remove(&oid);
-
-        // While a cycle of calls is still being analysed, the cached facts are provisional. Once it
-        // is complete, all of its functions get the facts of the first one.
-        self.bodies.facts_by_oid.insert(oid, facts.clone());
-        let is_inside_cycle = !self.bodies.recursive.is_empty();
-        if is_inside_cycle {
-            self.bodies.provisional.push(oid);
-        } else {
-            let cycle = self.bodies.provisional.split_off(cycle_start);
-            for member in cycle {
-                self.bodies.facts_by_oid.insert(member, facts.clone());
-            }
-        }
         facts
     }
 
@@ -290,32 +338,21 @@ impl CodeTracker {
         // A body cannot be rewritten, so each name counts with all its possible meanings.
         analyzer.resolver.reads_all_scopes = true;
 
-        // Lend the cache of function bodies to the new analyser.
-        let allowed_callees = self.bodies.allowed.clone();
-        std::mem::swap(&mut analyzer.code.bodies, &mut self.bodies);
-
-        // Callees resolve names with this body's search path, so results that were cached under
-        // another one are set aside. A body resolved at creation has no path of its own.
+        // Callees resolve names with this body's search path. A body that was resolved at creation
+        // has no path of its own, unless the function sets one.
         let has_own_path = !resolved || !names.search_path.is_empty();
-        let bodies = &mut analyzer.code.bodies;
-        let mut caller_state = None;
-        if has_own_path && bodies.session.as_ref() != Some(names) {
-            let session = bodies.session.replace(names.clone());
-            let provisional = std::mem::take(&mut bodies.provisional);
-            let facts_by_oid = std::mem::take(&mut bodies.facts_by_oid);
-            caller_state = Some((session, provisional, facts_by_oid));
-        }
+        let caller_results = if has_own_path { self.bodies.switch_names(names) } else { None };
+        let allowed_callees = self.bodies.allowed.clone();
 
+        // The new analyser borrows the cache of function bodies while it runs.
+        std::mem::swap(&mut analyzer.code.bodies, &mut self.bodies);
         let has_only_queries = work(&mut analyzer);
         analyzer.record_implicit_code();
-
-        // Restore the caller's results, and take the cache back.
-        if let Some((session, provisional, facts_by_oid)) = caller_state {
-            analyzer.code.bodies.session = session;
-            analyzer.code.bodies.provisional = provisional;
-            analyzer.code.bodies.facts_by_oid = facts_by_oid;
-        }
         std::mem::swap(&mut analyzer.code.bodies, &mut self.bodies);
+
+        if let Some(results) = caller_results {
+            self.bodies.restore_results(results);
+        }
         resolver.too_deep |= analyzer.resolver.too_deep;
 
         // The calls that this function is trusted to make do not count as opaque.

@@ -306,7 +306,6 @@ impl Analyzer<'_> {
     /// uses.
     pub(super) fn record_casts_and_domain_checks(&mut self) {
         let Self { resolver, script, collector, code, .. } = self;
-        let catalog = resolver.catalog;
 
         // Complete the set of named types. Those of a new table count only if something is written.
         let write_kinds = [Kind::Insert, Kind::Update, Kind::Merge, Kind::CopyIn, Kind::Unknown];
@@ -316,55 +315,22 @@ impl Analyzer<'_> {
         }
         code.add_domain_base_types(resolver);
 
-        // A new relation may have columns of any type that was read.
-        let may_fill_new_relation = is_write && script.has_ddl;
-
         let (casts, domains) = code.casts_and_domains_with_effects(resolver, script);
         if casts.is_empty() && domains.is_empty() {
             return;
         }
 
-        // Find the column types of the relations that are read or written. A named row type counts
-        // as written, because its values can be made without the relation.
-        let mut written_oids: Vec<u32> =
-            collector.written_columns().into_iter().map(|written| written.oid).collect();
-        for relation in catalog.relations() {
-            if code.implicit_uses.types.contains(&relation.name) {
-                written_oids.push(relation.oid);
-            }
-        }
-        let mut used_oids = collector.read_oids();
-        used_oids.extend(&written_oids);
-        let used_types = resolver.column_and_component_types(&used_oids);
-        let written_types = resolver.column_and_component_types(&written_oids);
+        // A new relation may have columns of any type that was read.
+        let may_fill_new_relation = is_write && script.has_ddl;
+        let column_types = UsedColumnTypes::find(code, collector, resolver);
 
-        // A cast can run if values of both its types can occur.
         for cast in casts {
-            let can_occur = |type_name: &str| {
-                let (_, unqualified) = split_type_name(type_name);
-                // The server's own types are printed without a schema.
-                let is_builtin = !type_name.contains('.');
-                is_builtin
-                    || used_types.contains_key(type_name)
-                    || self.code.implicit_uses.types.contains(&unqualified)
-            };
-            if can_occur(&cast.source) && can_occur(&cast.target) {
+            if column_types.can_run_cast(cast, &self.code) {
                 self.record_user_function_call(cast.function);
             }
         }
-
-        // A domain's checks run when a value is made. A column that is only read leads to that if
-        // the domain is nested in another value, or if values may be converted.
         for domain in domains {
-            let (_, unqualified) = split_type_name(&domain.name);
-            let uses = &self.code.implicit_uses;
-            let is_named = uses.types.contains(&unqualified);
-            let is_written = written_types.contains_key(&domain.name);
-            let may_convert = uses.has_coercion || may_fill_new_relation;
-            let is_made_by_read =
-                used_types.get(&domain.name).is_some_and(|is_nested| *is_nested || may_convert);
-
-            if is_named || is_written || is_made_by_read {
+            if column_types.can_run_domain_checks(domain, &self.code, may_fill_new_relation) {
                 for oid in &domain.functions {
                     self.record_user_function_call(*oid);
                 }
@@ -396,6 +362,66 @@ impl Analyzer<'_> {
                 }
             }
         }
+    }
+}
+
+/// The types in the relations that a query string uses. Each type's flag is true if the type is
+/// nested in another value.
+struct UsedColumnTypes {
+    read_or_written: BTreeMap<String, bool>,
+    written: BTreeMap<String, bool>,
+}
+
+impl UsedColumnTypes {
+    /// Finds the column types of the relations that are read or written.
+    fn find(code: &CodeTracker, collector: &FactCollector, resolver: &NameResolver<'_>) -> Self {
+        let mut written_oids: Vec<u32> =
+            collector.written_columns().into_iter().map(|written| written.oid).collect();
+        // A named row type counts as written, because its values can be made without the relation.
+        for relation in resolver.catalog.relations() {
+            if code.implicit_uses.types.contains(&relation.name) {
+                written_oids.push(relation.oid);
+            }
+        }
+
+        let mut used_oids = collector.read_oids();
+        used_oids.extend(&written_oids);
+        Self {
+            read_or_written: resolver.column_and_component_types(&used_oids),
+            written: resolver.column_and_component_types(&written_oids),
+        }
+    }
+
+    /// Returns true if values of both types of `cast` can occur.
+    fn can_run_cast(&self, cast: &UserCast, code: &CodeTracker) -> bool {
+        let can_occur = |type_name: &str| {
+            let (_, unqualified) = split_type_name(type_name);
+            // The server's own types are printed without a schema.
+            let is_builtin = !type_name.contains('.');
+            is_builtin
+                || self.read_or_written.contains_key(type_name)
+                || code.implicit_uses.types.contains(&unqualified)
+        };
+        can_occur(&cast.source) && can_occur(&cast.target)
+    }
+
+    /// Returns true if a value of `domain` can be made, which runs its checks.
+    fn can_run_domain_checks(
+        &self,
+        domain: &UserDomain,
+        code: &CodeTracker,
+        may_fill_new_relation: bool,
+    ) -> bool {
+        let (_, unqualified) = split_type_name(&domain.name);
+        let is_named = code.implicit_uses.types.contains(&unqualified);
+        if is_named || self.written.contains_key(&domain.name) {
+            return true;
+        }
+
+        // A column that is only read leads to a new value if the domain is nested in another value,
+        // or if values may be converted.
+        let Some(&is_nested) = self.read_or_written.get(&domain.name) else { return false };
+        is_nested || code.implicit_uses.has_coercion || may_fill_new_relation
     }
 }
 
@@ -523,19 +549,29 @@ impl NameResolver<'_> {
     /// Returns the row types of `relations`, their user-defined column types, and the components of
     /// those. Each type's flag is true if the type is nested in another value.
     fn column_and_component_types(&self, relations: &[u32]) -> BTreeMap<String, bool> {
-        const NESTED: bool = true;
-        const NOT_NESTED: bool = false;
-
-        let mut pending = Vec::new();
+        let mut column_types = Vec::new();
         let mut row_types = Vec::new();
         for oid in relations {
             let Some(relation) = self.catalog.relation_by_oid(*oid) else { continue };
-            for column in &relation.columns {
-                pending.push((column.type_name.clone(), NOT_NESTED));
-            }
+            column_types.extend(relation.columns.iter().map(|column| column.type_name.clone()));
             row_types.push(format!("{}.{}", relation.schema, relation.name));
         }
 
+        let mut types = self.user_types_with_components(column_types);
+        for row_type in row_types {
+            let is_nested = true;
+            types.insert(row_type, is_nested);
+        }
+        types
+    }
+
+    /// Returns the user-defined types among `type_names` and their components. Each type's flag is
+    /// true if the type is nested in another value.
+    fn user_types_with_components(&self, type_names: Vec<String>) -> BTreeMap<String, bool> {
+        const NESTED: bool = true;
+        const NOT_NESTED: bool = false;
+
+        let mut pending: Vec<_> = type_names.into_iter().map(|name| (name, NOT_NESTED)).collect();
         let mut types: BTreeMap<String, bool> = BTreeMap::new();
         while let Some((type_name, is_in_other_value)) = pending.pop() {
             // The server's own types are printed without a schema.
@@ -567,10 +603,6 @@ impl NameResolver<'_> {
                 pending.push((domain.base.clone(), is_nested));
             }
             types.insert(base_name, is_nested);
-        }
-
-        for row_type in row_types {
-            types.insert(row_type, NESTED);
         }
         types
     }

@@ -136,6 +136,25 @@ fn split_words(text: &str) -> impl Iterator<Item = &str> {
 fn variable_initializers(text: &str) -> Option<Vec<SqlFragment>> {
     let words = scan_words(text)?;
     let mut initializers = Vec::new();
+
+    // The value extends from the assignment operator to the end of the declaration.
+    for declaration in possible_declarations(&words)? {
+        if !declares_cursor(declaration)
+            && let Some(operator) = declaration.iter().find(|word| is_assignment(word))
+            && let Some(last) = declaration.last()
+        {
+            let value = text.get(operator.end..last.end)?;
+            initializers.push(SqlFragment::Value(value.to_owned()));
+        }
+    }
+    Some(initializers)
+}
+
+/// Returns each run of a PL/pgSQL body's `words` that may be the declaration of a variable.
+fn possible_declarations<'w, 't>(
+    words: &'w [ScannedWord<'t>],
+) -> Option<Vec<&'w [ScannedWord<'t>]>> {
+    let mut declarations = Vec::new();
     let mut is_in_declare_section = false;
 
     // A semicolon ends a declaration wherever it stands.
@@ -145,7 +164,6 @@ fn variable_initializers(text: &str) -> Option<Vec<SqlFragment>> {
         }
 
         // A declaration is a whole statement of a DECLARE section, or follows that keyword.
-        let mut declarations = Vec::new();
         if is_in_declare_section && !starts_with_keywords(statement, &["declare"]) {
             declarations.push(statement);
         }
@@ -158,20 +176,8 @@ fn variable_initializers(text: &str) -> Option<Vec<SqlFragment>> {
                 is_in_declare_section |= !is_empty_section;
             }
         }
-
-        // The value extends from the assignment operator to the end of the declaration.
-        for declaration in declarations {
-            if !declares_cursor(declaration)
-                && let Some(operator) = declaration.iter().find(|word| is_assignment(word))
-                && let Some(last) = declaration.last()
-            {
-                let value = text.get(operator.end..last.end)?;
-                initializers.push(SqlFragment::Value(value.to_owned()));
-            }
-        }
     }
-
-    Some(initializers)
+    Some(declarations)
 }
 
 /// Returns true if `words` start with `keywords`, in any case.

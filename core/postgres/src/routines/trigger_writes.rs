@@ -301,20 +301,8 @@ fn add_body_effects<'c>(
     effects: &mut TriggerEffects,
     pending_calls: &mut Vec<CodeCall<'c>>,
 ) {
-    let CodeCall { function, is_deferrable, .. } = call;
-
-    // dblink writes on a connection of its own, which commits by itself.
-    effects.is_unmeasurable |= text.to_lowercase().contains("dblink");
-    // The client can change the search path before the commit.
-    effects.is_unmeasurable |= is_deferrable
-        && !has_own_search_path(catalog, function.oid)
-        && depends_on_search_path(text, catalog, names);
-
-    // The row counts miss a TRUNCATE, and any change that happens as late as the commit.
-    let facts = analyze_body(function, text, catalog, names);
-    let may_change_rows = facts.as_ref().is_none_or(changes_existing_rows);
-    effects.is_unmeasurable |= facts.as_ref().is_some_and(truncates_table);
-    effects.is_unmeasurable |= is_deferrable && may_change_rows;
+    let facts = analyze_body(call.function, text, catalog, names);
+    effects.is_unmeasurable |= is_body_unmeasurable(call, text, facts.as_ref(), catalog, names);
 
     // The functions that the body calls are examined later.
     if let Some(facts) = &facts {
@@ -328,13 +316,42 @@ fn add_body_effects<'c>(
         None => guess_writes_from_words(call, text, catalog),
     };
     for (oid, columns) in writes {
-        effects.is_unmeasurable |= has_foreign_rows(catalog, oid);
-        // A rule can turn one write into another.
-        effects.is_unmeasurable |=
-            is_deferrable && catalog.relation_hooks(oid).any(|hook| hook.event == HookEvent::Rule);
+        effects.is_unmeasurable |= is_write_unmeasurable(call, oid, catalog);
         add_calls_caused_by_write(catalog, oid, call, pending_calls);
         effects.writes.entry(oid).or_default().extend(columns);
     }
+}
+
+/// Returns true if the server's row counts may miss a change that the body `text` makes. `facts`
+/// are the body's facts, if it could be analysed.
+fn is_body_unmeasurable(
+    call: CodeCall<'_>,
+    text: &str,
+    facts: Option<&StatementFacts>,
+    catalog: &Catalog,
+    names: &NameContext,
+) -> bool {
+    // dblink writes on a connection of its own, which commits by itself. TRUNCATE is not counted.
+    if text.to_lowercase().contains("dblink") || facts.is_some_and(truncates_table) {
+        return true;
+    }
+    if !call.is_deferrable {
+        return false;
+    }
+
+    // The row counts miss a change that happens as late as the commit. The client can also change
+    // the search path before then.
+    let may_change_rows = facts.is_none_or(changes_existing_rows);
+    let follows_client_path = !has_own_search_path(catalog, call.function.oid)
+        && depends_on_search_path(text, catalog, names);
+    may_change_rows || follows_client_path
+}
+
+/// Returns true if the server's row counts may miss a write by `call` to the relation `oid`.
+fn is_write_unmeasurable(call: CodeCall<'_>, oid: u32, catalog: &Catalog) -> bool {
+    // A rule can turn one write into another.
+    let has_rule = || catalog.relation_hooks(oid).any(|hook| hook.event == HookEvent::Rule);
+    has_foreign_rows(catalog, oid) || (call.is_deferrable && has_rule())
 }
 
 /// Returns the functions in SQL or a procedural language that a table's defaults, checks and policies call.

@@ -170,6 +170,39 @@ pub struct ShapeTemplate {
     rewrite: Option<RewritePieces>,
 }
 
+/// A statement in which each literal that may vary is replaced by a unique marker.
+#[derive(Default)]
+struct MarkedStatement {
+    text: String,
+    /// The markers, each with the number of the literal that it replaces.
+    markers: Vec<(String, usize)>,
+    /// The literals that may not vary, by their number in the shape.
+    fixed_literals: Vec<(usize, Box<str>)>,
+}
+
+impl MarkedStatement {
+    /// Marks the literals of `text` that may vary, as [`ShapeTemplate::new`] describes them.
+    fn mark_literals(text: &str, shape: &StatementShape, assignments: bool) -> Option<Self> {
+        let operand_offsets = operands::find_literal_operand_offsets(text, assignments);
+        let mut marked = Self::default();
+        let mut copied_until = 0;
+        for (index, (class, range)) in shape.literals.iter().enumerate() {
+            if operand_offsets.contains(&range.start) {
+                let marker = class.marker_literal(index);
+                marked.text.push_str(text.get(copied_until..range.start)?);
+                marked.text.push_str(&marker);
+                marked.markers.push((marker, index));
+                copied_until = range.end;
+            } else {
+                let literal = text.get(range.clone())?;
+                marked.fixed_literals.push((index, literal.into()));
+            }
+        }
+        marked.text.push_str(text.get(copied_until..)?);
+        Some(marked)
+    }
+}
+
 impl ShapeTemplate {
     /// Makes the template of `text`, whose rewrite is `rewritten`. Returns `None` if none of its
     /// literals may vary.
@@ -188,45 +221,25 @@ impl ShapeTemplate {
         if !shape.scan(text.as_bytes()) {
             return None;
         }
-        let operand_offsets = operands::find_literal_operand_offsets(text, assignments);
-
-        // Each literal that may vary is replaced by a unique marker. The others are fixed.
-        let mut fixed_literals = Vec::new();
-        let mut markers = Vec::new();
-        let mut marked_text = String::new();
-        let mut copied_until = 0;
-        for (index, (class, range)) in shape.literals.iter().enumerate() {
-            if operand_offsets.contains(&range.start) {
-                let marker = class.marker_literal(index);
-                marked_text.push_str(text.get(copied_until..range.start)?);
-                marked_text.push_str(&marker);
-                markers.push((marker, index));
-                copied_until = range.end;
-            } else {
-                let literal = text.get(range.clone())?;
-                fixed_literals.push((index, literal.into()));
-            }
-        }
-        marked_text.push_str(text.get(copied_until..)?);
-
-        if markers.is_empty() {
+        let marked = MarkedStatement::mark_literals(text, &shape, assignments)?;
+        if marked.markers.is_empty() {
             return None;
         }
 
         // A marker that the SQL already contains could not be told apart from the inserted one.
-        for (marker, _) in &markers {
+        for (marker, _) in &marked.markers {
             if text.contains(marker) || rewritten.is_some_and(|sql| sql.contains(marker)) {
                 return None;
             }
         }
 
         // The rewrite of the marked statement shows where each literal belongs.
-        let marked_rewrite = probe(&marked_text)?;
+        let marked_rewrite = probe(&marked.text)?;
         let rewrite = match marked_rewrite {
-            Some(sql) => Some(split_at_markers(&sql, &markers)?),
+            Some(sql) => Some(split_at_markers(&sql, &marked.markers)?),
             None => None,
         };
-        let template = Self { fixed_literals, rewrite };
+        let template = Self { fixed_literals: marked.fixed_literals, rewrite };
 
         // The template must reproduce the rewrite of the statement that it was made from.
         let reproduced = template.apply(&shape, text)?;

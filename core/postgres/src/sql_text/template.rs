@@ -173,13 +173,8 @@ pub fn matches_template(template: &str, statement: &str) -> bool {
 /// Returns for each token whether it is in a list in which an integer means a column's position:
 /// the list of ORDER BY, GROUP BY or DISTINCT ON.
 fn flag_column_ordinal_contexts(tokens: &[SqlToken]) -> Vec<bool> {
-    const LIST_END_WORDS: [&str; 8] =
-        ["limit", "offset", "fetch", "for", "having", "returning", "from", "select"];
-
     let mut depth = 0_i32;
-    // The depth of parentheses at which the current list started, or `None` outside a list.
-    let mut list_depth = None;
-    let mut is_distinct_on = false;
+    let mut current_list: Option<OrdinalList> = None;
     let mut previous_word = "";
     let mut flags = Vec::new();
     for token in tokens {
@@ -190,31 +185,49 @@ fn flag_column_ordinal_contexts(tokens: &[SqlToken]) -> Vec<bool> {
             _ => {}
         }
 
-        // A list ends at the next clause of its own query. The FROM of IS DISTINCT FROM starts no
-        // clause. The list of DISTINCT ON also ends at its closing parenthesis.
-        let is_end_word = LIST_END_WORDS.contains(&word) && previous_word != "distinct";
-        let ends_list = is_end_word || (is_distinct_on && word == ")");
-        if let Some(start_depth) = list_depth {
-            let has_left_query = depth < start_depth;
-            let is_at_list_end = depth == start_depth && ends_list;
-            if has_left_query || is_at_list_end {
-                list_depth = None;
-            }
+        if current_list.is_some_and(|list| list.ends_at(previous_word, word, depth)) {
+            current_list = None;
         }
-
         // A list inside another one counts as part of the outer list.
-        let starts_list =
-            matches!((previous_word, word), ("order" | "group", "by") | ("distinct", "on"));
-        if list_depth.is_none() && starts_list {
-            list_depth = Some(depth);
-            is_distinct_on = word == "on";
+        if current_list.is_none() {
+            current_list = OrdinalList::starting_at(previous_word, word, depth);
         }
 
         previous_word = word;
-        flags.push(list_depth.is_some());
+        flags.push(current_list.is_some());
     }
 
     flags
+}
+
+/// The list of an ORDER BY, GROUP BY or DISTINCT ON.
+#[derive(Clone, Copy)]
+struct OrdinalList {
+    /// The depth of parentheses at which the list started.
+    start_depth: i32,
+    is_distinct_on: bool,
+}
+
+impl OrdinalList {
+    /// Returns the list that `word` starts, if any. `depth` is the depth of parentheses.
+    fn starting_at(previous_word: &str, word: &str, depth: i32) -> Option<Self> {
+        let starts_list =
+            matches!((previous_word, word), ("order" | "group", "by") | ("distinct", "on"));
+        starts_list.then_some(Self { start_depth: depth, is_distinct_on: word == "on" })
+    }
+
+    /// Returns true if `word` ends the list. `depth` is the depth of parentheses after that word.
+    fn ends_at(self, previous_word: &str, word: &str, depth: i32) -> bool {
+        const LIST_END_WORDS: [&str; 8] =
+            ["limit", "offset", "fetch", "for", "having", "returning", "from", "select"];
+
+        // A list ends at the next clause of its own query. The FROM of IS DISTINCT FROM starts no
+        // clause. The list of DISTINCT ON also ends at its closing parenthesis.
+        let starts_clause = LIST_END_WORDS.contains(&word) && previous_word != "distinct";
+        let is_end_word = starts_clause || (self.is_distinct_on && word == ")");
+        let has_left_query = depth < self.start_depth;
+        has_left_query || (depth == self.start_depth && is_end_word)
+    }
 }
 
 /// The reason why a template's SQL is invalid.

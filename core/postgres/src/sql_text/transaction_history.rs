@@ -19,74 +19,96 @@ struct OpenTransaction {
 pub fn annotate_uncommitted_queries<'r>(
     queries: impl Iterator<Item = RecordedQuery<'r>>,
 ) -> BTreeMap<usize, &'static str> {
-    // The open transaction of each session.
-    let mut transactions = BTreeMap::<&str, OpenTransaction>::new();
-    let mut rolled_back = Vec::new();
-    let mut uncertain = Vec::new();
-
+    let mut replay = Replay::default();
     for (position, query) in queries.enumerate() {
+        replay.replay_query(position, query);
+    }
+    replay.into_remarks()
+}
+
+/// The state of a replay of recorded queries. A query is identified by its position.
+#[derive(Default)]
+struct Replay<'r> {
+    /// The open transaction of each session.
+    transactions: BTreeMap<&'r str, OpenTransaction>,
+    rolled_back: Vec<usize>,
+    /// The queries that may have committed, each with its remark.
+    uncertain: Vec<(usize, &'static str)>,
+}
+
+impl<'r> Replay<'r> {
+    /// Replays a query's statements on the transaction of its session.
+    fn replay_query(&mut self, position: usize, query: RecordedQuery<'r>) {
         let statements = lowercase_statements(query.text);
         let has_failed = !query.sqlstate.is_empty();
 
         // The record does not say whether the error came before or after a COMMIT in the middle.
         if has_failed && commits_before_last_statement(&statements) {
-            if let Some(transaction) = transactions.remove(query.session) {
+            if let Some(transaction) = self.transactions.remove(query.session) {
                 for earlier in transaction.queries {
-                    uncertain.push((earlier, "may have committed"));
+                    self.uncertain.push((earlier, "may have committed"));
                 }
             }
-            uncertain.push((position, "failed, part may have committed"));
-            continue;
+            self.uncertain.push((position, "failed, part may have committed"));
+            return;
         }
 
-        // Replay the query's statements on the transaction of its session.
         for statement in statements {
             let words: Vec<&str> = statement.split_terminator('\0').collect();
-            if matches!(words[..], ["begin" | "start", ..]) {
-                transactions.entry(query.session).or_default();
-                continue;
-            }
-
-            // A statement outside an explicit transaction gets no remark.
-            let Some(transaction) = transactions.get_mut(query.session) else { continue };
-            match words[..] {
-                ["savepoint", name] => {
-                    transaction.savepoints.push((name.to_owned(), transaction.queries.len()));
-                }
-                ["release", .., name] if !has_failed => release_savepoint(transaction, name),
-                ["rollback", .., "to" | "savepoint", name] => {
-                    roll_back_to_savepoint(transaction, name, &mut rolled_back);
-                }
-                [verb @ ("commit" | "end" | "rollback" | "abort"), ..] => {
-                    // The server answers the COMMIT of an aborted transaction with ROLLBACK.
-                    let commits = matches!(verb, "commit" | "end")
-                        && !has_failed
-                        && query.command_tag != "ROLLBACK";
-                    let ended = std::mem::take(transaction);
-                    if !commits {
-                        rolled_back.extend(ended.queries);
-                    }
-                    // AND CHAIN starts a new transaction at once.
-                    if !words.ends_with(&["and", "chain"]) {
-                        transactions.remove(query.session);
-                    }
-                }
-                _ if has_failed => {}
-                _ => transaction.queries.push(position),
-            }
+            self.replay_statement(&words, position, query);
         }
     }
 
-    // If a query has several remarks, the one that is inserted last is kept.
-    let mut remarks = BTreeMap::new();
-    for position in rolled_back {
-        remarks.insert(position, "rolled back");
+    /// Applies one statement of `query`, given as its `words`, to the session's transaction.
+    fn replay_statement(&mut self, words: &[&str], position: usize, query: RecordedQuery<'r>) {
+        if matches!(words, ["begin" | "start", ..]) {
+            self.transactions.entry(query.session).or_default();
+            return;
+        }
+
+        // A statement outside an explicit transaction gets no remark.
+        let Some(transaction) = self.transactions.get_mut(query.session) else { return };
+        let has_failed = !query.sqlstate.is_empty();
+        match *words {
+            ["savepoint", name] => {
+                transaction.savepoints.push((name.to_owned(), transaction.queries.len()));
+            }
+            ["release", .., name] if !has_failed => release_savepoint(transaction, name),
+            ["rollback", .., "to" | "savepoint", name] => {
+                roll_back_to_savepoint(transaction, name, &mut self.rolled_back);
+            }
+            [verb @ ("commit" | "end" | "rollback" | "abort"), ..] => {
+                // The server answers the COMMIT of an aborted transaction with ROLLBACK.
+                let commits = matches!(verb, "commit" | "end")
+                    && !has_failed
+                    && query.command_tag != "ROLLBACK";
+                let ended = std::mem::take(transaction);
+                if !commits {
+                    self.rolled_back.extend(ended.queries);
+                }
+                // AND CHAIN starts a new transaction at once.
+                if !words.ends_with(&["and", "chain"]) {
+                    self.transactions.remove(query.session);
+                }
+            }
+            _ if has_failed => {}
+            _ => transaction.queries.push(position),
+        }
     }
-    for position in transactions.into_values().flat_map(|transaction| transaction.queries) {
-        remarks.insert(position, "no commit seen");
+
+    /// Returns the remarks by position. If a query has several, the one inserted last is kept.
+    fn into_remarks(self) -> BTreeMap<usize, &'static str> {
+        let mut remarks = BTreeMap::new();
+        for position in self.rolled_back {
+            remarks.insert(position, "rolled back");
+        }
+        for position in self.transactions.into_values().flat_map(|transaction| transaction.queries)
+        {
+            remarks.insert(position, "no commit seen");
+        }
+        remarks.extend(self.uncertain);
+        remarks
     }
-    remarks.extend(uncertain);
-    remarks
 }
 
 /// Returns the words of each statement in lower case. Text that does not parse is one empty statement.

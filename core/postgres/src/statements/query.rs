@@ -1,12 +1,15 @@
 //! Analyses queries: SELECT, its CTEs and its FROM clause.
 
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::SessionEffect;
-use writ_model::{OpaqueReason, Relation, RelationKind, StatementKind};
+use writ_model::mask::ColumnMask;
+use writ_model::{ColumnMasks, OpaqueReason, Relation, RelationKind, StatementKind};
 
-use crate::analyzer::{Analyzer, MaskRewriter, NameResolver};
+use crate::analyzer::{Analyzer, CodeTracker, FactCollector, MaskRewriter, NameResolver};
 use crate::mask_sql::mask::{self, MaskedSource};
 use crate::mask_sql::mask_expressions::is_constant;
 use crate::mask_sql::splice::Splice;
@@ -92,17 +95,10 @@ impl Analyzer<'_> {
             select.having_clause.children(walk);
             select.window_clause.children(walk);
 
-            // DISTINCT ON, GROUP BY and ORDER BY can refer to output names. The names are found
-            // only for them, because that would be quadratic in a long chain of set operations.
-            let needs_names = !select.distinct_clause.is_empty()
-                || !select.group_clause.is_empty()
-                || !select.sort_clause.is_empty();
-            let name_list =
-                if needs_names { output_names::known_output_names(select) } else { Vec::new() };
-            let names = name_list.into_iter().collect();
-            walk.analyze_sort_items(&mut select.distinct_clause, &names);
-            walk.analyze_group_items(&mut select.group_clause, &names);
-            walk.analyze_sort_items(&mut select.sort_clause, &names);
+            let output_names = output_names_if_needed(select);
+            walk.analyze_sort_items(&mut select.distinct_clause, &output_names);
+            walk.analyze_group_items(&mut select.group_clause, &output_names);
+            walk.analyze_sort_items(&mut select.sort_clause, &output_names);
 
             select.limit_offset.children(walk);
             select.limit_count.children(walk);
@@ -260,11 +256,8 @@ impl Analyzer<'_> {
         let left = entries.get(left_start..right_start).unwrap_or_default();
         let right = entries.get(right_start..).unwrap_or_default();
 
-        // Matching columns by name grows faster than the input, so it is charged to the budget.
-        let natural_cost = if join.is_natural { natural_join_cost(left, right) } else { 0 };
-        let lookup_cost: usize = entries.iter().map(|entry| entry.lookup_cost()).sum();
-        let using_cost = join.using_clause.len() * lookup_cost;
-        if !resolver.charge_budget(natural_cost + using_cost, collector, rewriter) {
+        let cost = column_matching_cost(join, &entries, left, right);
+        if !resolver.charge_budget(cost, collector, rewriter) {
             return;
         }
 
@@ -277,26 +270,16 @@ impl Analyzer<'_> {
             self.record_unqualified_operator("=");
         }
         if join.is_natural {
-            let has_system_columns =
-                left.iter().chain(right).any(|entry| !entry.system_columns.is_empty());
-            if has_system_columns {
-                self.rewriter.refuse_rewrite("system columns cannot be combined with a NATURAL JOIN of a masked relation; use USING instead");
-            }
+            refuse_natural_join_with_system_columns(&mut self.rewriter, left, right);
             self.record_natural_join(left, right);
             self.record_natural_join(right, left);
         }
 
         join.quals.children(self);
 
-        // `USING (…) AS alias` gives a qualifier to the join columns alone.
-        if let Some(alias) = &join.join_using_alias {
-            let columns = parse::strings(&join.using_clause);
-            let source = RangeSource::Known(columns);
-            let entry =
-                RangeEntry { source, unqualified: false, ..RangeEntry::derived(&alias.aliasname) };
+        if let Some(entry) = using_alias_entry(join) {
             self.resolver.push_entry(entry);
         }
-
         if let Some(alias) = &join.alias {
             // The alias hides the joined relations, and its columns can be any of theirs.
             for entry in left.iter().chain(right) {
@@ -346,17 +329,13 @@ impl Analyzer<'_> {
         let (alias, renames) = alias_and_columns(relation.alias.as_ref());
         let alias = alias.to_owned();
 
-        // An unqualified name refers to the innermost CTE of that name, if there is one.
+        // A CTE hides a relation of the same name. The search for one is charged to the budget.
         let cte_lookup_cost = resolver.ctes.len() / NAMES_PER_BUDGET_UNIT;
         if !resolver.charge_budget(cte_lookup_cost, collector, rewriter) {
             return None;
         }
-        let cte = resolver.ctes.iter().rfind(|(name, _)| *name == relation.relname);
-        if relation.schemaname.is_empty()
-            && let Some((name, columns)) = cte.cloned()
-        {
-            resolver.charge_budget(columns.len(), collector, rewriter);
-            resolver.push_derived_entry(relation.alias.as_ref(), &name, columns);
+        let is_cte = resolver.push_entry_if_cte(relation, collector, rewriter);
+        if is_cte {
             return None;
         }
 
@@ -440,12 +419,7 @@ impl Analyzer<'_> {
         let masked = mask::effective_column_masks(resolver.catalog, masks, found, only);
         let is_view = found.kind == RelationKind::View;
 
-        // A view is read through its definition if it exposes masked columns. A limited role
-        // cannot read every view, so it always reads through their definitions.
-        let must_follow_definition = found.definition.is_some()
-            && !found.is_system()
-            && ((masks.is_for_limited_role() && is_view)
-                || resolver.view_exposes_masked(found, masks, code));
+        let must_follow_definition = resolver.must_follow_definition(found, masks, code);
         if masked.is_empty() && !must_follow_definition {
             return None;
         }
@@ -488,32 +462,7 @@ impl Analyzer<'_> {
             view_query = Some(query);
         }
 
-        // The subselect computes only the masks that the statement reads, and selects only the
-        // columns that it may need. `None` selects all columns.
-        let Self { resolver, rewriter, .. } = self;
-        let system_columns = resolver.needed_system_columns(found, rewriter);
-        let computed = masked
-            .iter()
-            .filter(|(column, mask)| !is_constant(mask) && rewriter.is_column_read(column))
-            .map(|(column, _)| column)
-            .collect();
-        let selected = match &rewriter.named_columns {
-            Some(named) if !resolver.is_inside_view() && !found.is_system() => {
-                named.columns_needed_from(relation, found)
-            }
-            _ => None,
-        };
-
-        let source = MaskedSource {
-            selected,
-            relation: found,
-            masked: &masked,
-            only,
-            system_columns: &system_columns,
-            computed,
-        };
-        let subselect = source.build_subselect(view_query, relation);
-        rewriter.ok_or_refuse(subselect)
+        self.rewriter.mask_source(found, relation, &masked, view_query, &self.resolver)
     }
 }
 
@@ -533,6 +482,41 @@ impl NameResolver<'_> {
             source: RangeSource::Derived(sure),
             ..RangeEntry::derived(name)
         });
+    }
+
+    /// Brings the innermost CTE that `relation` names into scope. Returns false if there is none.
+    #[inline]
+    fn push_entry_if_cte(
+        &mut self,
+        relation: &pb::RangeVar,
+        collector: &mut FactCollector,
+        rewriter: &mut MaskRewriter<'_>,
+    ) -> bool {
+        if !relation.schemaname.is_empty() {
+            return false;
+        }
+        let cte = self.ctes.iter().rfind(|(name, _)| *name == relation.relname);
+        let Some((name, columns)) = cte.cloned() else { return false };
+
+        self.charge_budget(columns.len(), collector, rewriter);
+        self.push_derived_entry(relation.alias.as_ref(), &name, columns);
+        true
+    }
+
+    /// Returns true if `view` must be read through its definition, because it exposes masked
+    /// columns. A limited role cannot read every view, so it always reads through definitions.
+    #[inline]
+    fn must_follow_definition(
+        &self,
+        view: &Relation,
+        masks: &ColumnMasks,
+        code: &CodeTracker,
+    ) -> bool {
+        if view.definition.is_none() || view.is_system() {
+            return false;
+        }
+        (masks.is_for_limited_role() && view.kind == RelationKind::View)
+            || self.view_exposes_masked(view, masks, code)
     }
 
     /// Returns the system columns to add to the subselect that replaces `relation`.
@@ -606,6 +590,46 @@ impl MaskRewriter<'_> {
         reads.any(|read| read.columns.contains(column) || read.columns.contains("*"))
     }
 
+    /// Builds the subselect that applies the masks `masked` to `found`, which the FROM item
+    /// `relation` names. For a view, `view_query` is its expanded definition.
+    #[inline]
+    fn mask_source(
+        &mut self,
+        found: &Relation,
+        relation: &pb::RangeVar,
+        masked: &BTreeMap<String, ColumnMask>,
+        view_query: Option<Box<pb::SelectStmt>>,
+        resolver: &NameResolver<'_>,
+    ) -> Option<NodeEnum> {
+        let system_columns = resolver.needed_system_columns(found, self);
+
+        // The subselect computes only the masks that the statement reads.
+        let computed = masked
+            .iter()
+            .filter(|(column, mask)| !is_constant(mask) && self.is_column_read(column))
+            .map(|(column, _)| column)
+            .collect();
+
+        // It selects only the columns that the statement may need. `None` selects all columns.
+        let selected = match &self.named_columns {
+            Some(named) if !resolver.is_inside_view() && !found.is_system() => {
+                named.columns_needed_from(relation, found)
+            }
+            _ => None,
+        };
+
+        let source = MaskedSource {
+            selected,
+            relation: found,
+            masked,
+            only: !relation.inh,
+            system_columns: &system_columns,
+            computed,
+        };
+        let subselect = source.build_subselect(view_query, relation);
+        self.ok_or_refuse(subselect)
+    }
+
     /// Returns the value of `result`. An error refuses the rewrite, unless it is already refused.
     fn ok_or_refuse<T>(&mut self, result: Result<T, OpaqueReason>) -> Option<T> {
         match result {
@@ -624,6 +648,47 @@ fn current_entries<'r>(resolver: &'r NameResolver<'_>) -> &'r [Rc<RangeEntry>] {
         Some(level) => &level.entries,
         None => &[],
     }
+}
+
+/// Returns the known output names of a query if it has DISTINCT ON, GROUP BY or ORDER BY, which can
+/// refer to them. Finding them for every query would be quadratic in a chain of set operations.
+fn output_names_if_needed(select: &pb::SelectStmt) -> BTreeSet<String> {
+    let clauses = [&select.distinct_clause, &select.group_clause, &select.sort_clause];
+    if clauses.iter().all(|clause| clause.is_empty()) {
+        return BTreeSet::new();
+    }
+    output_names::known_output_names(select).into_iter().collect()
+}
+
+/// Returns the entry for `USING (…) AS alias`, which gives a qualifier to the join columns alone.
+fn using_alias_entry(join: &pb::JoinExpr) -> Option<RangeEntry> {
+    let alias = join.join_using_alias.as_ref()?;
+    let source = RangeSource::Known(parse::strings(&join.using_clause));
+    Some(RangeEntry { source, unqualified: false, ..RangeEntry::derived(&alias.aliasname) })
+}
+
+/// Refuses the rewrite if a side of a NATURAL JOIN passes system columns through.
+fn refuse_natural_join_with_system_columns(
+    rewriter: &mut MaskRewriter<'_>,
+    left: &[Rc<RangeEntry>],
+    right: &[Rc<RangeEntry>],
+) {
+    if left.iter().chain(right).any(|entry| !entry.system_columns.is_empty()) {
+        rewriter.refuse_rewrite("system columns cannot be combined with a NATURAL JOIN of a masked relation; use USING instead");
+    }
+}
+
+/// Returns the budget cost of matching a join's columns by name, which grows faster than the input.
+/// `entries` are those of the whole query level, and include the sides `left` and `right`.
+fn column_matching_cost(
+    join: &pb::JoinExpr,
+    entries: &[Rc<RangeEntry>],
+    left: &[Rc<RangeEntry>],
+    right: &[Rc<RangeEntry>],
+) -> usize {
+    let natural_cost = if join.is_natural { natural_join_cost(left, right) } else { 0 };
+    let lookup_cost: usize = entries.iter().map(|entry| entry.lookup_cost()).sum();
+    natural_cost + join.using_clause.len() * lookup_cost
 }
 
 /// Returns the cost, in units of the analysis budget, of matching the columns of a NATURAL JOIN.

@@ -190,26 +190,9 @@ impl FactCollector {
         }
 
         self.reads_bound_setting = true;
-        if rewriter.masks.is_none() {
-            return;
+        if rewriter.masks.is_some() {
+            guard_setting_name(name, rewriter);
         }
-
-        // The rewrite replaces the name of a mask key setting by `writ.hidden`. The placeholder
-        // $1000000 stands for the client's argument.
-        rewriter.is_changed = true;
-        let value = "($1000000)::pg_catalog.text";
-        // PostgreSQL folds setting names this way. Other collations have other lower-case letters.
-        let folded = format!("pg_catalog.lower({value} COLLATE pg_catalog.\"C\")");
-        let guard_sql = format!(
-            "CASE WHEN pg_catalog.starts_with({folded}, '{MASK_KEY_PREFIX}') \
-             THEN 'writ.hidden' ELSE {value} END"
-        );
-        let Some(guarded) = client_values::fill_placeholders(&guard_sql, &[&*name]) else {
-            rewriter
-                .refuse_rewrite("cannot check the setting name that is passed to current_setting");
-            return;
-        };
-        *name = guarded;
     }
 
     /// Records a SET that is stored with a role, a database or a function.
@@ -273,4 +256,26 @@ impl NameResolver<'_> {
         let entries = self.find_entries_and_mark_correlated(None, alias);
         name == "name" && !entries.candidates.is_empty() && entries.all().all(listed)
     }
+}
+
+/// Rewrites the argument `name` of `current_setting`, so that the server replaces the name of a
+/// mask key setting by `writ.hidden`.
+#[inline]
+fn guard_setting_name(name: &mut Node, rewriter: &mut MaskRewriter<'_>) {
+    rewriter.is_changed = true;
+
+    // The placeholder $1000000 stands for the client's argument.
+    let value = "($1000000)::pg_catalog.text";
+    // PostgreSQL folds setting names this way. Other collations have other lower-case letters.
+    let folded = format!("pg_catalog.lower({value} COLLATE pg_catalog.\"C\")");
+    let guard_sql = format!(
+        "CASE WHEN pg_catalog.starts_with({folded}, '{MASK_KEY_PREFIX}') \
+         THEN 'writ.hidden' ELSE {value} END"
+    );
+
+    let Some(guarded) = client_values::fill_placeholders(&guard_sql, &[&*name]) else {
+        rewriter.refuse_rewrite("cannot check the setting name that is passed to current_setting");
+        return;
+    };
+    *name = guarded;
 }

@@ -213,16 +213,7 @@ impl Analyzer<'_> {
 
     /// Analyses a COPY of a query or a relation, in either direction.
     fn analyze_copy(&mut self, copy: &mut pb::CopyStmt) {
-        let kind = if copy.is_program {
-            Kind::CopyProgram
-        } else if !copy.filename.is_empty() {
-            Kind::CopyServerFile
-        } else if copy.is_from {
-            Kind::CopyIn
-        } else {
-            Kind::CopyOut
-        };
-        self.collector.add_kind(kind, &self.clause);
+        self.collector.add_kind(copy_kind(copy), &self.clause);
 
         // In `COPY (query) TO`, a SELECT adds no statement kind of its own, but a write does.
         if let Some(query) = copy.query.as_deref_mut() {
@@ -631,5 +622,19 @@ fn adapt_lock_mode_for_writer_role(
     {
         lock.mode = ROW_EXCLUSIVE;
         rewriter.is_changed = true;
+    }
+}
+
+/// Returns the kind of a COPY, which depends on where its data comes from or goes to.
+#[inline]
+fn copy_kind(copy: &pb::CopyStmt) -> Kind {
+    if copy.is_program {
+        Kind::CopyProgram
+    } else if !copy.filename.is_empty() {
+        Kind::CopyServerFile
+    } else if copy.is_from {
+        Kind::CopyIn
+    } else {
+        Kind::CopyOut
     }
 }

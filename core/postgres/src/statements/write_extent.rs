@@ -126,31 +126,43 @@ impl FactCollector {
             Some(_) => None,
         };
 
-        // The rows are added to the query string's total, which is unknown if any part of it is.
         if !clause.is_plan_only {
-            // ORMs insert in bulk with `unnest` of arrays. One error gives one answer however
-            // long the arrays are, so such an INSERT is charged like the longest VALUES list.
-            let is_from_arrays = match source {
-                Some(Some(NodeEnum::SelectStmt(select))) => {
-                    resolver.is_unnest_of_consts_or_params(select)
-                }
-                _ => false,
-            };
-            let charged_rows = match listed_rows {
-                Some(rows) => u32::try_from(rows).ok(),
-                None if is_from_arrays => u32::try_from(BOUNDED_WRITE_ROWS_MAX).ok(),
-                None => None,
-            };
-            self.proposed.rows = match (self.proposed.rows, charged_rows) {
-                (Some(total), Some(rows)) => Some(total.saturating_add(rows)),
-                _ => None,
-            };
+            self.add_proposed_rows(insert, listed_rows, resolver);
         }
 
         // Only an upsert of an unknown number of rows into a permanent table is unbounded.
         let is_bounded = !updates_rows || is_temporary || listed_rows.is_some();
         let extent = if is_bounded { WriteExtent::Bounded } else { WriteExtent::Filtered };
         self.record_extent(extent, clause);
+    }
+
+    /// Adds the rows that an INSERT proposes to the query string's total, which is unknown if any
+    /// part of it is. `listed_rows` is their number, if the statement lists them.
+    #[inline]
+    fn add_proposed_rows(
+        &mut self,
+        insert: &pb::InsertStmt,
+        listed_rows: Option<usize>,
+        resolver: &NameResolver<'_>,
+    ) {
+        // ORMs insert in bulk with `unnest` of arrays. One error gives one answer however long the
+        // arrays are, so such an INSERT is charged like the longest VALUES list.
+        let is_from_arrays = match insert.select_stmt.as_deref().map(|source| &source.node) {
+            Some(Some(NodeEnum::SelectStmt(select))) => {
+                resolver.is_unnest_of_consts_or_params(select)
+            }
+            _ => false,
+        };
+        let charged_rows = match listed_rows {
+            Some(rows) => u32::try_from(rows).ok(),
+            None if is_from_arrays => u32::try_from(BOUNDED_WRITE_ROWS_MAX).ok(),
+            None => None,
+        };
+
+        self.proposed.rows = match (self.proposed.rows, charged_rows) {
+            (Some(total), Some(rows)) => Some(total.saturating_add(rows)),
+            _ => None,
+        };
     }
 }
 

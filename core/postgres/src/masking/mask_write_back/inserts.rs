@@ -45,35 +45,40 @@ impl MaskRewriter<'_> {
 
         let source = insert.select_stmt.as_deref_mut().and_then(|source| source.node.as_mut());
         let Some(NodeEnum::SelectStmt(select)) = source else { return };
-
-        // Returns the index of one cell of the row, and the guarded expression that replaces it.
-        let mut guard_row = |cells: &[Node]| {
+        Self::replace_one_cell_per_row(select, |cells| {
             let (index, sql, values) =
                 build_mask_row_insert_guard(relation, masked, &columns, &keys, cells)?;
             let values: Vec<&Node> = values.iter().collect();
             let guard = fill_placeholders(&sql, &values)?;
             self.is_changed = true;
             Some((index, guard))
-        };
+        });
+    }
 
-        // In `SELECT … FROM (VALUES …)`, one guard in the select list covers every row.
+    /// Calls `choose` with the cells of each row of an INSERT's query. If it returns an index and
+    /// an expression, that expression replaces the cell at that index.
+    fn replace_one_cell_per_row(
+        select: &mut pb::SelectStmt,
+        mut choose: impl FnMut(&[Node]) -> Option<(usize, Node)>,
+    ) {
+        // In `SELECT … FROM (VALUES …)`, one replacement in the select list covers every row.
         if let Some(cells) = select_list_over_values(select) {
-            if let Some((index, guard)) = guard_row(&cells)
+            if let Some((index, replacement)) = choose(&cells)
                 && let Some(output) = select.target_list.get_mut(index)
                 && let Some(NodeEnum::ResTarget(target)) = output.node.as_mut()
             {
-                target.val = Some(Box::new(guard));
+                target.val = Some(Box::new(replacement));
             }
             return;
         }
 
-        // In a plain VALUES list, each row needs its own guard.
+        // In a plain VALUES list, each row needs its own replacement.
         for row in &mut select.values_lists {
             let Some(NodeEnum::List(row)) = row.node.as_mut() else { continue };
-            if let Some((index, guard)) = guard_row(&row.items)
+            if let Some((index, replacement)) = choose(&row.items)
                 && let Some(cell) = row.items.get_mut(index)
             {
-                *cell = guard;
+                *cell = replacement;
             }
         }
     }
@@ -127,10 +132,51 @@ fn build_mask_row_insert_guard(
     keys: &[String],
     cells: &[Node],
 ) -> Option<(usize, String, Vec<Node>)> {
-    // Build a test for each cell that may be a mask. The first such cell will carry the guard.
+    // The row is suspect if any cell equals its mask. The first tested cell carries the guard.
     let mut placeholder_values = Vec::new();
-    let mut mask_tests = Vec::new();
-    let mut guarded_cell = None;
+    let tests = build_cell_mask_tests(relation, masked, columns, cells, &mut placeholder_values);
+    let guarded_cell = tests.first()?;
+    let comparisons: Vec<&str> = tests.iter().map(|test| test.equals_mask_sql.as_str()).collect();
+    let mut conditions = vec![format!("({})", comparisons.join(" OR "))];
+
+    // The other conditions query the relation. A subquery on a view would not be masked.
+    let is_table = relation.definition.is_none();
+    if is_table {
+        // The table must have a row. A constant mask does not read its column, so any row counts.
+        let target = aliased_target_sql(relation);
+        conditions.push(format!("EXISTS (SELECT FROM {target}{})", always_true_where(relation)));
+
+        // An upsert fails only for a new row, provided that its keys may be compared.
+        let has_masked_key = keys.iter().any(|key| masked.contains_key(key));
+        if !keys.is_empty() && !has_masked_key {
+            let is_new = is_new_row_sql(relation, keys, columns, cells, &mut placeholder_values)?;
+            conditions.push(is_new);
+        }
+    }
+
+    let guard = raise_if_sql(&conditions.join(" AND "), MASK_INSERT_ERROR, &guarded_cell.value_sql);
+    Some((guarded_cell.index, guard, placeholder_values))
+}
+
+/// The comparison of one cell of a new row with its column's mask.
+struct CellMaskTest {
+    /// The position of the cell in its row.
+    index: usize,
+    /// The placeholder for the cell, cast to the column's type.
+    value_sql: String,
+    equals_mask_sql: String,
+}
+
+/// Returns a test for each cell of a new row that may be a mask. `cells` are the row's values for
+/// `columns`. The values of the tests' placeholders are appended to `placeholder_values`.
+fn build_cell_mask_tests(
+    relation: &Relation,
+    masked: &BTreeMap<String, ColumnMask>,
+    columns: &[String],
+    cells: &[Node],
+    placeholder_values: &mut Vec<Node>,
+) -> Vec<CellMaskTest> {
+    let mut tests = Vec::new();
     for (index, (name, cell)) in columns.iter().zip(cells).enumerate() {
         let Some(column) = relation.column(name) else { continue };
         let Some(mask) = masked.get(name) else { continue };
@@ -153,34 +199,13 @@ fn build_mask_row_insert_guard(
         }
 
         let placeholder = format!("${}", placeholder_number(placeholder_values.len()));
-        let value = assignment.cast_to_column_type(&placeholder);
-        mask_tests.push(equals_mask_text_sql(&value, &mask_text, &column.type_name));
         placeholder_values.push(cell.clone());
-        if guarded_cell.is_none() {
-            guarded_cell = Some((index, value));
-        }
+
+        let value_sql = assignment.cast_to_column_type(&placeholder);
+        let equals_mask_sql = equals_mask_text_sql(&value_sql, &mask_text, &column.type_name);
+        tests.push(CellMaskTest { index, value_sql, equals_mask_sql });
     }
-
-    let (index, value) = guarded_cell?;
-    let mut conditions = vec![format!("({})", mask_tests.join(" OR "))];
-
-    // The other conditions query the relation. A subquery on a view would not be masked.
-    let is_table = relation.definition.is_none();
-    if is_table {
-        // The table must have a row. A constant mask does not read its column, so any row counts.
-        let target = aliased_target_sql(relation);
-        conditions.push(format!("EXISTS (SELECT FROM {target}{})", always_true_where(relation)));
-
-        // An upsert fails only for a new row, provided that its keys may be compared.
-        let has_masked_key = keys.iter().any(|key| masked.contains_key(key));
-        if !keys.is_empty() && !has_masked_key {
-            let is_new = is_new_row_sql(relation, keys, columns, cells, &mut placeholder_values)?;
-            conditions.push(is_new);
-        }
-    }
-
-    let guard = raise_if_sql(&conditions.join(" AND "), MASK_INSERT_ERROR, &value);
-    Some((index, guard, placeholder_values))
+    tests
 }
 
 /// Returns true if `cell` is a parameter, a column, or a literal that may equal the mask.

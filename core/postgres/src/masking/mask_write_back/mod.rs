@@ -240,19 +240,31 @@ impl MaskRewriter<'_> {
             return;
         }
 
-        // The guards refer to the client's values through placeholders, numbered by assignment.
         let assignments = masked_assignments(targets, relation, entry, masked);
+        let extent = SetListExtent::from_set_list(resolver.catalog, targets, relation);
+        self.guard_masked_assignments(targets, &assignments, &entry.alias, extent);
+    }
+
+    /// Replaces the value of each assignment with a guard, which is an expression that checks the
+    /// value for the mask. `targets` is the SET list, and `alias` names the row that is updated.
+    fn guard_masked_assignments(
+        &mut self,
+        targets: &mut [Node],
+        assignments: &[MaskedAssignment<'_>],
+        alias: &str,
+        extent: SetListExtent,
+    ) {
+        // The guards refer to the client's values through placeholders, numbered by assignment.
         let mut owned_values = Vec::new();
-        for assignment in &assignments {
+        for assignment in assignments {
             owned_values.extend(assigned_value_at(targets, assignment.index));
         }
         let values: Vec<&Node> = owned_values.iter().collect();
-        let extent = SetListExtent::from_set_list(resolver.catalog, targets, relation);
 
         // The guards of each `(a, b) = (SELECT …)`, by its first target and then by column number.
         let mut row_guards: BTreeMap<usize, BTreeMap<i32, String>> = BTreeMap::new();
         for (number, assignment) in assignments.iter().enumerate() {
-            let Some(guard) = guarded_value_sql(&assignments, number, &entry.alias, extent) else {
+            let Some(guard) = guarded_value_sql(assignments, number, alias, extent) else {
                 continue;
             };
             match assignment.site {
@@ -260,12 +272,7 @@ impl MaskRewriter<'_> {
                     self.replace_assigned_value(targets, assignment.index, &guard, &values)
                 }
                 EvaluationSite::Once => {
-                    // OFFSET 0 keeps the planner from inlining the value into each of its uses.
-                    let placeholder = format!("${}", placeholder_number(number));
-                    let value = assignment.cast_to_column_type(&placeholder);
-                    let subquery = format!(
-                        "(SELECT {guard} FROM (SELECT {value} AS c1 OFFSET 0) AS {NEW_VALUES_ALIAS})"
-                    );
+                    let subquery = Self::evaluate_once_sql(assignment, number, &guard);
                     self.replace_assigned_value(targets, assignment.index, &subquery, &values);
                 }
                 EvaluationSite::InRow(column) => {
@@ -275,23 +282,41 @@ impl MaskRewriter<'_> {
                     row_guards.entry(first_target).or_default().insert(column, guard);
                 }
             }
-
-            // Report a value that may be a mask. Constant masks are reported by `omission`.
-            if !mask_expressions::is_constant(assignment.mask)
-                && let Some(value) = values.get(number)
-                && let Some(mut write_back) = assignment.as_possible_write_back(value)
-            {
-                // When a whole row is saved, even an ordinary value such as 0 counts as a mask.
-                if extent == SetListExtent::WholeRow {
-                    write_back.is_ordinary_value = false;
-                }
-                self.write_backs.push(write_back);
+            if let Some(value) = values.get(number) {
+                self.report_possible_write_back(assignment, value, extent);
             }
         }
 
         for (first_target, guards) in row_guards {
             self.guard_multi_column_assignment(targets, first_target, &guards, &values);
         }
+    }
+
+    /// Wraps `guard` in a subquery that evaluates the value of assignment `number` only once.
+    fn evaluate_once_sql(assignment: &MaskedAssignment<'_>, number: usize, guard: &str) -> String {
+        let placeholder = format!("${}", placeholder_number(number));
+        let value = assignment.cast_to_column_type(&placeholder);
+        // OFFSET 0 keeps the planner from inlining the value into each of its uses.
+        format!("(SELECT {guard} FROM (SELECT {value} AS c1 OFFSET 0) AS {NEW_VALUES_ALIAS})")
+    }
+
+    /// Reports `value` if it may be the column's mask. Constant masks are reported by `omission`.
+    fn report_possible_write_back(
+        &mut self,
+        assignment: &MaskedAssignment<'_>,
+        value: &Node,
+        extent: SetListExtent,
+    ) {
+        if mask_expressions::is_constant(assignment.mask) {
+            return;
+        }
+        let Some(mut write_back) = assignment.as_possible_write_back(value) else { return };
+
+        // When a whole row is saved, even an ordinary value such as 0 counts as a mask.
+        if extent == SetListExtent::WholeRow {
+            write_back.is_ordinary_value = false;
+        }
+        self.write_backs.push(write_back);
     }
 
     /// Adds the comparisons to a multi-column assignment from a subquery, which starts at target

@@ -88,37 +88,15 @@ pub(crate) fn omit_mask_assignments(
     with: &mut Option<pb::WithClause>,
     resolver: &NameResolver<'_>,
 ) {
-    // Find the self-assignments, and the values that may be constant masks.
-    let mut omitted = Vec::new();
-    let mut candidates = Vec::new();
-    for (index, target) in targets.iter_mut().enumerate() {
-        let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
-        let Some(column) = relation.column(&target.name) else { continue };
-        let Some(mask) = masked.get(&target.name) else { continue };
-        let assigns_part_of_column = !target.indirection.is_empty();
-        if assigns_part_of_column {
-            continue;
-        }
-        let Some(value) = target.val.as_deref_mut() else { continue };
-
-        if is_target_column(value, &column.name, entry) {
-            omitted.push(index);
-        } else if mask_expressions::is_constant(mask) {
-            let candidate =
-                prepare_omission_candidate(rewriter, index, column, mask, value, entry, resolver);
-            let Some(candidate) = candidate else { continue };
-            if candidate.is_unchanged && candidate.is_coalesce_update() {
-                // It is omitted below, and must not make another value look like a mask.
-                value.node = Some(NodeEnum::SetToDefault(Box::default()));
-            }
-            candidates.push(candidate);
-        }
-    }
-
+    let (self_assignments, candidates) =
+        find_omittable_assignments(rewriter, targets, relation, entry, masked, resolver);
     rewriter.guard_set_list_write_back(targets, relation, entry, masked, resolver);
 
+    // Self-assignments are always omitted. A candidate is omitted if it counts as a mask.
     let extent = SetListExtent::from_set_list(resolver.catalog, targets, relation);
-    let unused_parameters = decide_omissions(rewriter, candidates, extent, &mut omitted);
+    let omissions = decide_omissions(candidates, extent);
+    rewriter.write_backs.extend(omissions.write_backs);
+    let omitted = [self_assignments, omissions.indexes].concat();
     if omitted.is_empty() {
         return;
     }
@@ -135,45 +113,101 @@ pub(crate) fn omit_mask_assignments(
     }
 
     // PostgreSQL rejects an empty SET list, and a parameter that the statement does not mention.
-    let is_valid =
-        !targets.is_empty() && add_cte_for_unused_parameters(&unused_parameters, with).is_some();
+    let is_valid = !targets.is_empty()
+        && add_cte_for_unused_parameters(&omissions.unused_parameters, with).is_some();
     if !is_valid {
         rewriter.refuse_rewrite("the statement only assigns masks, so it would change nothing");
     }
 }
 
-/// Adds the indexes of the candidates to omit to `omitted`, and reports the possible write-backs.
-/// Returns the parameters of the omitted assignments, each with a cast to its type.
-fn decide_omissions(
+/// Searches a SET list for assignments to masked columns. Returns the indexes of those that assign
+/// a column to itself, and the candidates whose value may be the column's constant mask.
+fn find_omittable_assignments(
     rewriter: &mut MaskRewriter<'_>,
-    candidates: Vec<Candidate>,
-    extent: SetListExtent,
-    omitted: &mut Vec<usize>,
-) -> Vec<String> {
-    // An ordinary value such as 0 counts as a mask only beside another one, or if the whole row is
-    // saved.
+    targets: &mut [Node],
+    relation: &Relation,
+    entry: &RangeEntry,
+    masked: &BTreeMap<String, ColumnMask>,
+    resolver: &NameResolver<'_>,
+) -> (Vec<usize>, Vec<Candidate>) {
+    let mut self_assignments = Vec::new();
+    let mut candidates = Vec::new();
+    for (index, target) in targets.iter_mut().enumerate() {
+        let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
+        let Some(column) = relation.column(&target.name) else { continue };
+        let Some(mask) = masked.get(&target.name) else { continue };
+        let assigns_part_of_column = !target.indirection.is_empty();
+        if assigns_part_of_column {
+            continue;
+        }
+        let Some(value) = target.val.as_deref_mut() else { continue };
+
+        if is_target_column(value, &column.name, entry) {
+            self_assignments.push(index);
+        } else if mask_expressions::is_constant(mask) {
+            let candidate =
+                prepare_omission_candidate(rewriter, index, column, mask, value, entry, resolver);
+            let Some(candidate) = candidate else { continue };
+            if candidate.is_unchanged && candidate.is_coalesce_update() {
+                // It is omitted later, and must not make another value look like a mask.
+                value.node = Some(NodeEnum::SetToDefault(Box::default()));
+            }
+            candidates.push(candidate);
+        }
+    }
+    (self_assignments, candidates)
+}
+
+/// Decides which of the candidates to omit from their SET list.
+fn decide_omissions(candidates: Vec<Candidate>, extent: SetListExtent) -> Omissions {
+    let omits_ordinary_values = ordinary_values_count_as_masks(&candidates, extent);
+
+    let mut omissions = Omissions::default();
+    for candidate in candidates {
+        let may_be_intended = candidate.write_back.is_ordinary_value && !omits_ordinary_values;
+        if candidate.is_unchanged && !may_be_intended {
+            omissions.omit(candidate);
+        } else if candidate.write_back.parameter.is_some() {
+            // The edge examines the parameter's value at Bind.
+            omissions.write_backs.push(candidate.write_back);
+        }
+    }
+    omissions
+}
+
+/// Returns true if an ordinary value such as 0 counts as a mask in this SET list. It does so only
+/// beside another mask, or if the whole row is saved.
+fn ordinary_values_count_as_masks(candidates: &[Candidate], extent: SetListExtent) -> bool {
     let is_mask =
         |candidate: &&Candidate| candidate.is_unchanged && !candidate.is_coalesce_update();
     let mask_count = candidates.iter().filter(is_mask).count();
-    let omits_ordinary_values = mask_count > 1 || extent == SetListExtent::WholeRow;
+    mask_count > 1 || extent == SetListExtent::WholeRow
+}
 
-    let mut unused_parameters = Vec::new();
-    for Candidate { index, column, mut write_back, is_unchanged } in candidates {
-        let counts_as_mask = !write_back.is_ordinary_value || omits_ordinary_values;
-        if is_unchanged && counts_as_mask {
-            write_back.is_ordinary_value = false;
-            omitted.push(index);
-            if let Some(number) = write_back.parameter.take() {
-                let type_name = strip_type_modifier(&column.type_name);
-                unused_parameters.push(format!("${number}::{type_name}"));
-            }
-            rewriter.write_backs.push(write_back);
-        } else if write_back.parameter.is_some() {
-            // The edge examines the parameter's value at Bind.
-            rewriter.write_backs.push(write_back);
+/// The result of [`decide_omissions`].
+#[derive(Default)]
+struct Omissions {
+    /// The positions of the omitted assignments in the SET list.
+    indexes: Vec<usize>,
+    /// The parameters of the omitted assignments, each with a cast to its type.
+    unused_parameters: Vec<String>,
+    /// The possible write-backs to report.
+    write_backs: Vec<MaskWriteBack>,
+}
+
+impl Omissions {
+    /// Records that the candidate's assignment is omitted.
+    fn omit(&mut self, Candidate { index, column, write_back, .. }: Candidate) {
+        self.indexes.push(index);
+        if let Some(number) = write_back.parameter {
+            let type_name = strip_type_modifier(&column.type_name);
+            self.unused_parameters.push(format!("${number}::{type_name}"));
         }
+
+        // The value is now known to count as a mask, so nothing remains to be examined at Bind.
+        let decided = MaskWriteBack { is_ordinary_value: false, parameter: None, ..write_back };
+        self.write_backs.push(decided);
     }
-    unused_parameters
 }
 
 /// Examines the assignment of `value` to a column with a constant mask. `index` is its position in
@@ -191,8 +225,8 @@ fn prepare_omission_candidate(
     // The rewrite must not name the column, so the mask takes its place in COALESCE.
     let coalesced = coalesced_value(value, &column.name, entry).cloned();
     let keeps_on_null = coalesced.is_some();
-    if let Some(given) = coalesced {
-        let Some(guarded) = coalesce_with_mask(given, column, mask) else {
+    if let Some(first_argument) = coalesced {
+        let Some(guarded) = coalesce_with_mask(first_argument, column, mask) else {
             rewriter.refuse_rewrite(format!(
                 "COALESCE cannot keep the value of the masked column {}; assign the column only when it changes",
                 column.name
@@ -210,19 +244,31 @@ fn prepare_omission_candidate(
         _ if is_plain => &*value,
         _ => return None,
     };
-    let write_back = omittable_write_back(given, column, mask, keeps_on_null)?;
 
-    // A literal is compared with the mask here. For a parameter, the hints give the result.
+    let write_back = omittable_write_back(given, column, mask, keeps_on_null)?;
+    let is_unchanged =
+        leaves_column_unchanged(given, &write_back, &resolver.names.hints.parameters);
+    Some(Candidate { index, column: column.clone(), write_back, is_unchanged })
+}
+
+/// Returns true if the literal or parameter `given` is known to be the mask, or to select the
+/// column's own value. A literal is compared here. For a parameter, `parameters` gives the result.
+fn leaves_column_unchanged(
+    given: &Node,
+    write_back: &MaskWriteBack,
+    parameters: &ParameterValues,
+) -> bool {
     let is_null = matches!(strip_casts(given), Some(NodeEnum::AConst(constant)) if constant.isnull);
-    let is_unchanged = match write_back.parameter {
-        Some(number) => match &resolver.names.hints.parameters {
-            ParameterValues::KeepColumns(kept) => kept.contains(&(number, column.name.clone())),
+    match write_back.parameter {
+        Some(number) => match parameters {
+            ParameterValues::KeepColumns(kept) => {
+                kept.contains(&(number, write_back.column.clone()))
+            }
             _ => false,
         },
         None if is_null => write_back.may_omit_value(None),
         None => constant_text(given).is_some_and(|text| write_back.may_omit_value(Some(&text))),
-    };
-    Some(Candidate { index, column: column.clone(), write_back, is_unchanged })
+    }
 }
 
 /// Describes the assignment of the literal or parameter `given` to a column with a constant mask.
